@@ -1,4 +1,4 @@
-"""Lets the model integrations charge and report costs that `Context.add_cost` does not cover."""
+"""Gives the model integrations the access to costs and to the replay that `Context` does not offer."""
 
 from __future__ import annotations
 
@@ -7,6 +7,11 @@ from hashlib import blake2b
 
 from taskquorum.agent.callers import call_on
 from taskquorum.agent.context import Context
+from taskquorum.agent.steps.replay import Replay
+
+
+def replay_of(context: Context) -> Replay:
+    return context._state.ensure_replay()
 
 
 def warn(context: Context, code: str, message: str) -> None:

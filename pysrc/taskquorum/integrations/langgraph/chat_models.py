@@ -15,9 +15,11 @@ from langchain_core.messages import AIMessage, AIMessageChunk, BaseMessage, mess
 from langchain_core.messages.ai import add_ai_message_chunks
 from langchain_core.runnables import Runnable, RunnableBinding, RunnableConfig, RunnableWithFallbacks
 from langchain_core.runnables.config import ensure_config, merge_configs
+from pydantic_core import to_jsonable_python
 
 from taskquorum import current, current_or_none
 from taskquorum.integrations.models import (
+    Codec,
     LiveCall,
     ModelCalls,
     ModelOptions,
@@ -113,7 +115,7 @@ class _Durable:
             return
         call = _Call(self, input, config, options)
         with current().enforce_budget():
-            stream = call.calls.stream_sync(call.request, call.stream, key=call.key)
+            stream = call.calls.stream_sync(call.request, call.stream, key=call.key, codec=_CHUNKS)
         with contextlib.closing(stream):
             yield from stream
             result = stream.result()
@@ -128,7 +130,7 @@ class _Durable:
             return
         call = _Call(self, input, config, options)
         with current().enforce_budget():
-            stream = call.calls.stream(call.request, call.astream, key=call.key)
+            stream = call.calls.stream(call.request, call.astream, key=call.key, codec=_CHUNKS)
         async with contextlib.aclosing(stream):
             async for chunk in stream:
                 yield chunk
@@ -308,3 +310,10 @@ def _message(result: ModelResult) -> AIMessage:
 
 def _chunk(result: ModelResult) -> AIMessageChunk:
     return AIMessageChunk(**result.response, chunk_position="last")
+
+
+def _dump_chunk(chunk: AIMessage) -> list[Any]:
+    return [isinstance(chunk, AIMessageChunk), to_jsonable_python(_result(chunk).response, bytes_mode="base64", fallback=str)]
+
+
+_CHUNKS: Final = Codec(_dump_chunk, lambda fields: (AIMessageChunk if fields[0] else AIMessage)(**fields[1]))

@@ -10,8 +10,10 @@ from taskquorum.integrations.models.calls import (
 from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+from taskquorum.integrations.models.tapes import Codec
 
 __all__ = [
+    "Codec",
     "LiveCall",
     "ModelCalls",
     "ModelOptions",

@@ -14,8 +14,10 @@ from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Context, Retry, TaskFailed, current, step
 from taskquorum.agent.callers import run_in_thread
+from taskquorum.agent.model_costs import replay_of
 from taskquorum.agent.steps import provider_errors
-from taskquorum.agent.steps.call import Default, HasGist
+from taskquorum.agent.steps.call import Default, ModelWork, Preview
+from taskquorum.common.json_values import decode
 from taskquorum.integrations.models import http_hook
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
@@ -23,11 +25,15 @@ from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_o
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.requests import current_meter, handler_for, own_prices
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
+from taskquorum.integrations.models.tapes import Codec
 
 C = TypeVar("C")
 
 RETRY: Final = Retry(attempts=3, backoff_s=0.5)
 """The default retry policy of a model call. It replaces the two retries that the providers' clients would make themselves."""
+RECORD_FORMAT: Final = 2
+"""Marks the records of releases in which the tools of Anthropic's runner and Pydantic AI's output functions are steps."""
+EMBEDDINGS_INLINE_BYTES_MAX: Final = 32 << 10
 
 
 class ModelOptions(TypedDict, total=False):
@@ -132,9 +138,13 @@ class ModelCalls:
         name: str = "model",
         key: str | int | None = None,
         match: Any = Default.AUTO,
+        codec: Codec | None = None,
     ) -> ModelStream:
-        """Starts a call like `run`, and returns an iterator over the items that the function passes to `LiveCall.send`."""
-        return ModelStream(functools.partial(self._start, _AsyncWork, request, function, name, key, match))
+        """Starts a call like `run`, and returns an iterator over the items that the function passes to `LiveCall.send`.
+
+        With a `codec`, the items are recorded, and a replay delivers them again.
+        """
+        return ModelStream(functools.partial(self._start, _AsyncWork, request, function, name, key, match), codec)
 
     def stream_sync(
         self,
@@ -144,10 +154,11 @@ class ModelCalls:
         name: str = "model",
         key: str | int | None = None,
         match: Any = Default.AUTO,
+        codec: Codec | None = None,
     ) -> SyncModelStream:
         """Works like `stream` for a plain function."""
         _check_may_block()
-        return SyncModelStream(functools.partial(self._start, _ThreadWork, request, function, name, key, match))
+        return SyncModelStream(functools.partial(self._start, _ThreadWork, request, function, name, key, match), codec)
 
     def _start(
         self,
@@ -175,7 +186,7 @@ class ModelCalls:
             ),
         )
         recorded: Any = as_step(work)(request.model, request.content)
-        return _decoded(recorded) if kind is _SyncWork else _decoded_later(recorded)
+        return work.decoded(recorded) if kind is _SyncWork else work.decoded_later(recorded)
 
 
 class LiveCall:
@@ -230,13 +241,20 @@ class LiveCall:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
         # The reader must not see the end of a response that the budget has cut off, because it may stop reading there.
         if self._channel is not None and not ((meter := current_meter.get()) and meter.cut_at):
-            self._channel.has_sent = True
-            self._channel.put(item)
+            self._channel.send(item, replay_of(self._ctx).delivered)
 
 
 def is_inside_model_call() -> bool:
     """Returns whether the caller runs inside a model call that is already being recorded, and so must not record another step."""
     return current_meter.get() is not None
+
+
+def continues_old_run() -> bool:
+    """Returns whether the current task began in a release that did not record runners' tools and output functions.
+
+    Such a task keeps running them outside steps, because its journal would not fit otherwise.
+    """
+    return replay_of(current()).has_old_model_calls
 
 
 def without_retries(client: C) -> C:
@@ -249,7 +267,7 @@ def without_retries(client: C) -> C:
     return copy(max_retries=0) if copy is not None and retries else client
 
 
-class _Work(HasGist):
+class _Work(ModelWork):
     """The callable that a model call's step runs.
 
     It is an object instead of a closure, because a replay would compare a closure's variables as well as the step's arguments.
@@ -264,6 +282,26 @@ class _Work(HasGist):
         self._live = LiveCall(ctx, calls.emit_tokens, channel)
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens)
         self.estimate, self.gist = self._meter.estimate, conversation_of(request)
+        if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
+            self.inline_bytes_max = EMBEDDINGS_INLINE_BYTES_MAX
+
+    def previews(self, result: bytes) -> list[Preview]:
+        if (channel := self._channel) is None or not isinstance(record := decode(result), dict):
+            return []
+        return [(position, functools.partial(channel.release, position)) for position in channel.load(record)]
+
+    def decoded(self, record: Mapping[str, Any]) -> ModelResult:
+        if "format" not in record:
+            replay_of(self._ctx).has_old_model_calls = True
+        if self._channel is not None and self._channel.load(record):
+            self._channel.release()
+        usage = None if record["usage"] is None else Usage(**record["usage"])
+        return ModelResult(
+            record["response"], usage, record["model"], record["duration_ms"], record["request_id"], headers=record.get("headers")
+        )
+
+    async def decoded_later(self, recorded: Awaitable[Mapping[str, Any]]) -> ModelResult:
+        return self.decoded(await recorded)
 
     def is_repeatable(self) -> bool:
         """Returns false once the reader has received an item, because another request would send it again."""
@@ -346,6 +384,9 @@ class _Work(HasGist):
             "duration_ms": round((time.monotonic() - started) * 1000),
             "request_id": result.request_id,
             "response": result.response,
+            "format": RECORD_FORMAT,
+            **({"headers": result.headers} if result.headers else {}),
+            **({} if self._channel is None else self._channel.tape.record(result.response)),
         }
 
 
@@ -387,15 +428,6 @@ class _ThreadWork(_BlockingWork):
 
     async def __call__(self, *_identity: Any) -> dict[str, Any]:
         return await run_in_thread(self._send)
-
-
-def _decoded(record: Mapping[str, Any]) -> ModelResult:
-    usage = None if record["usage"] is None else Usage(**record["usage"])
-    return ModelResult(record["response"], usage, record["model"], record["duration_ms"], record["request_id"])
-
-
-async def _decoded_later(recorded: Awaitable[Mapping[str, Any]]) -> ModelResult:
-    return _decoded(await recorded)
 
 
 def _check_may_block() -> None:

@@ -7,22 +7,24 @@ that the first attempt and every replay get the same types.
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import dataclasses
 import json
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Final, TypeVar, cast
 
 import httpx2
-import orjson
 
 from taskquorum import current_or_none
 from taskquorum.agent.steps.error_keys import KeyMask
+from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
 from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call
 from taskquorum.integrations.models.endpoints import Endpoint, Json
 from taskquorum.integrations.models.exchanges import api_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
-from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+from taskquorum.integrations.models.tapes import json_bytes
 from taskquorum.integrations.models.usage import read_usage
 
 C = TypeVar("C")
@@ -55,12 +57,12 @@ def wrap(client: C, library: Library, calls: ModelCalls) -> C:
         raise TypeError(f"durable() takes a client of the {name} package, got {client!r:.100}. Create the client first.")
     original = getattr(client, "_original_class", type(client))
     mixin = _AsyncClient if isinstance(client, bases.AsyncAPIClient) else _SyncClient
-    copy = client.copy()
+    wrapped = client.copy()
     attributes = {"_original_class": original, "_library": library, "_model_calls": calls, "request": mixin.request}
     # Assigning `__class__` requires the original class to be the first base. Its `request` would then hide the mixin's, so
     # `request` is set directly on the new class.
-    copy.__class__ = type(original.__name__, (original, mixin), attributes)
-    return cast(C, copy)
+    wrapped.__class__ = type(original.__name__, (original, mixin), attributes)
+    return cast(C, wrapped)
 
 
 class _Client:
@@ -89,23 +91,27 @@ class _AsyncClient(_Client):
         call = _Call(self, endpoint, cast_to, options, stream, stream_cls)
 
         async def whole(live: LiveCall) -> ModelResult:
-            return call.read(live, (await send(self, cast_to, call.options_to_send())).http_response)
+            result = call.read(live, (await send(self, cast_to, call.options_to_send())).http_response)
+            if call.can_be_rejected:
+                with _only_validation_errors():
+                    await call.parse(result)
+            return result
 
         async def streamed(live: LiveCall) -> ModelResult:
             kind = self._library.module.AsyncStream[object]
             events = await send(self, cast_to, call.options_to_send(), stream=True, stream_cls=kind)
             async with events, live.until_closed(unless=lambda: call.endpoint.is_finishing):
                 async for event in events:
-                    if not call.forward(live, event):
+                    if not call.forward(live, event, events.response):
                         break
             return call.end_stream(live, events.response)
 
         if not stream:
             return await call.parse(await self._model_calls.run(call.request, whole))
-        items = self._model_calls.stream(call.request, streamed)
+        items = self._model_calls.stream(call.request, streamed, codec=PIECES)
         # Wait for the first event now, so that an HTTP error is raised by this call and not during iteration, as with a plain
         # client.
-        return await call.parse(_AsyncBody(call, items, await anext(items, None)))
+        return await call.parse(AsyncBody(items, await anext(items, None), call.rebuilt))
 
 
 class _SyncClient(_Client):
@@ -118,20 +124,24 @@ class _SyncClient(_Client):
         call = _Call(self, endpoint, cast_to, options, stream, stream_cls)
 
         def whole(live: LiveCall) -> ModelResult:
-            return call.read(live, send(self, cast_to, call.options_to_send()).http_response)
+            result = call.read(live, send(self, cast_to, call.options_to_send()).http_response)
+            if call.can_be_rejected:
+                with _only_validation_errors():
+                    call.parse(result)
+            return result
 
         def streamed(live: LiveCall) -> ModelResult:
             kind = self._library.module.Stream[object]
             with send(self, cast_to, call.options_to_send(), stream=True, stream_cls=kind) as events:
                 for event in events:
-                    if not call.forward(live, event):
+                    if not call.forward(live, event, events.response):
                         break
             return call.end_stream(live, events.response)
 
         if not stream:
             return call.parse(self._model_calls.run_sync(call.request, whole))
-        items = self._model_calls.stream_sync(call.request, streamed)
-        return call.parse(_SyncBody(call, items, next(items, None)))
+        items = self._model_calls.stream_sync(call.request, streamed, codec=PIECES)
+        return call.parse(SyncBody(items, next(items, None), call.rebuilt))
 
 
 class _Call:
@@ -142,6 +152,9 @@ class _Call:
     ) -> None:
         self._client, self._new_endpoint, self._is_stream, self._stream_cls = client, endpoint, is_stream, stream_cls
         self._cast_to, self._options = client._maybe_override_cast_to(cast_to, options), options
+        self._raw, self._has_sent = (options.headers or {}).get(_RAW_RESPONSE_HEADER), False
+        self.can_be_rejected = callable(options.post_parser) and not self._raw
+        """Whether the client validates the response. That is tried inside the step, so that a retry gets a new response."""
         body = _without_blanks({**options.json_data, **(options.extra_json or {})})
         self.endpoint, self._api = endpoint(body), api_of(options.url.partition("?")[0]) or "chat"
         self.request = ModelRequest(
@@ -170,16 +183,17 @@ class _Call:
         if not isinstance(response, dict):
             raise ValueError(f"the provider's response is not a JSON object, got {received.text[:200]!r}. Check base_url.")
         live.emit(self.endpoint.text(response))
-        return self.result(response, received)
+        return dataclasses.replace(self.result(response, received), headers=headers_of(received) if self._raw else None)
 
-    def forward(self, live: LiveCall, event: Json) -> bool:
+    def forward(self, live: LiveCall, event: Json, received: httpx2.Response) -> bool:
         """Passes a stream event to the caller, and its text to the clients that are watching the task.
 
         Returns False if the rest of the stream is not needed.
         """
         live.emit(self.endpoint.add(event))
         if self.endpoint.is_visible(event):
-            live.send((_encoded(event), self.endpoint.is_finishing))
+            live.send(Piece(_encoded(event), self.endpoint.is_finishing, None if self._has_sent else headers_of(received)))
+            self._has_sent = True
         return self.endpoint.is_finishing or not live.is_closed
 
     def end_stream(self, live: LiveCall, received: httpx2.Response) -> ModelResult:
@@ -200,76 +214,42 @@ class _Call:
         usage = None if reading is None else reading.parts[0][1]
         return ModelResult(response, usage, model if isinstance(model, str) else None, 0, request_id)
 
-    def replayed(self, result: ModelResult) -> bytes:
-        return b"".join(_encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))
+    def rebuilt(self, result: ModelResult) -> str:
+        return "".join(_encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))
 
-    def parse(self, source: ModelResult | _AsyncBody | _SyncBody) -> Any:
+    def parse(self, source: ModelResult | AsyncBody | SyncBody) -> Any:
         """Returns the value that the library would have returned for this response. For an async client, it is awaitable."""
-        raw = (self._options.headers or {}).get(_RAW_RESPONSE_HEADER)
-        url = self._client._prepare_url(self._options.url)
-        request = httpx2.Request("POST", url, headers={_RAW_RESPONSE_HEADER: raw} if raw else None)
+        client, url = self._client, self._client._prepare_url(self._options.url)
+        request = httpx2.Request("POST", url, headers={_RAW_RESPONSE_HEADER: self._raw} if self._raw else None)
         if isinstance(source, ModelResult):
-            headers = dict.fromkeys(_REQUEST_ID_HEADERS if source.request_id else (), source.request_id or "")
+            headers = httpx2.Headers(source.headers, "utf-8")
+            headers.update(dict.fromkeys(_REQUEST_ID_HEADERS if source.request_id else (), source.request_id or ""))
             headers["content-type"] = "application/json"
             response = httpx2.Response(200, headers=headers, content=json.dumps(source.response), request=request)
             response.elapsed = timedelta(milliseconds=source.duration_ms)
         else:
-            response = httpx2.Response(200, headers={"content-type": "text/event-stream"}, stream=source, request=request)
-        return self._client._process_response(
+            response = streamed_response(httpx2, request, source)
+            # The body consists of server-sent events, also for a client that expects the binary format of Bedrock.
+            client, decoder = copy.copy(client), client._library.module._streaming.SSEDecoder
+            client._make_sse_decoder = lambda *_: decoder()
+        return client._process_response(
             cast_to=self._cast_to, options=self._options, response=response, stream=self._is_stream, stream_cls=self._stream_cls
         )
 
 
-class _AsyncBody(httpx2.AsyncByteStream):
-    """The body of a streamed response: the live events, or events that are rebuilt from the recorded response."""
-
-    def __init__(self, call: _Call, items: ModelStream, first: tuple[bytes, bool] | None) -> None:
-        self._call, self._items, self._first = call, items, first
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        item = self._first
-        if item is None:
-            yield self._call.replayed(await self._items.result())
-        while item is not None:
-            event, is_finishing = item
-            # The caller may stop reading at this event and finish the task, so wait until the call has been recorded.
-            if is_finishing:
-                await self._items.result()
-            yield event
-            item = await anext(self._items, None)
-
-    async def aclose(self) -> None:
-        await self._items.aclose()
-
-
-class _SyncBody(httpx2.SyncByteStream):
-    """The blocking form of `_AsyncBody`."""
-
-    def __init__(self, call: _Call, items: SyncModelStream, first: tuple[bytes, bool] | None) -> None:
-        self._call, self._items, self._first = call, items, first
-
-    def __iter__(self) -> Iterator[bytes]:
-        item = self._first
-        if item is None:
-            yield self._call.replayed(self._items.result())
-        while item is not None:
-            event, is_finishing = item
-            if is_finishing:
-                self._items.result()
-            yield event
-            item = next(self._items, None)
-
-    def close(self) -> None:
-        self._items.close()
-
-
-def _encoded(event: Json) -> bytes:
-    name = f"event: {event['type']}\n" if "type" in event else ""
+@contextlib.contextmanager
+def _only_validation_errors() -> Iterator[None]:
+    """Suppresses errors such as that of a reached limit. They carry the response, so they are raised from its record instead."""
     try:
-        data = orjson.dumps(event)
-    except TypeError:  # A provider can split a surrogate pair between two events, which only the slower encoder accepts.
-        data = json.dumps(event).encode()
-    return b"%bdata: %b\n\n" % (name.encode(), data)
+        yield
+    except Exception as error:
+        if isinstance(error, ValueError):
+            raise
+
+
+def _encoded(event: Json) -> str:
+    name = f"event: {event['type']}\n" if "type" in event else ""
+    return f"{name}data: {json_bytes(event).decode()}\n\n"
 
 
 def _without_blanks(value: Any) -> Any:

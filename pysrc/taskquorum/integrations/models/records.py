@@ -73,6 +73,7 @@ class ModelResult:
         duration_ms: The duration of the call. `ModelCalls` sets it.
         request_id: The id that the provider gave the request in a response header.
         request: The request by which the usage is priced, if a fallback has sent it to another model. It is not recorded.
+        headers: The headers of the response, if the caller can read them.
     """
 
     response: Any
@@ -81,6 +82,7 @@ class ModelResult:
     duration_ms: int = 0
     request_id: str | None = None
     request: ModelRequest | None = None
+    headers: Mapping[str, str] | None = None
 
 
 def _size(value: Any, depth: int) -> int:

@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 import queue
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, Self
 
 from taskquorum.integrations.models.records import ModelResult
+from taskquorum.integrations.models.tapes import Codec, Tape, recorded_items
 
 _END: Final = object()
 
@@ -22,24 +25,42 @@ _END: Final = object()
 class Channel:
     """The connection from a step's function to the reader of its stream."""
 
-    def __init__(self, put: Callable[[Any], None]) -> None:
-        self.put = put
+    def __init__(self, put: Callable[[Any], None], codec: Codec | None = None) -> None:
+        self._put, self._codec, self.tape = put, codec, Tape()
+        self._recorded: deque[tuple[int, Any]] | None = None
         self.has_sent = self.is_closed = False
         self.on_close: Callable[[], None] | None = None
 
+    def send(self, item: Any, position: int) -> None:
+        if self._codec is not None:
+            self.tape.add(position, self._codec.dump(item))
+        self.has_sent = True
+        self._put(item)
+
+    def load(self, record: Mapping[str, Any]) -> list[int]:
+        """Reads the items of a replayed call, and returns the positions at which to `release` them."""
+        if self._codec is not None and not self.has_sent and not self._recorded:
+            self._recorded = deque(recorded_items(record))
+        return sorted({position for position, _ in self._recorded or ()})
+
+    def release(self, position: float = math.inf) -> None:
+        while self._codec is not None and self._recorded and self._recorded[0][0] <= position:
+            self.has_sent = True
+            self._put(self._codec.load(self._recorded.popleft()[1]))
+
 
 class ModelStream:
-    """An async iterator over the items that a call passes to `LiveCall.send`. It is empty if the call is replayed."""
+    """An async iterator over the items that a call passes to `LiveCall.send`. Without a codec, it is empty in a replay."""
 
-    def __init__(self, run: Callable[[Channel], Awaitable[ModelResult]]) -> None:
+    def __init__(self, run: Callable[[Channel], Awaitable[ModelResult]], codec: Codec | None = None) -> None:
         self._items: asyncio.Queue[Any] = asyncio.Queue()
-        self._channel = Channel(self._items.put_nowait)
+        self._channel = Channel(self._items.put_nowait, codec)
         self._step = asyncio.ensure_future(run(self._channel))
         self._step.add_done_callback(self._on_done)
 
     @property
     def is_live(self) -> bool:
-        """Whether the call has streamed any item. A replayed call streams none, so the caller must then use `result()`."""
+        """Whether the call has streamed any item. If a replayed call has not, the caller must use `result()`."""
         return self._channel.has_sent
 
     def __aiter__(self) -> Self:
@@ -97,9 +118,9 @@ class ModelStream:
 class SyncModelStream:
     """The blocking form of `ModelStream`. The call runs in a thread of its own."""
 
-    def __init__(self, run: Callable[[Channel], Coroutine[Any, Any, ModelResult]]) -> None:
+    def __init__(self, run: Callable[[Channel], Coroutine[Any, Any, ModelResult]], codec: Codec | None = None) -> None:
         self._items: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self._channel = Channel(self._items.put)
+        self._channel = Channel(self._items.put, codec)
         self._step: Future[ModelResult] = Future()
         # Call `run` before starting the new thread. A replay matches a step by the thread that created it, so the step must be
         # created in the caller's thread.
@@ -108,7 +129,7 @@ class SyncModelStream:
 
     @property
     def is_live(self) -> bool:
-        """Whether the call has streamed any item. A replayed call streams none, so the caller must then use `result()`."""
+        """Whether the call has streamed any item. If a replayed call has not, the caller must use `result()`."""
         return self._channel.has_sent
 
     def __iter__(self) -> Self:

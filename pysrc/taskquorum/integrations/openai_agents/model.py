@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import copy
 import dataclasses
-import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, cast
 
@@ -30,7 +29,8 @@ from openai.types.responses import Response
 
 from taskquorum import current
 from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
-from taskquorum.integrations.openai_agents.reader import Reader
+from taskquorum.integrations.openai.responses import Responses
+from taskquorum.integrations.openai_agents.reader import EVENTS, Reader
 
 NextTurn = Callable[[], Awaitable[tuple[str, str]]]
 """Returns the name and the key of the run's next model call."""
@@ -89,7 +89,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
         name, key = await next_turn()
         await reader.load(key)
         with current().enforce_budget():
-            stream = calls.stream(_request(model, *arguments, **keywords), send, name=name, key=key)
+            stream = calls.stream(_request(model, *arguments, **keywords), send, name=name, key=key, codec=EVENTS)
         async with contextlib.aclosing(stream), reader.reading(key, stream) as before_cancel:
             if before_cancel is not None:
                 for event in before_cancel:
@@ -101,7 +101,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
             record = (await stream.result()).response
             kind, number = record.pop("last_event")
             response = Response.construct(**record)
-            for event in () if stream.is_live else _events_of(response):
+            for event in () if stream.is_live else _events_of(record):
                 reader.note_sent(event)
                 yield event
         if kind is None:  # The runner closed this stream early. It now reports that the response is missing.
@@ -149,24 +149,9 @@ def _unfinished(items: list[Any]) -> dict[str, Any]:
     return {"output": [_dump(item) for item in items], "last_event": [None, 0]}
 
 
-def _events_of(response: Response) -> Iterator[TResponseStreamEvent]:
-    """Rebuilds the stream events of a recorded response, except for the final event. Each text is sent in a single piece."""
-    numbers = itertools.count()
-
-    def event(kind: Any, name: str, **fields: Any) -> TResponseStreamEvent:
-        made = kind.construct(type=f"response.{name}", sequence_number=next(numbers))
-        for field, value in fields.items():
-            setattr(made, field, value)
-        return cast(TResponseStreamEvent, made)
-
-    yield event(responses.ResponseCreatedEvent, "created", response=response.model_copy(update={"output": [], "usage": None}))
-    for index, item in enumerate(response.output):
-        yield event(responses.ResponseOutputItemAddedEvent, "output_item.added", output_index=index, item=item)
-        for part, text in _texts(item):
-            place: dict[str, Any] = {"item_id": item.id, "output_index": index, "content_index": part, "logprobs": []}
-            yield event(responses.ResponseTextDeltaEvent, "output_text.delta", delta=text, **place)
-            yield event(responses.ResponseTextDoneEvent, "output_text.done", text=text, **place)
-        yield event(responses.ResponseOutputItemDoneEvent, "output_item.done", output_index=index, item=item)
+def _events_of(record: dict[str, Any]) -> Iterator[TResponseStreamEvent]:
+    """Rebuilds the events of a record that has only the response, except for the final event."""
+    return (EVENTS.load(event) for event in Responses({}).events(record) if event["type"] not in _LAST_EVENTS)
 
 
 def _texts(item: Any) -> list[tuple[int, str]]:

@@ -1,8 +1,8 @@
 """Passes the events of a streamed run to the code that reads them, and repeats that code's `cancel()` in a replay.
 
-A replay rebuilds a model call's events from its response, so they are fewer than the live ones. A `cancel()` that one of the live
-events caused would then come at another point, or never. Such a cancellation is therefore saved in a state log, with the events
-that the reader had received. A replay delivers exactly these events, and then cancels the run.
+A call may have received more events than its reader, and a timer may have caused the `cancel()`. The cancellation is therefore
+saved in a state log, with the events that the reader had received. A replay delivers exactly these events, and then cancels the
+run.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from agents import RunResultStreaming, StreamEvent
 from agents.items import TResponseStreamEvent
 
 from taskquorum import Context, StateLog
-from taskquorum.integrations.models import ModelStream
+from taskquorum.integrations.models import Codec, ModelStream
 
 Mode = Literal["immediate", "after_turn"]
 
@@ -118,13 +118,21 @@ class _Parsed(openai.BaseModel):
     event: TResponseStreamEvent
 
 
+def _dump(event: TResponseStreamEvent) -> dict[str, Any]:
+    fields = event.model_dump(mode="json", by_alias=True, exclude_unset=True, warnings=False, exclude={"obfuscation"})
+    if isinstance(fields.get("response"), dict):
+        fields["response"] |= {"instructions": None, "tools": []}
+    return fields
+
+
+EVENTS: Final = Codec(_dump, lambda fields: _Parsed.construct(event=fields).event)
+
+
 def _packed(events: Iterable[TResponseStreamEvent]) -> list[Any]:
     """Converts events to JSON. A series of deltas becomes a pair of its first event and the texts of the others."""
     packed: list[Any] = []
     for event in events:
-        fields = event.model_dump(mode="json", by_alias=True, exclude_unset=True, warnings=False)
-        if isinstance(fields.get("response"), dict):
-            fields["response"] |= {"instructions": None, "tools": []}
+        fields = EVENTS.dump(event)
         if packed and "delta" in fields and _without_text(fields) == _without_text(packed[-1][0]):
             packed[-1][1].append(fields["delta"])
         else:
@@ -134,10 +142,10 @@ def _packed(events: Iterable[TResponseStreamEvent]) -> list[Any]:
 
 def _unpacked(packed: list[Any]) -> Iterator[TResponseStreamEvent]:
     for first, deltas in packed:
-        yield _Parsed.construct(event=first).event
+        yield EVENTS.load(first)
         for number, delta in enumerate(deltas, (first.get("sequence_number") or 0) + 1):
-            yield _Parsed.construct(event=first | {"delta": delta, "sequence_number": number}).event
+            yield EVENTS.load(first | {"delta": delta, "sequence_number": number})
 
 
 def _without_text(fields: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if name not in ("delta", "sequence_number", "obfuscation")}
+    return {name: value for name, value in fields.items() if name not in ("delta", "sequence_number")}

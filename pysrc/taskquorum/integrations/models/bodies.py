@@ -1,0 +1,87 @@
+"""Presents a live or recorded model call to an HTTP client as the headers and the streamed body of a response."""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from taskquorum.agent.steps.error_keys import KeyMask
+from taskquorum.integrations.models.records import ModelResult
+from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
+from taskquorum.integrations.models.tapes import Codec
+
+_UNRECORDED_HEADERS: Final = re.compile(r"content-length|.*-encoding|connection|keep-alive|.*(cookie|auth|-key|-token$|secret).*")
+_PADDING: Final = re.compile(r', ?"obfuscation": ?"[\w-]*"(?=}\s*$)', re.MULTILINE)
+
+
+class Piece(NamedTuple):
+    """A part of a streamed body. Only the first one has the headers."""
+
+    text: str
+    is_finishing: bool
+    headers: dict[str, str] | None
+
+
+PIECES: Final = Codec(lambda piece: [_PADDING.sub("", piece.text), *piece[1:]], lambda fields: Piece(*fields))
+"""OpenAI pads its events with random text, which is left out because it cannot be compressed."""
+
+
+def headers_of(response: Any) -> dict[str, str]:
+    """Returns the headers of a response, without those that hold credentials or describe the transfer."""
+    kept = {name: value for name, value in response.headers.items() if not _UNRECORDED_HEADERS.fullmatch(name)}
+    return dict(KeyMask([response]).apply(kept))
+
+
+class AsyncBody:
+    """The body of a streamed response. `rebuild` returns it for a record that has no pieces."""
+
+    def __init__(self, items: ModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
+        self._items, self.first, self._rebuild = items, first, rebuild
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        piece = self.first
+        if piece is None:
+            yield self._rebuild(await self._items.result()).encode()
+        while piece is not None:
+            # The caller may stop reading at this piece and finish the task, so wait until the call has been recorded.
+            if piece.is_finishing:
+                await self._items.result()
+            yield piece.text.encode()
+            piece = await anext(self._items, None)
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
+
+
+class SyncBody:
+    """The blocking form of `AsyncBody`."""
+
+    def __init__(self, items: SyncModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
+        self._items, self.first, self._rebuild = items, first, rebuild
+
+    def __iter__(self) -> Iterator[bytes]:
+        piece = self.first
+        if piece is None:
+            yield self._rebuild(self._items.result()).encode()
+        while piece is not None:
+            if piece.is_finishing:
+                self._items.result()
+            yield piece.text.encode()
+            piece = next(self._items, None)
+
+    def close(self) -> None:
+        self._items.close()
+
+
+def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) -> Any:
+    """Returns a response of `httpx` or `httpx2` with this body."""
+    body.__class__ = _joined(type(body), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream)
+    headers = {**((body.first and body.first.headers) or {}), "content-type": "text/event-stream"}
+    return library.Response(200, headers=library.Headers(headers, "utf-8"), stream=body, request=request)
+
+
+@functools.cache
+def _joined(body: type, stream: type) -> Any:
+    return type(body.__name__, (body, stream), {})
