@@ -103,15 +103,6 @@ def test_caches_and_variables_outside_the_task_are_not_inputs():
     assert run(job) == (None, []) and calls == ["small"]
 
 
-def test_watching_covers_a_step_with_match():
-    async def job(ctx, data):
-        cart = []
-        with ctx.watching(cart=cart):
-            await ctx.step("add", cart.append, 1, match=None)
-
-    assert "'cart'" in refusal(job, fail_on_warnings=True).message
-
-
 @pytest.mark.parametrize("wrap", [lambda work: work, lambda work: asyncio.wait_for(work, 60)])
 def test_siblings_keep_their_identical_calls_in_any_order(wrap):
     seen = set()

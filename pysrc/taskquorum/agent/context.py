@@ -27,10 +27,10 @@ from taskquorum.agent.interpreter import discards_result
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.steps import entries, key_reads, recorded_inputs
 from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
-from taskquorum.agent.steps.input_changes import watched
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.state_log import StateLog, open_log
+from taskquorum.agent.steps.watching import watched
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
@@ -524,10 +524,10 @@ class Context:
 
     @contextlib.contextmanager
     def watching(self, **values: Any) -> Iterator[None]:
-        """Warns if a step that is called in this `with` block changes one of the values, because a replay would lose the change.
+        """Records the changes that the steps in this `with` block make to the values, and repeats them in a replay.
 
-        A step's own inputs are watched already, unless it has `match=`. An adapter uses this method for the state that a
-        framework passes to its tools. The values do not identify the step.
+        An adapter uses this method for the state that a framework passes to its tools. A change that cannot be stored causes the
+        warning `step_changes_input`. The values do not identify the step.
 
         Args:
             **values: The objects to watch, under the names that the warning shows.
@@ -538,6 +538,14 @@ class Context:
             yield
         finally:
             watched.set(outer)
+
+    def warn_of_lost_state(self, message: str) -> None:
+        """Gives the task the warning `change_lost`. An adapter calls this for state that it cannot restore in a replay.
+
+        Args:
+            message: A description of the state, and the remedy.
+        """
+        self._state.caution("change_lost", message)
 
     def note_model(self, model: str, *, input_tokens: int | None = None, output_tokens: int | None = None) -> None:
         """Records which model the current step calls, for the dashboard and the metrics. Outside a step, this does nothing.

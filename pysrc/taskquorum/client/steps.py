@@ -15,7 +15,7 @@ from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import TooLargeError, decode, encode
 from taskquorum.common.offloading import BlobAccess, blobs_in, offload, offload_member
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
-from taskquorum.common.rewind import REPLACEMENT_BYTES_MAX, entry_id, is_error_row, is_input_row
+from taskquorum.common.rewind import REPLACEMENT_BYTES_MAX, entry_id, is_detail_row, is_input_row
 from taskquorum.common.task_history import BLOB_BYTES_MAX, TaskHistory
 from taskquorum.common.urls import segment, state_path
 from taskquorum.common.wrapped_floats import encode_wrapped
@@ -192,7 +192,7 @@ class StepCalls(ClientBase):
             with contextlib.suppress(GoneError, NotFoundError):
                 params = {"tenant": task["tenant"], "revision": str(revision)}
                 keys[key] = await self._value(state_path(key), params, "value") if revision else None
-        journal["items"] = [row for row in journal["items"] if not is_input_row(row) or is_error_row(row)]
+        journal["items"] = [row for row in journal["items"] if not is_input_row(row) or is_detail_row(row)]
         shown = {name: task[name] for name in _TASK_FIELDS if name in task}
         return TaskHistory(shown, journal, inputs, keys, await self._contents([shown, journal, inputs, keys], task["tenant"]))
 

@@ -33,9 +33,9 @@ def position(row: Mapping[str, Any]) -> int:
     return int(row["order" if "order" in row else "number"])
 
 
-def is_error_row(row: Mapping[str, Any]) -> bool:
-    """Returns whether the row holds the details of a large error. It is stored like an input, but a replay needs it."""
-    return is_input_row(row) and row["name"] == "error"
+def is_detail_row(row: Mapping[str, Any]) -> bool:
+    """Returns whether the row holds a large error or changes to watched values. Unlike an input, a replay needs it."""
+    return is_input_row(row) and row["name"] in ("error", "changes")
 
 
 def is_input_row(row: Mapping[str, Any]) -> bool:

@@ -15,7 +15,7 @@ from taskquorum.common.protocol import CLOSE_SIGNAL
 from taskquorum.common.rewind import OUTCOMES as OUTCOMES
 from taskquorum.common.rewind import EntryId as EntryId
 from taskquorum.common.rewind import entry_id as entry_id
-from taskquorum.common.rewind import is_error_row, is_input_row
+from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ConflictError, InvalidError, StaleEpochError
 
 Row: TypeAlias = dict[str, Any]
@@ -191,7 +191,7 @@ class StepStore:
 
     def restore(self, page: Mapping[str, Any]) -> None:
         """Fills an empty journal with the rows of a task that has run in a cluster."""
-        needed = (one for one in page["items"] if not is_input_row(one) or is_error_row(one))
+        needed = (one for one in page["items"] if not is_input_row(one) or is_detail_row(one))
         for row in sorted(needed, key=lambda one: one["number"]):
             entry = entry_id(row)
             self.rows[entry] = dict(row)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from taskquorum.agent.steps.digests import BRANCH
 from taskquorum.common.json_values import encode
-from taskquorum.common.rewind import GENERATIONS_PER_REWIND, is_error_row, is_input_row
+from taskquorum.common.rewind import GENERATIONS_PER_REWIND, is_detail_row, is_input_row
 
 CACHED_BYTES_MAX: Final = 32 << 20
 """Maximum total size of the histories that an agent caches between attempts. The oldest are evicted first."""
@@ -124,8 +124,8 @@ class History:
         self.bytes = _ENTRY_BYTES
         self.input_rows: dict[str, int] = {}
         """The size of each extra row that holds a step's input, by its key. These rows are not entries."""
-        self.whole_errors: dict[str, bytes] = {}
-        """The details of the errors that are too large for their steps' own rows, by the key of the extra row."""
+        self.details: dict[str, bytes] = {}
+        """The large errors of steps and their changes to watched values, by the key of the extra row."""
         self.replacement: Replacement | None = None
         """The step whose result the last retry or fork has replaced, and the new result."""
 
@@ -167,8 +167,8 @@ class History:
         # The bytes that orjson returns can occupy ten times their length, so a copy is kept.
         entry.result = bytes(memoryview(result))
 
-    def add_whole_error(self, key: str, details: bytes) -> None:
-        self.whole_errors[key] = bytes(memoryview(details))
+    def add_details(self, key: str, details: bytes) -> None:
+        self.details[key] = bytes(memoryview(details))
         self.bytes += len(details)
 
     def add(self, page: Mapping[str, Any]) -> list[Entry]:
@@ -179,8 +179,8 @@ class History:
                 self.reads.setdefault(key, revision)
                 self.read_numbers.setdefault(key, item["number"])
             self.reads |= (item.get("notes") or {}).get("reread", {})
-            if is_error_row(item):
-                self.add_whole_error(item["key"], encode(item.get("result"), "step"))
+            if is_detail_row(item):
+                self.add_details(item["key"], encode(item.get("result"), "step"))
             if is_input_row(item):
                 self.input_rows[item["key"]], self.last_number = item["notes"].get("bytes", 0), item["number"]
                 continue

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextvars import ContextVar
 from typing import Any, Final
 
 from taskquorum.agent.branches import Branches
@@ -12,9 +11,6 @@ from taskquorum.agent.steps.digests import ANY, NAME_BYTES_MAX, Digests, shown
 
 CHANGES_MAX: Final = 4
 """Maximum number of changed inputs that a step's record lists."""
-
-watched: ContextVar[Mapping[str, Any] | None] = ContextVar("taskquorum_watched", default=None)
-"""The values of the enclosing `ctx.watching` block."""
 
 
 class InputChanges:

@@ -24,7 +24,7 @@ from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, s
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
-from taskquorum.common.rewind import is_error_row, is_input_row
+from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
 if TYPE_CHECKING:
@@ -284,8 +284,8 @@ class Journal:
         changed = []
         for write in rows:
             self.history.last_number += 1
-            if is_error_row(write.wire):
-                self.history.add_whole_error(write.wire["key"], write.result or b"null")
+            if is_detail_row(write.wire):
+                self.history.add_details(write.wire["key"], write.result or b"null")
             elif not is_input_row(write.wire):
                 changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
         self._on_change(changed)

@@ -108,12 +108,12 @@ class Walk:
             return b""
         is_hashed_by_value = kind.__hash__ not in (None, object.__hash__) and kind.__str__ is not object.__str__
         is_simple = (
-            package in sys.stdlib_module_names or "url" in kind.__name__.lower() or not (kind.__dictoffset__ or _slots(kind))
+            package in sys.stdlib_module_names or "url" in kind.__name__.lower() or not (kind.__dictoffset__ or slots_of(kind))
         )
         is_simple |= issubclass(kind, date | timedelta | PurePath)
         if is_hashed_by_value and is_simple and " at 0x" not in (shown := str(value)):
             return self.text(shown)  # An immutable value such as a path, a decimal or a URL.
-        if package in sys.stdlib_module_names or issubclass(kind, type) or _is_resource(kind):
+        if package in sys.stdlib_module_names or issubclass(kind, type) or is_resource(kind):
             self.opaque.append(value)
             self.state.append(self._state_of(value, kind))
             return b""
@@ -138,12 +138,12 @@ class Walk:
 
     def _fields(self, value: Any, kind: Any) -> bytes:
         fields = dict(object.__getattribute__(value, "__dict__")) if kind.__dictoffset__ else {}
-        for name, slot in _slots(kind):
+        for name, slot in slots_of(kind):
             with contextlib.suppress(AttributeError):
                 fields[name] = slot.__get__(value)
         unset = fields_at_default(value)
         self.defaults.update(f"{name}={one}" for name in unset if type(one := fields.get(name)) in ATOMS)
-        for name in (*unset, *_cached_names(kind)):
+        for name in (*unset, *cached_names(kind)):
             fields.pop(name, None)
         # An attribute that is None or a resource is left out, so that opening a connection on first use is not a change.
         texts = ((name, self.text(one)) for name, one in sorted(fields.items()) if one is not None)
@@ -159,13 +159,13 @@ class Walk:
 
 
 @functools.lru_cache(maxsize=1_024)
-def _is_resource(kind: type) -> bool:
+def is_resource(kind: type) -> bool:
     # A dataclass or a model is data even if it has a method or a field named `close`.
     return any(hasattr(kind, name) for name in (_RESOURCE[2:] if defaults_of(kind) else _RESOURCE))
 
 
 @functools.lru_cache(maxsize=1_024)
-def _slots(kind: type) -> list[tuple[str, Any]]:
+def slots_of(kind: type) -> list[tuple[str, Any]]:
     found = ((name, one) for base in kind.__mro__ for name, one in vars(base).items() if type(one) is types.MemberDescriptorType)
     return [
         (name, one) for name, one in found if not name.startswith("__") or name in ("__pydantic_extra__", "__pydantic_private__")
@@ -173,7 +173,7 @@ def _slots(kind: type) -> list[tuple[str, Any]]:
 
 
 @functools.lru_cache(maxsize=1_024)
-def _cached_names(kind: type) -> list[str]:
+def cached_names(kind: type) -> list[str]:
     return [name for base in kind.__mro__ for name, one in vars(base).items() if isinstance(one, functools.cached_property)]
 
 

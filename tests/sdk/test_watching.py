@@ -1,0 +1,160 @@
+"""Tests that a replay repeats the changes of skipped steps to watched values, or that the task gets a warning."""
+
+import asyncio
+import copy
+import enum
+import io
+from collections import Counter, defaultdict, deque
+from dataclasses import dataclass, field
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import pytest
+from pydantic import BaseModel, SecretStr
+
+from taskquorum.testing import TaskEnvironment
+
+SHARED = []
+
+
+class Size(enum.Enum):
+    SMALL = 1
+
+
+class Place(NamedTuple):
+    row: int
+
+
+class Item(BaseModel):
+    name: str
+    count: int = 1
+
+
+@dataclass(slots=True)
+class Cart:
+    items: list = field(default_factory=lambda: [Item(name="tea"), Item(name="jam")])
+    notes: dict = field(default_factory=lambda: defaultdict(list, a=[1], b=[2]))
+    tags: set = field(default_factory=lambda: {"new"})
+    recent: deque = field(default_factory=lambda: deque([1, 2], 2))
+    other: Any = None
+
+
+def run(job):
+    task = TaskEnvironment(strict_replay=True)
+    return task.run(job), {one["code"] for one in task.warnings}
+
+
+def changed_by(change, make=Cart):
+    seen = []
+
+    async def job(ctx, _):
+        seen.append(cart := make())
+        with ctx.watching(cart=cart):
+            await ctx.step("change", lambda: change(cart) and None, match=None)
+        await ctx.sleep(60)
+
+    warnings = run(job)[1]
+    return *seen, warnings
+
+
+VALUES = [
+    1 << 70,
+    float("inf"),
+    b"\xff",
+    Decimal("1.10"),
+    Size.SMALL,
+    Place(2),
+    frozenset([(1, 2)]),
+    Counter("aa"),
+    {1: Item(name="x")},
+]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda cart: cart.items.append(Item(name="milk")),
+        lambda cart: cart.items.pop(0),
+        lambda cart: cart.items.clear(),
+        lambda cart: setattr(cart.items[1], "count", 3),
+        lambda cart: cart.notes["c"].append(datetime(2026, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))),
+        lambda cart: cart.notes.update(a=cart.notes.pop("a")),
+        lambda cart: cart.tags.symmetric_difference_update({"new", "old"}),
+        lambda cart: cart.recent.append(3),
+        lambda cart: setattr(cart, "other", copy.deepcopy(VALUES)),
+    ],
+)
+def test_a_change_is_repeated(change):
+    first, replayed, warnings = changed_by(change)
+    assert first == replayed and repr(first) == repr(replayed) != repr(Cart()) and not warnings
+
+
+def test_objects_keep_their_identity():
+    _, cart, warnings = changed_by(lambda cart: setattr(cart, "other", [cart.items[0], new := {}, new, cart]))
+    assert cart.other[0] is cart.items[0] and cart.other[1] is cart.other[2] and cart.other[3] is cart and not warnings
+
+
+@pytest.mark.parametrize("make", [io.StringIO, lambda: SecretStr("key"), lambda: "x" * 600_000])
+def test_a_value_that_cannot_be_stored_causes_a_warning(make):
+    assert changed_by(lambda cart: cart.items.append(make()))[2] == {"step_changes_input"}
+
+
+def test_a_change_inside_such_a_value_causes_a_warning():
+    assert changed_by(lambda cart: cart.other.write("a"), lambda: Cart(other=io.StringIO()))[2] == {"step_changes_input"}
+
+
+def test_a_global_value_is_not_changed_again():
+    assert changed_by(lambda cart: cart.append(1), lambda: SHARED) == ([1], [1], {"step_changes_input"})
+
+
+def test_a_value_that_differs_in_the_replay_is_not_overwritten():
+    starts = iter([1, 7])
+    _, replayed, warnings = changed_by(lambda cart: cart.update(n=cart["n"] + 1), lambda: {"n": next(starts)})
+    assert replayed == {"n": 7} and warnings == {"change_lost"}
+
+
+def test_a_failed_step_of_a_plain_function_keeps_its_change_to_a_captured_variable():
+    def job(ctx, _):
+        total = 0
+
+        def add():
+            nonlocal total
+            total += 1
+            raise ValueError
+
+        with ctx.watching(tool=add), pytest.raises(ValueError):
+            ctx.step("add", add, match=None)
+        ctx.sleep(60)
+        return total
+
+    assert run(job) == (1, set())
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_parallel_steps_and_the_code_between_them(asks):
+    seen = []
+
+    async def job(ctx, _):
+        log = []
+
+        async def add(name):
+            log.append(name)
+            await (ctx.ask("Sure?", name="sure") if asks and name == "a" else asyncio.sleep(0))
+
+        async def tool(name):
+            with ctx.watching(log=log):
+                await ctx.step("add", add, name, key=name, match=None)
+            log.append(name.upper())
+
+        await asyncio.gather(*map(tool, "abc"))
+        seen.append(log)
+        await ctx.sleep(60)
+
+    task = TaskEnvironment(strict_replay=True, answers={"sure": True})
+    task.run(job)
+    if asks:
+        assert {one["code"] for one in task.warnings} == {"change_lost"}
+    else:
+        assert seen[0] == seen[1] and sorted(seen[0]) == list("ABCabc") and not task.warnings
