@@ -1,4 +1,4 @@
-"""Identifies one run of a framework's agent within a task, and asks for the approval of its tool calls."""
+"""Identifies one run of a framework's agent within a task, and handles the approvals and errors of its tool calls."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Awaitable
 from typing import Any
 
-from taskquorum import Context, current
+from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed, current
 
 
 def begin_run(ctx: Context, agent_name: str, *inputs: Any, is_unique: bool = False) -> Awaitable[str]:
@@ -25,6 +25,12 @@ async def is_approved(ctx: Context, tool: str, arguments: str | None, key: str) 
     """Asks a person whether a tool may be called with these arguments."""
     prompt = f"May the agent call {tool} with the arguments {arguments or '{}'}?"
     return await ctx.ask(prompt, name=f"approve {tool}", schema={"type": "boolean"}, key=key) is True
+
+
+def stops_run(error: BaseException) -> bool:
+    """Returns whether a tool's error, such as a cancellation, must stop the run instead of being reported to the model."""
+    is_failed_child = isinstance(error, StepFailed) and error.child_id is not None
+    return isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child
 
 
 async def _new_id(agent_name: str, *_inputs: Any) -> str:

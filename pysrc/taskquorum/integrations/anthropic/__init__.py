@@ -11,6 +11,7 @@ import anthropic
 import anthropic.resources.messages
 
 from taskquorum.integrations.anthropic.messages import Messages
+from taskquorum.integrations.anthropic.tool_runner import record_tools
 from taskquorum.integrations.models import ModelCalls, ModelOptions, Price
 from taskquorum.integrations.models.clients import Library, wrap
 
@@ -25,7 +26,7 @@ def durable(client: C, **options: Unpack[ModelOptions]) -> C:
     """Returns a copy of the client whose model calls are steps inside a task.
 
     Each call waits for the quota and the budget, streams its text to watchers, and is not repeated in a replay. Outside a task,
-    the copy works like the original.
+    the copy works like the original. The tools that its `tool_runner` calls are steps too.
 
     Args:
         client: An `Anthropic` or `AsyncAnthropic` client.
@@ -34,4 +35,5 @@ def durable(client: C, **options: Unpack[ModelOptions]) -> C:
     Raises:
         TypeError: `client` is not a client of the `anthropic` package.
     """
+    record_tools()
     return wrap(client, _LIBRARY, ModelCalls(**options))

@@ -86,23 +86,23 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
         self, config: RunnableConfig, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
     ) -> RunnableConfig:
         """Saves a checkpoint, and returns the config that names it."""
-        return _config(*self._change_sync(partial(self._put, config, checkpoint, metadata, new_versions))["at"])
+        return _config(*self._change_sync(partial(self._put, config, checkpoint, metadata, new_versions), config)["at"])
 
     async def aput(
         self, config: RunnableConfig, checkpoint: Checkpoint, metadata: CheckpointMetadata, new_versions: ChannelVersions
     ) -> RunnableConfig:
         """Works like `put` in an async function."""
-        return _config(*(await self._change(partial(self._put, config, checkpoint, metadata, new_versions)))["at"])
+        return _config(*(await self._change(partial(self._put, config, checkpoint, metadata, new_versions), config))["at"])
 
     def put_writes(self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = "") -> None:
         """Saves a graph node's output, so that the node does not run again if the task stops before the next checkpoint."""
-        self._change_sync(partial(self._write, config, writes, task_id, task_path))
+        self._change_sync(partial(self._write, config, writes, task_id, task_path), config)
 
     async def aput_writes(
         self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
     ) -> None:
         """Works like `put_writes` in an async function."""
-        await self._change(partial(self._write, config, writes, task_id, task_path))
+        await self._change(partial(self._write, config, writes, task_id, task_path), config)
 
     def delete_thread(self, thread_id: str) -> None:
         """Deletes all checkpoints of a thread."""
@@ -122,11 +122,11 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Copies all checkpoints of a thread to another thread of the task."""
-        self._change_sync(lambda _: {"do": "copy", "source": str(source_thread_id), "target": str(target_thread_id)})
+        self._change_sync(partial(_copy, source_thread_id, target_thread_id))
 
     async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
         """Works like `copy_thread` in an async function."""
-        await self._change(lambda _: {"do": "copy", "source": str(source_thread_id), "target": str(target_thread_id)})
+        await self._change(partial(_copy, source_thread_id, target_thread_id))
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """Deletes the older checkpoints of these threads, or all of them if `strategy` is `"delete"`."""
@@ -145,7 +145,7 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
         return self._run.store if self._run else open_store_sync()
 
     def _get(self, store: Store, config: RunnableConfig) -> CheckpointTuple | None:
-        name, space = _thread_of(config)
+        name, space = _thread_of(store, config)
         with store.lock:
             if not (identity := get_checkpoint_id(config)):
                 return next((self._load(store, at, saved) for at, saved in store.newest_first(name, space)), None)
@@ -162,7 +162,11 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
     ) -> Iterator[CheckpointTuple]:
         named = (config or {}).get("configurable", {})
         with store.lock:
-            found = [*store.newest_first(str(named["thread_id"]) if "thread_id" in named else None, named.get("checkpoint_ns"))]
+            found = [
+                *store.newest_first(
+                    store.name_of(named["thread_id"]) if "thread_id" in named else None, named.get("checkpoint_ns")
+                )
+            ]
         if before and (end := get_checkpoint_id(before)):
             index = next((index for index, (at, _) in enumerate(found) if at[2] == end), None)
             found = [one for one in found if one[0][2] < end] if index is None else found[index + 1 :]
@@ -192,26 +196,26 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
 
     # ---- changes --------------------------------------------------------------------------------
 
-    async def _change(self, describe: Callable[[Store], Change]) -> Change:
+    async def _change(self, describe: Callable[[Store], Change], config: RunnableConfig | None = None) -> Change:
         """Applies a change to the checkpoints, and waits until it is saved.
 
         A change that is made outside a graph invocation gets a recorded id of its own, so that a replay does not make it twice.
         """
         identity, store = self._run or Run(await current().step("graph state", new_run_id), await open_store())
-        change = (None if self._run else store.reach(identity)) or store.change(identity, describe)
+        change = (None if self._run else store.reach(identity, _given_thread(config))) or store.change(identity, describe)
         await store.log.save()
         return change
 
-    def _change_sync(self, describe: Callable[[Store], Change]) -> Change:
+    def _change_sync(self, describe: Callable[[Store], Change], config: RunnableConfig | None = None) -> Change:
         identity, store = self._run or Run(blocking_context().step("graph state", new_run_id), open_store_sync())
-        change = (None if self._run else store.reach(identity)) or store.change(identity, describe)
+        change = (None if self._run else store.reach(identity, _given_thread(config))) or store.change(identity, describe)
         cast(Any, store.log).save()
         return change
 
     def _put(
         self, config: RunnableConfig, checkpoint: Checkpoint, metadata: CheckpointMetadata, changed: ChannelVersions, store: Store
     ) -> Change:
-        (name, space), parent, values = _thread_of(config), get_checkpoint_id(config), store.values
+        (name, space), parent, values = _thread_of(store, config), get_checkpoint_id(config), store.values
         earlier = store.threads[name].checkpoints.get((space, parent or "")) if name in store.threads else None
         kept = {} if earlier is None else {key: value for key, value in earlier.channels.items() if key not in changed}
         channels = [[key, kept.get(key) or values.add(value, self.serde)] for key, value in checkpoint["channel_values"].items()]
@@ -231,7 +235,7 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
         ]
         return {
             "do": "write",
-            "at": [*_thread_of(config), get_checkpoint_id(config)],
+            "at": [*_thread_of(store, config), get_checkpoint_id(config)],
             "task": task,
             "path": path,
             "writes": stored,
@@ -243,12 +247,14 @@ class TaskCheckpointer(BaseCheckpointSaver[int]):
 
     def _prune(self, thread_ids: Sequence[str], strategy: str, store: Store) -> Change:
         if strategy == "delete":
-            return {"do": "delete", "threads": [*map(str, thread_ids)], "checkpoints": []}
+            return {"do": "delete", "threads": [*map(store.name_of, thread_ids)], "checkpoints": []}
         if strategy != "keep_latest":
             raise ValueError(f"strategy must be 'keep_latest' or 'delete', got {strategy!r}")
         older = []
         needed: dict[tuple[str, str], str | None] = {}
-        for at, saved in (one for name in dict.fromkeys(map(str, thread_ids)) for one in store.newest_first(name, None)):
+        for at, saved in (
+            one for name in dict.fromkeys(map(store.name_of, thread_ids)) for one in store.newest_first(name, None)
+        ):
             if needed.setdefault(at[:2], at[2]) != at[2]:
                 older.append([*at])
             elif self._metadata(store, saved).get("counters_since_delta_snapshot"):
@@ -283,8 +289,16 @@ def new_run_id(*_identity: Any) -> str:
     return uuid.uuid4().hex[:16]
 
 
-def _thread_of(config: RunnableConfig) -> tuple[str, str]:
-    return str(config["configurable"]["thread_id"]), config["configurable"].get("checkpoint_ns") or ""
+def _thread_of(store: Store, config: RunnableConfig) -> tuple[str, str]:
+    return store.name_of(config["configurable"]["thread_id"]), config["configurable"].get("checkpoint_ns") or ""
+
+
+def _given_thread(config: RunnableConfig | None) -> object:
+    return None if config is None else config["configurable"]["thread_id"]
+
+
+def _copy(source: str, target: str, store: Store) -> Change:
+    return {"do": "copy", "source": store.name_of(source), "target": store.name_of(target)}
 
 
 def _config(thread: str, namespace: str, identity: str) -> RunnableConfig:

@@ -11,6 +11,7 @@ from langchain_core.messages import BaseMessage
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import ensure_config
 from langgraph.checkpoint.base import BaseCheckpointSaver
+from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.pregel import Pregel
 from langgraph.types import Command
 
@@ -77,7 +78,7 @@ class _Durable:
             return
         ctx, store = blocking_context(), open_store_sync()
         _check_supported(self, options)
-        call = _Call(ctx, Run(ctx.step("graph", new_run_id, _identity(input)), store), self, config)
+        call = _Call(ctx, Run(ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
         while True:
             if is_resumed:
@@ -111,7 +112,7 @@ class _Durable:
             return
         ctx, store = current(), await open_store()
         _check_supported(self, options)
-        call = _Call(ctx, Run(await ctx.step("graph", new_run_id, _identity(input)), store), self, config)
+        call = _Call(ctx, Run(await ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
         while True:
             if is_resumed:
@@ -146,14 +147,19 @@ class _Call:
         place: Returns the name of the current execution of a node.
     """
 
-    def __init__(self, ctx: Context, run: Run, graph: Any, config: RunnableConfig | None) -> None:
+    def __init__(self, ctx: Context, run: Run, graph: Any, config: RunnableConfig | None, context: Any) -> None:
         self._ctx, self.run = ctx, run
         thread = (graph.config or {}).get("configurable", {}).get("thread_id", run.id)
         named = {"thread_id": thread, **(config or {}).get("configurable", {})}
+        run.store.reach(run.id, named["thread_id"])
+        if named["thread_id"] != run.id:
+            _check_own_threads(ctx, vars(graph)["checkpointer"], named["thread_id"])
+        if (recorded := run.store.name_of(named["thread_id"])) != str(named["thread_id"]):
+            named["thread_id"] = recorded
         self.first: RunnableConfig = {**(config or {}), "configurable": named}
         self.newest: RunnableConfig = {**self.first, "configurable": {k: v for k, v in named.items() if k != "checkpoint_id"}}
         self.place = Places(run.id, functools.partial(separate_steps, ctx, run))
-        run.store.reach(run.id)
+        self._context, self._context_before = context, _shown(context)
 
     def resume(self, answers: dict[str, Any]) -> Command[Any]:
         """Returns the input that continues the graph with these answers, which are given by the ids of their interrupts."""
@@ -175,6 +181,11 @@ class _Call:
         finally:
             running.set(outer)
             observer.set(outer_place)
+            if _shown(self._context) != self._context_before:
+                self._ctx.warn_of_lost_state(
+                    "a node or tool has changed the graph's context. A resumed graph skips finished nodes, so that change is "
+                    "lost. Keep the value in the graph's state instead."
+                )
 
 
 @functools.cache
@@ -197,6 +208,19 @@ def _identity(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _identity(item) for key, item in value.items()}
     return [_identity(item) for item in value] if isinstance(value, list | tuple) else value
+
+
+def _shown(context: Any) -> str:
+    return repr(getattr(context, "__dict__", context))
+
+
+def _check_own_threads(ctx: Context, own: object, thread: Any) -> None:
+    """Warns if the caller may expect to continue a thread of the checkpointer that the graph was compiled with."""
+    if any(own.storage.get(thread, {}).values()) if isinstance(own, InMemorySaver) else isinstance(own, BaseCheckpointSaver):
+        ctx.warn_of_lost_state(
+            f"inside a task, the graph neither reads nor writes the threads of its {type(own).__name__}. Pass the earlier "
+            "messages as the graph's input, and leave out thread_id or the checkpointer."
+        )
 
 
 def _check_supported(graph: Any, options: dict[str, Any]) -> None:

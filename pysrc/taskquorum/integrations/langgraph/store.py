@@ -58,12 +58,15 @@ class Store:
         self._last: dict[str, Change] = {}
         self._started: set[str] = set()
         self._tables: dict[tuple[str, str], dict[str, Any]] = {}
+        self._aliases: dict[str, str] = {}
+        self._recorded_threads: set[str] = set()
         for record in log.earlier:
             if record["version"] != VERSION:
                 reason = f"the task's checkpoints have the format {record['version']}, but this agent reads only {VERSION}"
                 raise TaskFailed("checkpoint_format", f"{reason}. Upgrade this agent.")
             self.values.nodes.update(record["values"])
             self._unreached[record["run"]].append(record["change"])
+            self._recorded_threads.update(record["change"].get("at", ())[:1])
 
     @classmethod
     def of(cls, log: StateLog) -> Store:
@@ -71,12 +74,22 @@ class Store:
         store: Store = log.shared.get("store") or log.shared.setdefault("store", cls(log))
         return store
 
-    def reach(self, run: str) -> Change | None:
-        """Applies the changes that earlier attempts made in this run, and returns the run's last change, if there is one."""
+    def reach(self, run: str, thread: object = None) -> Change | None:
+        """Applies the changes that earlier attempts made in this run, and returns the run's last change, if there is one.
+
+        If no earlier attempt has used `thread`, as with a random id, it becomes another name of the run's recorded thread.
+        """
         with self.lock:
+            recorded = next((one["at"][0] for one in self._unreached.get(run, ()) if "at" in one), None)
+            if thread is not None and recorded is not None and str(thread) not in self._recorded_threads:
+                self._aliases.setdefault(str(thread), recorded)
             for change in self._unreached.pop(run, ()):
                 self._apply(run, change)
             return self._last.get(run)
+
+    def name_of(self, thread: object) -> str:
+        """Returns the name under which the checkpoints of a thread are stored."""
+        return self._aliases.get(str(thread), str(thread))
 
     def has_checkpoint(self, run: str) -> bool:
         """Returns whether the run has saved a checkpoint, which then includes its input."""

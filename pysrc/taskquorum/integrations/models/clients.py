@@ -65,6 +65,10 @@ def wrap(client: C, library: Library, calls: ModelCalls) -> C:
     return cast(C, wrapped)
 
 
+def is_durable(client: object) -> bool:
+    return isinstance(client, _Client)
+
+
 class _Client:
     _original_class: ClassVar[Any]
     _library: ClassVar[Library]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import functools
 from typing import Any, cast
 
 from agents import (
@@ -30,6 +29,7 @@ from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls
 from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
+from taskquorum.integrations.openai_agents.sessions import RecordedSession
 from taskquorum.integrations.openai_agents.tools import recorded_tool
 
 _ORIGINAL = "_taskquorum_original"
@@ -77,13 +77,13 @@ class DurableRun:
         if isinstance(config.model, Model):
             config.model = self.model(config.model)
         self.options: RunOptions[Any] = {**options, "run_config": config}
-        if (session := options.get("session")) is not None:
-            self.options["session"] = cast(Session, _RecordedSession(ctx, self, session))
 
         context = options.get("context")
         context = context.context if isinstance(context, RunContextWrapper) else context
         # `run_streamed` is not async and cannot await the run's id. The id is therefore a future, which each step awaits.
         self.id = asyncio.ensure_future(begin_run(ctx, agent.name, given, context, is_unique=is_streamed))
+        if (session := options.get("session")) is not None:
+            self.options["session"] = cast(Session, RecordedSession(ctx, self.id, session))
 
     @property
     def options_to_resume(self) -> RunOptions[Any]:
@@ -153,33 +153,6 @@ class _Provider(ModelProvider):
 
     def get_model(self, model_name: str | None) -> Model:
         return self._run.model(self._provider.get_model(model_name))
-
-
-class _RecordedSession:
-    """Wraps an Agents SDK session so that its reads and writes are steps.
-
-    Without this, a replay would read the messages that the earlier attempt added to the session, and would add them a second
-    time.
-    """
-
-    def __init__(self, ctx: Context, run: DurableRun, session: Session) -> None:
-        self._ctx, self._run, self._session = ctx, run, session
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type[Session]:  # type: ignore[override]
-        return type(self._session)
-
-    def __getattr__(self, name: str) -> Any:
-        method = getattr(self._session, name)
-        if name not in ("get_items", "add_items", "pop_item", "clear_session", "run_compaction"):
-            return method
-
-        @functools.wraps(method)
-        async def recorded(*arguments: Any, **keywords: Any) -> Any:
-            key = await asyncio.shield(self._run.id)
-            return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=None)
-
-        return recorded
 
 
 def _original(value: Any) -> Any:

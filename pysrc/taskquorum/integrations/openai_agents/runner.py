@@ -10,10 +10,10 @@ from agents import Agent, RunResult, RunResultStreaming, RunState, StreamEvent, 
 from agents.run import AgentRunner, RunOptions, get_default_agent_runner, set_default_agent_runner
 
 from taskquorum import current_or_none
+from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models import ModelCalls, ModelOptions
 from taskquorum.integrations.openai_agents.reader import Mode
 from taskquorum.integrations.openai_agents.run import DurableRun
-from taskquorum.integrations.openai_agents.tools import stops_run
 
 Input = str | list[TResponseInputItem] | RunState[Any]
 

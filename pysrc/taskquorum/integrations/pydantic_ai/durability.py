@@ -23,11 +23,14 @@ from pydantic_ai.durable_exec import (
 )
 from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, UserPromptPart
 from pydantic_ai.models import Model
+from pydantic_ai.output import OutputContext
 
 from taskquorum import Suspended, TaskFailed, current, current_or_none
 from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls, ModelOptions
+from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.pydantic_ai.operations import StepBackend
+from taskquorum.integrations.pydantic_ai.run_state import call_output_function
 
 
 def _not_json(error: Exception) -> BaseException:
@@ -106,6 +109,13 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
         run_id = await begin_run(task, self.name, ctx.prompt, history, ctx.deps)
         with task.scope(run_id), task.enforce_budget(), replay_scope():
             return await super().wrap_run(ctx, handler=handler)
+
+    async def wrap_output_process(
+        self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any, handler: Callable[[Any], Awaitable[Any]]
+    ) -> Any:
+        if not self.in_durable_context or not output_context.has_function or ctx.partial_output or continues_old_run():
+            return await handler(output)
+        return await call_output_function(ctx, f"{self.name}.output", lambda: handler(output))
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[Any], *, requests: DeferredToolRequests

@@ -1,0 +1,97 @@
+"""Runs the tools of Anthropic's `tool_runner` as steps, if the runner belongs to a durable client.
+
+The library has no hook around a tool call, so this module wraps two private methods of its runners.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import types
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from anthropic.lib.tools import _beta_runner
+
+from taskquorum import current, current_or_none, step
+from taskquorum.integrations.agent_runs import stops_run
+from taskquorum.integrations.models.calls import continues_old_run
+from taskquorum.integrations.models.clients import is_durable
+
+
+@functools.cache
+def record_tools() -> None:
+    """Wraps the runners' methods. Raises AttributeError if this version of the library lacks one."""
+    for runner, wrap in ((_beta_runner.BaseSyncToolRunner, _blocking), (_beta_runner.BaseAsyncToolRunner, _awaiting)):
+        for name in ("_run_tool", "_run_toolset_member"):
+            setattr(runner, name, wrap(getattr(runner, name)))
+
+
+class _ToolCall:
+    """One call of a tool, or of a member of a toolset."""
+
+    def __init__(self, *arguments: Any) -> None:
+        self._use, self._tool = arguments[-1], arguments[0] if len(arguments) > 1 else None
+        self._stop: Exception | None = None
+
+    def as_step(self, function: Callable[[Any], Any]) -> Any:
+        with current().watching(tool=getattr(self._tool, "func", None)):
+            return step(f"tool.{self._use.name}", key=lambda _: self._use.id, match=None)(function)(self._use.input)
+
+    def arguments(self, call: Callable[[Any], Any]) -> tuple[Any, ...]:
+        return (self._use,) if self._tool is None else (types.SimpleNamespace(name=self._tool.name, call=call), self._use)
+
+    def call(self, given: Any) -> Any:
+        with self._noting_stop():
+            return self._tool.call(given)
+        return ""
+
+    async def call_async(self, given: Any) -> Any:
+        with self._noting_stop():
+            return await self._tool.call(given)
+        return ""
+
+    def checked(self, result: Any) -> Any:
+        if self._stop is not None:
+            raise self._stop
+        return result
+
+    @contextlib.contextmanager
+    def _noting_stop(self) -> Iterator[None]:
+        """Keeps an error such as a cancellation from the runner, which would report it to the model and carry on."""
+        try:
+            yield
+        except Exception as error:
+            if not stops_run(error):
+                raise
+            self._stop = error
+
+
+def _is_recorded(runner: Any) -> bool:
+    return current_or_none() is not None and is_durable(runner._client) and not continues_old_run()
+
+
+def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
+    def run_tool(runner: Any, *arguments: Any) -> Any:
+        if not _is_recorded(runner):
+            return method(runner, *arguments)
+        call = _ToolCall(*arguments)
+        with current().enforce_budget():
+            return call.as_step(lambda arguments: call.checked(method(runner, *call.arguments(call.call))))
+
+    return run_tool
+
+
+def _awaiting(method: Callable[..., Any]) -> Callable[..., Any]:
+    async def run_tool(runner: Any, *arguments: Any) -> Any:
+        if not _is_recorded(runner):
+            return await method(runner, *arguments)
+        call = _ToolCall(*arguments)
+
+        async def run(arguments: Any) -> Any:
+            return call.checked(await method(runner, *call.arguments(call.call_async)))
+
+        with current().enforce_budget():
+            return await call.as_step(run)
+
+    return run_tool

@@ -1,0 +1,69 @@
+"""Runs tools and output functions as steps in such a way that a replay sees the same `deps`, usage and output."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from pydantic_ai import ModelRetry, RunContext
+from pydantic_ai.durable_exec import durable_unit_scope
+from pydantic_ai.exceptions import ToolRetryError
+from pydantic_ai.usage import RunUsage
+from pydantic_core import to_jsonable_python
+
+from taskquorum import current
+
+
+async def call_tool(run: RunContext[Any], name: str, key: str | None, call: Callable[[RunContext[Any]], Awaitable[Any]]) -> Any:
+    """Runs a tool with a copy of the run's usage, and then adds to the run what the tool's own agents have used.
+
+    With one shared counter, a replay could not tell which of several parallel tools has used how much.
+    """
+    added: list[RunUsage] = []
+
+    async def run_step() -> Any:
+        before, own = copy.deepcopy(run.usage), copy.deepcopy(run.usage)
+        try:
+            return await call(dataclasses.replace(run, usage=own))
+        finally:
+            added.extend([own - before] if own != before else [])
+
+    with current().watching(deps=run.deps, usage=added):
+        step = current().step(name, run_step, key=key, match=None)
+    try:
+        return await step
+    finally:
+        for usage in added:
+            run.usage.incr(usage)
+
+
+async def call_output_function(run: RunContext[Any], name: str, call: Callable[[], Awaitable[Any]]) -> Any:
+    """Runs an output function. Its value can be of any class, so it is kept as a change to a watched dictionary."""
+    outcome: dict[str, Any] = {}
+
+    async def run_step() -> dict[str, Any]:
+        try:
+            with durable_unit_scope():
+                value = await call()
+        except ModelRetry as retry:
+            return {"retry": retry.message}
+        except ToolRetryError as retry:
+            outcome["retry"] = retry.tool_retry
+            return {}
+        if repr(plain := to_jsonable_python(value, bytes_mode="base64", fallback=repr)) == repr(value):
+            return {"value": plain}
+        outcome["value"] = value
+        return {}
+
+    with current().watching(deps=run.deps, usage=run.usage, output=outcome):
+        step = current().step(name, run_step, key=f"{run.run_step}/{run.tool_call_id or ''}", match=None)
+    record = await step
+    if not record and not outcome:  # The value could not be stored, and the task has a warning that says so.
+        return await call()
+    if "retry" in record:
+        raise ModelRetry(record["retry"])
+    if "retry" in outcome:
+        raise ToolRetryError(outcome["retry"])
+    return (record or outcome)["value"]
