@@ -14,6 +14,8 @@ from taskquorum.testing import LocalCluster
 from tests.integrations.fake_provider import FakeProvider
 from tests.support.cluster import LONG_LEASE_S
 
+os.environ["LITELLM_LOCAL_MODEL_COST_MAP"] = "True"  # Otherwise importing LiteLLM downloads its prices.
+
 
 @pytest.fixture(scope="module", autouse=True)
 def only_loopback() -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""A model provider on loopback that speaks OpenAI's chat completions, responses and embeddings, and Anthropic's messages.
+"""A model provider on loopback that speaks the APIs of OpenAI, Anthropic and Gemini.
 
 Its replies depend only on the request, so an agent that is killed and replayed gets the same conversation:
 
@@ -34,6 +34,7 @@ PRICES = {
     "gpt-4o-mini": ("0.15", "0.075", "0.6"),
     "gpt-4o": ("2.5", "1.25", "10"),
     "claude-haiku-4-5": ("1", "0.1", "5"),
+    "gemini-2.5-flash": ("0.3", "0.03", "2.5"),
     "text-embedding-3-small": ("0.02", "0.02", "0"),
 }
 """The published prices of a million input, cached and output tokens, in US dollars. Other models are free."""
@@ -51,7 +52,7 @@ class Request:
     """One request, and what the provider charged for it. `money` is in millionths of a dollar, rounded up."""
 
     api: str
-    """`"chat"`, `"responses"`, `"messages"` or `"embeddings"`."""
+    """`"chat"`, `"responses"`, `"messages"`, `"gemini"` or `"embeddings"`."""
     body: dict[str, Any]
     at: float = field(default_factory=time.monotonic)
     id: str = ""
@@ -165,7 +166,7 @@ class FakeProvider:
 
 def charge(request: Request, reply: Reply) -> Tokens:
     """Counts four bytes as a token. From the second turn on, half of the input comes from the cache."""
-    prompt = len(json.dumps(request.body.get("messages") or request.body.get("input"))) // 4 + 1
+    prompt = len(json.dumps(request.body.get("messages") or request.body.get("input") or request.body.get("contents"))) // 4 + 1
     output = 0 if request.api == "embeddings" else len(reply.text.split()) + 10 * len(reply.tool_calls)
     tokens = Tokens(prompt, prompt // 2 if request.turn else 0, reply.tokens or output)
     prices = PRICES.get(request.body.get("model", ""), ("0", "0", "0"))
@@ -198,6 +199,9 @@ class _Handler(BaseHTTPRequestHandler):
             raise ConnectionResetError
         api = self.path.partition("?")[0].rpartition("/")[2].replace("completions", "chat")
         request = Request(api, json.loads(raw))
+        if api.endswith("enerateContent"):
+            request.body |= {"model": api.partition(":")[0], "stream": ":stream" in api}
+            request.api = api = "gemini"
         fault, retry_after_ms = provider.receive(request)
         if fault not in (200, "cut_off"):
             return self._refuse(request, fault, retry_after_ms)

@@ -165,5 +165,18 @@ def embeddings(id: str, body: Json, reply: Reply, tokens: Tokens, turn: int) -> 
     return {"object": "list", "model": body["model"], "data": data, "usage": usage}
 
 
-RESPONSES = {"chat": chat, "responses": responses, "messages": messages, "embeddings": embeddings}
-EVENTS = {"chat": chat_events, "responses": responses_events, "messages": messages_events}
+def gemini(_id, body, reply, tokens, _turn):
+    usage = {"promptTokenCount": tokens.input, "candidatesTokenCount": tokens.output}
+    candidate = {"content": {"role": "model", "parts": [{"text": reply.text}]}, "finishReason": "STOP"}
+    return {"candidates": [candidate], "usageMetadata": usage, "modelVersion": body["model"]}
+
+
+def gemini_events(response, _body):
+    part = response["candidates"][0]["content"]["parts"][0]
+    *words, part["text"] = part["text"].split(" ")
+    yield from ({"candidates": [{"content": {"role": "model", "parts": [{"text": f"{word} "}]}}]} for word in words)
+    yield response
+
+
+RESPONSES = {"gemini": gemini, "chat": chat, "responses": responses, "messages": messages, "embeddings": embeddings}
+EVENTS = {"gemini": gemini_events, "chat": chat_events, "responses": responses_events, "messages": messages_events}

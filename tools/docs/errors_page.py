@@ -442,8 +442,8 @@ WARNINGS_INTRODUCTION: Final = (
 )
 WARNINGS: Final = {
     "change_lost": (
-        "A step ran with a value that lacks the change of an earlier step, which a replay had skipped. Return the new value from "
-        "the earlier step. With `fail_on_warnings`, this fails the task."
+        "A value, a session or a graph's thread lacks an earlier change, usually because a replay has skipped the step that made "
+        "it. The message has the remedy. With `fail_on_warnings`, this fails the task."
     ),
     "checkpoint_kept": (
         "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
@@ -465,7 +465,7 @@ WARNINGS: Final = {
         "budget. The guide to budgets lists these cases."
     ),
     "model_call_not_recorded": (
-        "A model request was sent outside every step. It was charged, but a replay sends it again. Make its client durable."
+        "A model request was sent outside every step. A replay sends it again. Call `record_model_calls`."
     ),
     "usage_unknown": "A provider has reported usage that has no known price. Upgrade genai-prices, or use `ctx.add_cost`.",
     "cost_repeated": (

@@ -103,7 +103,7 @@ def set_part(value: Any, key: Any, part: Any) -> None:
         value.add(key)
     elif isinstance(value, types.FunctionType):
         cells_of(value)[key].cell_contents = part
-    elif key in _all_slots(type(value)):
+    elif key in _all_slots(value.__class__):
         object.__setattr__(value, key, part)
     else:
         vars(value)[key] = part

@@ -21,7 +21,16 @@ PAUSE_MS_MAX: Final = 86_400_000
 RETRY_AFTER_MS_MAX: Final = 120_000
 """The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
 
-_CLIENT_PACKAGES: Final = ("openai.", "anthropic.", "google.genai.", "litellm.", "groq.", "mistralai.", "cohere.")
+_CLIENT_PACKAGES: Final = (
+    "openai.",
+    "anthropic.",
+    "google.genai.",
+    "litellm.",
+    "groq.",
+    "mistralai.",
+    "cohere.",
+    "taskquorum.integrations.models.recording.",
+)
 _BEDROCK_OPERATIONS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _BEDROCK_STATUSES: Final = {"throttlingexception": 429, "serviceunavailableexception": 503, "modelnotreadyexception": 503}
 _PASSING_STATUSES: Final = (408, 409, 424, 429)

@@ -5,10 +5,9 @@ The library has no hook around a tool call, so this module wraps two private met
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import types
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from anthropic.lib.tools import _beta_runner
@@ -31,7 +30,8 @@ class _ToolCall:
     """One call of a tool, or of a member of a toolset."""
 
     def __init__(self, *arguments: Any) -> None:
-        self._use, self._tool = arguments[-1], arguments[0] if len(arguments) > 1 else None
+        self._use = arguments[-1]
+        self._tool: Any = arguments[0] if len(arguments) > 1 else None
         self._stop: Exception | None = None
 
     def as_step(self, function: Callable[[Any], Any]) -> Any:
@@ -42,29 +42,28 @@ class _ToolCall:
         return (self._use,) if self._tool is None else (types.SimpleNamespace(name=self._tool.name, call=call), self._use)
 
     def call(self, given: Any) -> Any:
-        with self._noting_stop():
+        try:
             return self._tool.call(given)
-        return ""
+        except Exception as error:  # noqa: BLE001 — it is raised again.
+            return self._hold_back(error)
 
     async def call_async(self, given: Any) -> Any:
-        with self._noting_stop():
+        try:
             return await self._tool.call(given)
-        return ""
+        except Exception as error:  # noqa: BLE001 — it is raised again.
+            return self._hold_back(error)
 
     def checked(self, result: Any) -> Any:
         if self._stop is not None:
             raise self._stop
         return result
 
-    @contextlib.contextmanager
-    def _noting_stop(self) -> Iterator[None]:
+    def _hold_back(self, error: Exception) -> str:
         """Keeps an error such as a cancellation from the runner, which would report it to the model and carry on."""
-        try:
-            yield
-        except Exception as error:
-            if not stops_run(error):
-                raise
-            self._stop = error
+        if not stops_run(error):
+            raise error
+        self._stop = error
+        return ""
 
 
 def _is_recorded(runner: Any) -> bool:

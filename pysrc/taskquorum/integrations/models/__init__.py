@@ -8,6 +8,7 @@ from taskquorum.integrations.models.calls import (
     without_retries,
 )
 from taskquorum.integrations.models.prices import Price
+from taskquorum.integrations.models.recording import record_model_calls
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec
@@ -24,5 +25,6 @@ __all__ = [
     "SyncModelStream",
     "Usage",
     "is_inside_model_call",
+    "record_model_calls",
     "without_retries",
 ]

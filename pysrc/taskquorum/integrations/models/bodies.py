@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from taskquorum.agent.steps.error_keys import KeyMask
 from taskquorum.integrations.models.records import ModelResult
@@ -77,11 +77,13 @@ class SyncBody:
 
 def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) -> Any:
     """Returns a response of `httpx` or `httpx2` with this body."""
-    body.__class__ = _joined(type(body), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream)
+    body.__class__ = _joined(
+        cast(type, type(body)), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream
+    )
     headers = {**((body.first and body.first.headers) or {}), "content-type": "text/event-stream"}
     return library.Response(200, headers=library.Headers(headers, "utf-8"), stream=body, request=request)
 
 
 @functools.cache
-def _joined(body: type, stream: type) -> Any:
+def _joined(body: Any, stream: type) -> Any:
     return type(body.__name__, (body, stream), {})

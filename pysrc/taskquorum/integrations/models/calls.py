@@ -18,12 +18,11 @@ from taskquorum.agent.model_costs import replay_of
 from taskquorum.agent.steps import provider_errors
 from taskquorum.agent.steps.call import Default, ModelWork, Preview
 from taskquorum.common.json_values import decode
-from taskquorum.integrations.models import http_hook
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
-from taskquorum.integrations.models.requests import current_meter, handler_for, own_prices
+from taskquorum.integrations.models.requests import current_meter, install_hooks, own_prices
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec
 
@@ -87,7 +86,7 @@ class ModelCalls:
         # The first lookup loads the price list. That takes long enough to stall an agent's event loop.
         cost_of(Usage(), ModelRequest("gpt-4o", None), None, {}, LISTED_CURRENCY)
         own_prices.update(self.prices)
-        http_hook.install(handler_for)
+        install_hooks()
 
     def run(
         self,
@@ -430,9 +429,13 @@ class _ThreadWork(_BlockingWork):
         return await run_in_thread(self._send)
 
 
+class BlockingCallError(RuntimeError):
+    """A blocking client was used in an async task function."""
+
+
 def _check_may_block() -> None:
     if current().is_on_event_loop:
-        raise RuntimeError(
+        raise BlockingCallError(
             "a blocking model call cannot be made from an async task function, because it would block the agent's event loop. "
             "Use the async client, or make the task function a plain function."
         )

@@ -7,11 +7,12 @@ response, and returns the response for the caller.
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import functools
 import importlib
 import json
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
-from typing import Any
+from typing import Any, Final, Protocol
 
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange
@@ -20,21 +21,37 @@ Handling = Generator[tuple[Any, bool], Any, Any]
 """Each yielded request comes with a flag, which is true if the whole response is needed even for a streaming caller."""
 
 
+class Recorder(Protocol):
+    """Takes a request over. It gets the HTTP library, and a function that sends the request through the hook again."""
+
+    def run_sync(self, library: Any, send: Callable[[], Any]) -> Any: ...
+    async def run(self, library: Any, send: Callable[[], Any]) -> Any: ...
+
+
+is_sending: Final = contextvars.ContextVar("taskquorum_hooked_request", default=False)
+"""True while an async client sends a request that the hook has seen. Its transport may use another HTTP library."""
+
+
 @functools.cache
-def install(handler_for: Callable[[Any], Handling | None]) -> None:
+def install(handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
     """Wraps the clients' public `send` method. A request for which `handler_for` returns None is sent as usual."""
     for name in ("httpx", "httpx2"):
         with contextlib.suppress(ImportError):
             _wrap(importlib.import_module(name), handler_for)
 
 
-def _wrap(library: Any, handler_for: Callable[[Any], Handling | None]) -> None:
+def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
     send, send_async = library.Client.send, library.AsyncClient.send
 
     @functools.wraps(send)
     def blocking(self: Any, request: Any, **options: Any) -> Any:
         if (handling := handler_for(request)) is None:
             return send(self, request, **options)
+        if not isinstance(handling, Generator):
+            recorded = handling.run_sync(library, lambda: blocking(self, request, **options | {"stream": True}))
+            if not options.get("stream"):
+                recorded.read()
+            return recorded
         response = None
         while True:
             try:
@@ -49,13 +66,22 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | None]) -> None:
     async def awaiting(self: Any, request: Any, **options: Any) -> Any:
         if (handling := handler_for(request)) is None:
             return await send_async(self, request, **options)
+        if not isinstance(handling, Generator):
+            recorded = await handling.run(library, lambda: awaiting(self, request, **options | {"stream": True}))
+            if not options.get("stream"):
+                await recorded.aread()
+            return recorded
         response = None
         while True:
             try:
                 request, is_whole = handling.send(response)
             except StopIteration as end:
                 return end.value
-            response = await send_async(self, request, **options)
+            token = is_sending.set(True)
+            try:
+                response = await send_async(self, request, **options)
+            finally:
+                is_sending.reset(token)
             if is_whole or response.is_client_error:
                 await response.aread()
 

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import re
+from collections.abc import Callable
 from typing import Any, Final
+
+import aiohttp
 
 from taskquorum import Context, current_or_none
 from taskquorum.agent import model_costs
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
 from taskquorum.integrations.models.exchanges import Exchange, api_of, parsed
-from taskquorum.integrations.models.http_hook import Handling, follow
+from taskquorum.integrations.models.http_hook import Handling, Recorder, follow, install, is_sending
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest
@@ -21,11 +25,30 @@ from taskquorum.integrations.models.usage import Reading
 current_meter: Final[contextvars.ContextVar[Meter | None]] = contextvars.ContextVar("taskquorum_model_call", default=None)
 own_prices: Final[dict[str, Price]] = {}
 """The prices that any integration of this process was given. They apply to requests outside recorded model calls."""
+recorders: Final[list[Callable[[Context, Any, Exchange], Recorder]]] = []
+"""The last one, if there is any, turns the requests outside recorded model calls into steps."""
 
 _JOB: Final = re.compile(r"/responses/(?!input_tokens$)[^/]+(?:/cancel)?$")
 
 
-def handler_for(request: Any) -> Handling | None:
+@functools.cache
+def install_hooks() -> None:
+    install(handler_for)
+    send = aiohttp.ClientSession.request
+
+    @functools.wraps(send)
+    def request(self: Any, method: str, url: Any, **options: Any) -> Any:
+        # Google's async client prefers aiohttp, which is always installed with this package.
+        is_unseen = (ctx := current_or_none()) is not None and current_meter.get() is None and not is_sending.get()
+        if ctx is not None and is_unseen and api_of(str(url).partition("?")[0]) == "gemini":
+            reason = "a request to Gemini was sent through aiohttp, so it is not charged"
+            model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Call record_model_calls() when the agent starts.")
+        return send(self, method, url, **options)
+
+    aiohttp.ClientSession.request = request  # type: ignore[method-assign]
+
+
+def handler_for(request: Any) -> Handling | Recorder | None:
     if (ctx := current_or_none()) is None:
         return None
     meter, path = current_meter.get(), request.url.path
@@ -34,6 +57,8 @@ def handler_for(request: Any) -> Handling | None:
             exchange = Exchange(api, str(request.url), parsed(request.content))
             if meter is not None and exchange.body:
                 return meter.handle(request, exchange)
+            if recorders and exchange.model:
+                return recorders[-1](ctx, request, exchange)
             return _observe(ctx, request, exchange) if exchange.model else None
     elif meter is None and _JOB.search(path):
         return _observe(ctx, request, Exchange("responses", str(request.url), {}))
@@ -62,4 +87,4 @@ def _charge(ctx: Context, exchange: Exchange) -> None:
         model_costs.charge_job(ctx, str(exchange.response.get("id")), cost)
     elif not model_costs.charge_observed(ctx, cost):
         reason = f"a request to {request.model!r} was sent outside every step, so a replay sends it and pays for it again"
-        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Make its client durable, or move the request into a step.")
+        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Call record_model_calls() when the agent starts.")

@@ -1,0 +1,189 @@
+"""Records the model requests of any library as steps, at the level of HTTP."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import json
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import Any, Unpack
+
+from taskquorum import Context, TaskFailed, current_or_none
+from taskquorum.agent.callers import call_on
+from taskquorum.agent.model_costs import replay_of
+from taskquorum.agent.steps.error_keys import KeyMask
+from taskquorum.integrations.models import estimates, requests
+from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
+from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions
+from taskquorum.integrations.models.endpoints import Json
+from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.records import ModelRequest, ModelResult
+
+
+def record_model_calls(**options: Unpack[ModelOptions]) -> None:
+    """Makes each model request that a task sends through `httpx` a step with a quota and a budget, whichever library sends it.
+
+    The setting applies to the whole process, and a second call replaces the options of the first. Durable clients and framework
+    adapters keep their own options. The tools that a library calls do not become steps.
+
+    Args:
+        **options: The arguments of `ModelCalls`. `retry` defaults to 1, because the library's own retries stay on.
+    """
+    options.setdefault("retry", 1)
+    requests.recorders[:] = [functools.partial(_Recording, ModelCalls(**options))]
+    _send_gemini_through_httpx()
+
+
+@functools.cache
+def _send_gemini_through_httpx() -> None:
+    # If a later version lacks this private method, its requests through aiohttp cause a warning.
+    with contextlib.suppress(ImportError, AttributeError):
+        client = importlib.import_module("google.genai._api_client").BaseApiClient
+        uses_aiohttp = client._use_aiohttp
+        client._use_aiohttp = lambda self: not (requests.recorders and current_or_none()) and uses_aiohttp(self)
+
+
+class ProviderError(Exception):
+    """The error of a step whose request got an error status. The library receives it as a response again."""
+
+    def __init__(self, status_code: int, headers: dict[str, str], body: str) -> None:
+        super().__init__(f"the provider has responded with the status {status_code}: {body[:500]}")
+        self.status_code, self.headers, self.body = status_code, headers, body
+
+
+class _Recording:
+    """One request. The step's function sends it through the hook again, which then limits and charges it."""
+
+    def __init__(self, calls: ModelCalls, ctx: Context, request: Any, exchange: Exchange) -> None:
+        self._calls, self._ctx, self._http, self._exchange = calls, ctx, request, exchange
+        api, body = exchange.api, exchange.body
+        self._is_stream = bool(body.get("stream")) or request.url.params.get("alt") == "sse"
+        limit = estimates.output_limit(api, body) * estimates.choices_of(body)
+        self._request = ModelRequest(
+            exchange.model,
+            body,
+            max_output_tokens=0 if api == "embeddings" else limit or None,
+            base_url=exchange.url.partition("?")[0],
+            operation="embeddings" if api == "embeddings" else "chat",
+        )
+
+    async def run(self, library: Any, send: Callable[[], Any]) -> Any:
+        async def call(live: LiveCall) -> ModelResult:
+            async with contextlib.aclosing(await send()) as response:
+                if not (self._is_stream and response.is_success):
+                    await response.aread()
+                    return _whole(live, response)
+                relay = _Relay(live, response, self._exchange)
+                async with live.until_closed(unless=lambda: relay.is_finishing):
+                    async for text in response.aiter_text():
+                        relay.add(text)
+                return relay.end()
+
+        try:
+            with self._enforcing():
+                if not self._is_stream:
+                    return self._response(library, await self._calls.run(self._request, call))
+                items = self._calls.stream(self._request, call, codec=PIECES)
+                return streamed_response(library, self._http, AsyncBody(items, await anext(items, None), _without_pieces))
+        except ProviderError as error:
+            return self._response(library, error)
+
+    def run_sync(self, library: Any, send: Callable[[], Any]) -> Any:
+        def call(live: LiveCall) -> ModelResult:
+            with contextlib.closing(send()) as response:
+                if not (self._is_stream and response.is_success):
+                    response.read()
+                    return _whole(live, response)
+                relay = _Relay(live, response, self._exchange)
+                for text in response.iter_text():
+                    relay.add(text)
+                    if live.is_closed and not relay.is_finishing:
+                        break
+                return relay.end()
+
+        try:
+            with self._enforcing():
+                if not self._is_stream:
+                    return self._response(library, self._calls.run_sync(self._request, call))
+                items = self._calls.stream_sync(self._request, call, codec=PIECES)
+                return streamed_response(library, self._http, SyncBody(items, next(items, None), _without_pieces))
+        except ProviderError as error:
+            return self._response(library, error)
+
+    @contextlib.contextmanager
+    def _enforcing(self) -> Iterator[None]:
+        """Ends the attempt with our own errors, which the library would report as a lost connection and retry."""
+        try:
+            with self._ctx.enforce_budget():
+                yield
+        except (TaskFailed, BlockingCallError) as error:
+            replay = replay_of(self._ctx)
+            call_on(replay.loop, replay.end, error)
+            raise replay.interruption() from error
+
+    def _response(self, library: Any, source: ModelResult | ProviderError) -> Any:
+        status, body = (
+            (200, json.dumps(source.response)) if isinstance(source, ModelResult) else (source.status_code, source.body)
+        )
+        response = library.Response(status, headers=library.Headers(source.headers, "utf-8"), content=body, request=self._http)
+        response.elapsed = timedelta(milliseconds=getattr(source, "duration_ms", 0))
+        return response
+
+
+def _whole(live: LiveCall, response: Any) -> ModelResult:
+    if not response.is_success:
+        raise ProviderError(response.status_code, headers_of(response), KeyMask([response]).apply(response.text))
+    live.emit(_text(body := response.json()))
+    return ModelResult(body, headers=headers_of(response))
+
+
+class _Relay:
+    """Passes the lines of a stream to the library, and their text to the task's watchers."""
+
+    def __init__(self, live: LiveCall, response: Any, sent: Exchange) -> None:
+        self._live, self._seen = live, Exchange(sent.api, sent.url, sent.body)
+        self._headers: dict[str, str] | None = headers_of(response)
+        self._seen.is_stream = True
+        self._unsent: list[str] = []
+        self._texts: list[str] = []
+
+    @property
+    def is_finishing(self) -> bool:
+        return bool(self._seen.stop_reasons)
+
+    def add(self, text: str) -> None:
+        lines, newline, rest = text.rpartition("\n")
+        if newline:
+            self._send("".join([*self._unsent, lines, newline]))
+        self._unsent.append(rest)
+
+    def end(self) -> ModelResult:
+        if not self._live.is_closed and (rest := "".join(self._unsent)):
+            self._send(rest)
+        return ModelResult({"text": "".join(self._texts)})
+
+    def _send(self, lines: str) -> None:
+        self._seen.feed(raw := lines.encode())
+        self._texts.append("".join(_text(parsed(line[5:])) for line in raw.splitlines() if line.startswith(b"data:")))
+        self._live.emit(self._texts[-1])
+        self._live.send(Piece(lines, self.is_finishing, self._headers))
+        self._headers, self._unsent = None, []
+
+
+def _text(part: Json | list[Any] | str | None) -> str:
+    """Returns the generated text in a response or an event of any supported API, without reasoning and tool calls."""
+    if isinstance(part, list):
+        return "".join(map(_text, part))
+    if not isinstance(part, dict):
+        return part if isinstance(part, str) else ""
+    kinds = (None, "message", "text", "output_text", "content_block_delta", "text_delta", "response.output_text.delta")
+    fields = ("choices", "candidates", "output", "message", "delta", "content", "parts", "text")
+    return _text(next(filter(None, map(part.get, fields)), None)) if part.get("type") in kinds and not part.get("thought") else ""
+
+
+def _without_pieces(result: ModelResult) -> str:
+    raise ValueError(
+        "the record of this stream has no events, because it was replaced or too large. Retry the task from its step."
+    )

@@ -1,0 +1,125 @@
+"""Tests `record_model_calls` with libraries that have no adapter."""
+
+import httpx
+import openai
+import pytest
+
+from taskquorum import TaskFailed
+from taskquorum.integrations.models import record_model_calls, requests
+from taskquorum.integrations.openai import durable
+from taskquorum.testing import TaskEnvironment
+from tests.integrations.fake_provider import API_KEY, TEXT, longest_reply
+from tests.integrations.replays import in_both_runs
+
+MESSAGES = [{"role": "user", "content": "Why?"}]
+
+
+@pytest.fixture(autouse=True)
+def recording():
+    record_model_calls()
+    yield
+    requests.recorders.clear()
+
+
+@pytest.fixture
+def litellm():
+    import litellm
+
+    return litellm
+
+
+def gemini(provider):
+    from google import genai
+
+    return genai.Client(api_key=API_KEY, http_options={"base_url": provider.url})
+
+
+def check(provider, function):
+    task = TaskEnvironment(strict_replay=True, budget={"money": 1_000_000})
+    assert in_both_runs(function, task) == TEXT == "".join(task.output)
+    assert [one.status for one in provider.requests].count(200) == 1 and task.cost == provider.charged
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("model", ["openai/gpt-4o", "anthropic/claude-haiku-4-5"])
+def test_litellm(provider, litellm, model, stream, is_async):
+    options = {"stream": True, "stream_options": {"include_usage": True}} if stream else {}
+
+    def text(reply):
+        return (
+            "".join(one.choices[0].delta.content or "" for one in reply if one.choices)
+            if stream
+            else reply.choices[0].message.content
+        )
+
+    async def awaiting(ctx):
+        reply = await litellm.acompletion(model, MESSAGES, **options)
+        return text([one async for one in reply] if stream else reply)
+
+    provider.refuse(429)
+    check(provider, awaiting if is_async else lambda ctx: text(litellm.completion(model, MESSAGES, **options)))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("stream", [False, True])
+def test_gemini(provider, stream, is_async):
+    client, method = gemini(provider), "generate_content_stream" if stream else "generate_content"
+
+    def blocking(ctx):
+        reply = getattr(client.models, method)(model="gemini-2.5-flash", contents="Why?")
+        return "".join(one.text for one in reply) if stream else reply.text
+
+    async def awaiting(ctx):
+        reply = await getattr(client.aio.models, method)(model="gemini-2.5-flash", contents="Why?")
+        return "".join([one.text async for one in reply]) if stream else reply.text
+
+    check(provider, awaiting if is_async else blocking)
+
+
+def test_without_recording_async_gemini_causes_a_warning(provider):
+    async def job(ctx, _):
+        async with gemini(provider).aio as client:
+            return (await client.models.generate_content(model="gemini-2.5-flash", contents="Why?")).text
+
+    requests.recorders.clear()
+    task = TaskEnvironment()
+    assert task.run(job) == TEXT and [one["code"] for one in task.warnings] == ["model_call_not_recorded"]
+
+
+@pytest.mark.parametrize("wrap", [durable, lambda client: client])
+def test_a_retried_request_is_charged_once(provider, wrap):
+    provider.refuse(500)
+    check(provider, lambda ctx: wrap(openai.OpenAI()).responses.create(model="gpt-4o", input="Why?").output_text)
+
+
+def test_the_library_raises_its_own_error_in_a_replay_too(provider, litellm):
+    def job(ctx):
+        with pytest.raises(litellm.BadRequestError) as caught:
+            litellm.completion("gpt-4o", MESSAGES)
+        return str(caught.value)
+
+    provider.refuse(400)
+    assert "The request is invalid" in in_both_runs(job) and len(provider.requests) == 1
+
+
+@pytest.mark.parametrize(("model", "code"), [("gpt-4o", "budget_exhausted"), ("openai/home-made", "unknown_model_price")])
+def test_the_library_cannot_hide_an_error_of_the_budget(provider, litellm, model, code):
+    provider.script = longest_reply
+    with pytest.raises(TaskFailed, match=code):
+        TaskEnvironment(budget={"money": 50_000}).run(lambda ctx, _: litellm.completion(model, MESSAGES))
+    assert provider.charged["money"] <= 50_000
+
+
+def test_a_blocking_client_in_an_async_function_is_refused(provider, litellm):
+    async def job(ctx, _):
+        litellm.completion("gpt-4o", MESSAGES)
+
+    with pytest.raises(RuntimeError, match="Use the async client"):
+        TaskEnvironment().run(job)
+
+
+def test_other_services_are_not_affected():
+    client, task = httpx.Client(transport=httpx.MockTransport(lambda _: httpx.Response(201))), TaskEnvironment()
+    assert task.run(lambda ctx, _: client.post("http://127.0.0.1/survey/responses", json={"a": 1}).status_code) == 201
+    assert not task.steps and not task.warnings
