@@ -14,7 +14,8 @@ from taskquorum.testing import LocalCluster
 from tests.integrations.fake_provider import FakeProvider
 from tests.support.cluster import LONG_LEASE_S
 
-os.environ["LITELLM_LOCAL_MODEL_COST_MAP"] = "True"  # Otherwise importing LiteLLM downloads its prices.
+# Otherwise LiteLLM tries to download these lists.
+os.environ.update(LITELLM_LOCAL_MODEL_COST_MAP="True", LITELLM_LOCAL_ANTHROPIC_BETA_HEADERS="True")
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -1,5 +1,7 @@
 """Tests the state of frameworks that a skipped step would have changed: sessions, contexts, usage, outputs and threads."""
 
+import asyncio
+import contextlib
 import operator
 import uuid
 from dataclasses import dataclass
@@ -10,13 +12,17 @@ import anthropic
 import openai
 import pydantic_ai
 import pytest
+from langchain.agents import AgentState, create_agent
+from langchain.tools import ToolRuntime
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.config import get_config
 from langgraph.graph import START, StateGraph
 from langgraph.types import interrupt
 
 import taskquorum
 from taskquorum import TaskFailed
 from taskquorum.integrations import anthropic as for_anthropic
+from taskquorum.integrations.langchain import DurableMiddleware
 from taskquorum.integrations.langgraph import durable
 from taskquorum.integrations.models import calls
 from taskquorum.integrations.pydantic_ai import TaskquorumDurability
@@ -93,7 +99,7 @@ def test_parallel_delegates_keep_their_usage_and_their_changes_to_deps():
 
 
 @pytest.mark.parametrize("mode", [pydantic_ai.ToolOutput, pydantic_ai.TextOutput])
-@pytest.mark.parametrize("value", [[1], Cart(["tea"])])
+@pytest.mark.parametrize("value", ["a", {(1, 2): 1 << 70}, Cart(["tea"])])
 def test_an_output_function_is_not_called_again(mode, value):
     made = []
 
@@ -208,3 +214,47 @@ def test_a_graph_warns_about_a_changed_context_and_an_unseen_thread():
     task.run(job)
     thread, context = (one["message"] for one in task.warnings)
     assert "InMemorySaver" in thread and "context" in context
+
+
+def test_a_tool_keeps_its_direct_writes_and_its_change_to_the_context(provider):
+    class Files(AgentState):
+        files: Annotated[list, operator.add]
+
+    def write(runtime: ToolRuntime) -> str:
+        """Writes a file."""
+        get_config()["configurable"]["__pregel_send"]([("files", ["a.md"])])
+        runtime.context.items.append("tea")
+        return "written"
+
+    agent = create_agent("openai:gpt-4o", [write], state_schema=Files, middleware=[DurableMiddleware()])
+
+    def job(ctx):
+        return agent.invoke({"messages": ["Go."]}, context=(cart := Cart([])))["files"], cart.items
+
+    assert in_both_runs(job) == (["a.md"], ["tea"])
+
+
+def test_parallel_runs_fill_their_session_again(provider, durable_runs):
+    async def chat(ctx):
+        with contextlib.closing(agents.SQLiteSession("chat")) as session:
+            await asyncio.gather(*(agents.Runner.run(guide(), prompt, session=session) for prompt in "ab"))
+            return await session.get_items()
+
+    assert len(in_both_runs(chat)) == 4
+
+
+def test_a_replay_does_not_bring_back_a_deleted_conversation(provider, durable_runs, tmp_path):
+    async def chat(ctx, _):
+        with contextlib.closing(agents.SQLiteSession("chat", tmp_path / "chat")) as session:
+            await agents.Runner.run(guide(), "A secret.", session=session)
+            await ctx.step("forget", session.clear_session)
+            await ctx.sleep(60)
+            return await session.get_items()
+
+    assert TaskEnvironment(strict_replay=True).run(chat) == []
+
+
+def test_a_sleep_in_a_runners_tool_is_not_reported_to_the_model(provider):
+    tool = anthropic.beta_tool(lambda: taskquorum.current().sleep(1), name="nap")
+    with pytest.raises(RuntimeError, match="Move it out"):
+        TaskEnvironment().run(lambda ctx, _: runner(anthropic.Anthropic(), tool).until_done())

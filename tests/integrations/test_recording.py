@@ -44,14 +44,10 @@ def check(provider, function):
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize("model", ["openai/gpt-4o", "anthropic/claude-haiku-4-5"])
 def test_litellm(provider, litellm, model, stream, is_async):
-    options = {"stream": True, "stream_options": {"include_usage": True}} if stream else {}
+    options = {"stream": stream}
 
     def text(reply):
-        return (
-            "".join(one.choices[0].delta.content or "" for one in reply if one.choices)
-            if stream
-            else reply.choices[0].message.content
-        )
+        return "".join(one.choices[0].delta.content or "" for one in reply) if stream else reply.choices[0].message.content
 
     async def awaiting(ctx):
         reply = await litellm.acompletion(model, MESSAGES, **options)
@@ -123,3 +119,27 @@ def test_other_services_are_not_affected():
     client, task = httpx.Client(transport=httpx.MockTransport(lambda _: httpx.Response(201))), TaskEnvironment()
     assert task.run(lambda ctx, _: client.post("http://127.0.0.1/survey/responses", json={"a": 1}).status_code) == 201
     assert not task.steps and not task.warnings
+
+
+def test_a_librarys_thread_pool_belongs_to_the_task(provider, litellm):
+    check(provider, lambda ctx: litellm.batch_completion("gpt-4o", [MESSAGES])[0].choices[0].message.content)
+
+
+@pytest.mark.parametrize("estimate", [None, {"money": "1 USD"}])
+def test_a_step_that_reports_its_own_request_is_charged_once(provider, estimate):
+    def job(ctx, _):
+        def ask():
+            openai.OpenAI().responses.create(model="gpt-4o", input="Why?")
+            ctx.add_cost(**provider.charged)
+
+        ctx.step("ask", ask, estimate=estimate, match=None)
+
+    task = TaskEnvironment(budget={"money": 1_000_000})
+    task.run(job)
+    assert task.cost == provider.charged and len(provider.requests) == 1
+
+
+def test_a_limit_that_is_the_models_maximum_need_not_fit_the_budget(provider, litellm):
+    task = TaskEnvironment(budget={"money": 50_000})
+    task.run(lambda ctx, _: litellm.completion("anthropic/claude-haiku-4-5", MESSAGES, max_tokens=64_000).id)
+    assert provider.requests[0].body["max_tokens"] < 10_000

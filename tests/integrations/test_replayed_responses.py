@@ -157,3 +157,31 @@ def test_a_batch_of_embeddings_does_not_fill_the_journal():
         return len(result.response["data"]), ctx._state.replay.history.bytes < 10_000
 
     assert in_both_runs(read) == (100_000, True)
+
+
+@pytest.mark.parametrize("ending", ["error", "cancel"])
+def test_an_unfinished_stream_is_replayed_up_to_its_end(ending):
+    async def send(live):
+        live.send(1)
+        live.send(2)
+        if ending == "error":
+            raise ConnectionError
+        await asyncio.Event().wait()
+
+    async def job(ctx):
+        seen, has_both = [], asyncio.Event()
+
+        async def read():
+            async for number in ModelCalls().stream(ModelRequest("gpt-4o", "Why?"), send, codec=Codec(int, int)):
+                seen.append(await ctx.step("show", str, number))
+                if number == 2:
+                    has_both.set()
+
+        reader = asyncio.create_task(read())
+        await has_both.wait()
+        if ending == "cancel":
+            reader.cancel()
+        await asyncio.gather(reader, return_exceptions=True)
+        return seen
+
+    assert in_both_runs(job) == ["1", "2"]

@@ -4,6 +4,7 @@ import asyncio
 import copy
 import enum
 import io
+import time
 from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, SecretStr
+from pydantic import BaseModel, HttpUrl, SecretStr
 
 from taskquorum.testing import TaskEnvironment
 
@@ -65,6 +66,7 @@ VALUES = [
     b"\xff",
     Decimal("1.10"),
     Size.SMALL,
+    HttpUrl("https://example.com/a"),
     Place(2),
     frozenset([(1, 2)]),
     Counter("aa"),
@@ -158,3 +160,30 @@ def test_parallel_steps_and_the_code_between_them(asks):
         assert {one["code"] for one in task.warnings} == {"change_lost"}
     else:
         assert seen[0] == seen[1] and sorted(seen[0]) == list("ABCabc") and not task.warnings
+
+
+def test_a_global_object_is_not_copied():
+    _, cart, warnings = changed_by(lambda cart: setattr(cart, "other", SHARED))
+    assert cart.other is SHARED and not warnings
+
+
+def test_a_change_by_code_that_a_timer_has_woken_is_not_made_twice():
+    async def job(ctx, _):
+        log, started, changed = [], asyncio.Event(), asyncio.Event()
+
+        async def hook():
+            await started.wait() if ctx.attempt == 1 else None
+            await asyncio.to_thread(time.sleep, 0.05)
+            log.append("hook")
+            changed.set()
+
+        async def tool():
+            started.set()
+            await changed.wait()
+
+        with ctx.watching(log=log):
+            await asyncio.gather(ctx.step("read", tool, match=None), hook())
+        await ctx.sleep(60)
+        return log
+
+    assert run(job) == (["hook"], {"step_changes_input"})

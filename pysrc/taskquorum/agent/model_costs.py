@@ -22,9 +22,25 @@ def charge_observed(context: Context, cost: Mapping[str, int]) -> bool:
     """Charges a request that was sent outside a recorded model call. Returns whether it was sent inside a step."""
     context._state.add_cost(cost, is_observed=True)
     if (step := context._state.step) is not None and context.budget_units and not (step.work and step.work.estimate):
-        reason = f"the step {step.name!r} sends a model request without a reservation, which is charged afterwards"
-        warn(context, "cost_not_bounded", f"{reason}. Make its client durable, or give the step an estimate.")
+        reason = f"the step {step.name!r} sends a model request without a reservation, which is charged only if the step ends"
+        warn(
+            context, "cost_not_bounded", f"{reason}. Give the step an estimate, or use a durable client or record_model_calls()."
+        )
     return step is not None
+
+
+def is_managed_by_step(context: Context) -> bool:
+    """Returns whether an enclosing step reserves for its own requests or retries them."""
+    step = context._state.step
+    while step is not None and not (step.work and (step.work.estimate or step.work.quota or step.work.retry)):
+        step = step.outer
+    return step is not None
+
+
+def expect_report(context: Context) -> None:
+    """Notes that the code around the running step may report the step's cost once more, because it does not know of the step."""
+    if (step := context._state.step) is not None:
+        step.may_be_reported = True
 
 
 def note_job(context: Context, job_id: str, charged: Mapping[str, int]) -> None:

@@ -34,8 +34,8 @@ def position(row: Mapping[str, Any]) -> int:
 
 
 def is_detail_row(row: Mapping[str, Any]) -> bool:
-    """Returns whether the row holds a large error or changes to watched values. Unlike an input, a replay needs it."""
-    return is_input_row(row) and row["name"] in ("error", "changes")
+    """Returns whether the row holds a large error, changes to watched values or an unfinished stream, which a replay needs."""
+    return is_input_row(row) and row["name"] in ("error", "changes", "stream")
 
 
 def is_input_row(row: Mapping[str, Any]) -> bool:

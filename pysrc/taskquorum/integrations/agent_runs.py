@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed, current
+from taskquorum.agent.model_costs import replay_of
 
 
 def begin_run(ctx: Context, agent_name: str, *inputs: Any, is_unique: bool = False) -> Awaitable[str]:
@@ -30,12 +31,19 @@ async def is_approved(ctx: Context, tool: str, arguments: str | None, key: str) 
 def stops_run(error: BaseException) -> bool:
     """Returns whether a tool's error, such as a cancellation, must stop the run instead of being reported to the model."""
     is_failed_child = isinstance(error, StepFailed) and error.child_id is not None
-    return isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child
+    is_misplaced_wait = type(error) is RuntimeError and str(error).startswith(("ctx.sleep cannot", "ctx.timeout cannot"))
+    return is_misplaced_wait or (isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child)
 
 
-async def _new_id(agent_name: str, *_inputs: Any) -> str:
+def digest_of(ctx: Context, value: Any) -> str:
+    """Returns a digest that shows whether a value has changed within this attempt."""
+    return replay_of(ctx).state.branches.digests.with_state(value)
+
+
+# A replay's error names the parameter whose value differs.
+async def _new_id(agent_name: str, prompt: Any = None, context_or_history: Any = None, *_deps: Any) -> str:
     return f"{agent_name}#{current().step_position}"
 
 
-async def _new_unique_id(agent_name: str, *_inputs: Any) -> str:
+async def _new_unique_id(agent_name: str, prompt: Any = None, context_or_history: Any = None, *_deps: Any) -> str:
     return f"{agent_name}#{uuid.uuid4().hex[:12]}"

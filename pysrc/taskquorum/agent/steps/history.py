@@ -125,7 +125,7 @@ class History:
         self.input_rows: dict[str, int] = {}
         """The size of each extra row that holds a step's input, by its key. These rows are not entries."""
         self.details: dict[str, bytes] = {}
-        """The large errors of steps and their changes to watched values, by the key of the extra row."""
+        """The contents of the extra rows that a replay needs, such as a step's large error, by their keys."""
         self.replacement: Replacement | None = None
         """The step whose result the last retry or fork has replaced, and the new result."""
 

@@ -6,13 +6,14 @@ that existed before is written as its path from the root, so it keeps its identi
 
 from __future__ import annotations
 
+import asyncio
 import enum
+import threading
 import types
 from collections import deque
-from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from taskquorum.agent.steps.digests import short_digest
+from taskquorum.agent.steps.digests import Digests, short_digest
 from taskquorum.agent.steps.error_classes import live_classes, name_of
 from taskquorum.agent.steps.object_parts import (
     CONTAINERS,
@@ -28,6 +29,7 @@ from taskquorum.agent.steps.object_parts import (
 OBJECTS_MAX: Final = 20_000
 """A snapshot covers this many objects, those nearest to the root first."""
 
+_URL: Final = "pydantic_core._pydantic_core:Url"
 _MISSING: Final = object()
 _LOADERS: Final = {kind.__name__: load for kind, (_, load) in SCALARS.items()}
 
@@ -46,27 +48,27 @@ class _Seen(NamedTuple):
 class Snapshot:
     """Shallow copies of all objects that a value consists of.
 
-    Objects for which `is_shared` is true are left out, because they outlive the task.
+    Global objects inside it are left out, because they outlive the task.
     """
 
-    def __init__(self, root: Any, is_shared: Callable[[Any], bool], digest: Callable[[Any], str]) -> None:
-        self._is_shared, self._digest = is_shared, digest
+    def __init__(self, root: Any, digests: Digests) -> None:
+        self.root, self._digests = root, digests
         self._seen: dict[int, _Seen] = {}
         self._new: dict[int, int] = {}
         left: deque[tuple[Any, tuple[Any, ...]]] = deque([(root, ())])
         while left and len(self._seen) < OBJECTS_MAX:
             value, path = left.popleft()
             if id(value) not in self._seen:
-                content = None if path and is_shared(value) else self._content(value)
+                content = None if path and digests.shared_name(value) else self._content(value)
                 self._seen[id(value)] = _Seen(value, path, content)
                 if isinstance(content, dict):
                     left += ((part, (*path, key)) for key, part in content.items() if not is_scalar(part))
 
     def _content(self, value: Any) -> dict[Any, Any] | str:
         if (parts := parts_of(value)) is None:
-            return self._digest(value)
+            return str(value.is_set()) if type(value) in (asyncio.Event, threading.Event) else self._digests.with_state(value)
         if type(value) is types.FunctionType:
-            return {name: part for name, part in parts.items() if not self._is_shared(cells_of(value)[name])}
+            return {name: part for name, part in parts.items() if not self._digests.shared_name(cells_of(value)[name])}
         return parts
 
     def patch(self) -> list[Any]:
@@ -77,7 +79,7 @@ class Snapshot:
             if isinstance(old, dict) and isinstance(new, dict):
                 edits += self._edit(value, old, new)
             elif old != new:
-                raise PatchError(f"a {type(value).__name__} cannot be stored")
+                raise PatchError(f"its {type(value).__name__} cannot be stored")
         return edits
 
     def _edit(self, value: Any, old: dict[Any, Any], new: dict[Any, Any]) -> list[Any]:
@@ -103,17 +105,21 @@ class Snapshot:
             return ["frozen", name_of(kind), *map(self._dump, value)]
         if id(value) in self._seen:
             return ["at", *map(self._dump, self._seen[id(value)].path)]
+        if (name := self._digests.shared_name(value)) and len(self._digests.shared_values(name)) == 1:
+            return ["global", name]
+        if name_of(kind) == _URL:
+            return ["url", str(value)]
         if id(value) in self._new:
             return ["again", self._new[id(value)]]
         if not is_plain(kind) or (kind is deque and value.maxlen is not None):
-            raise PatchError(f"a {kind.__name__} cannot be stored")
+            raise PatchError(f"the new {kind.__name__} cannot be stored")
         self._new[id(value)] = len(self._new)
         return ["new", name_of(kind), *(self._dump(one) for pair in (parts_of(value) or {}).items() for one in pair)]
 
 
-def apply(root: Any, patch: list[Any], *, checks: bool) -> None:
+def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool) -> None:
     """Makes the changes in place. With `checks`, it changes nothing unless each part has its old or its new value."""
-    loader = _Loader(root)
+    loader = _Loader(root, digests)
     edits = [
         (
             loader.load(at),
@@ -135,8 +141,8 @@ def apply(root: Any, patch: list[Any], *, checks: bool) -> None:
 class _Loader:
     """Builds the values of one patch. It imports nothing."""
 
-    def __init__(self, root: Any) -> None:
-        self._root = root
+    def __init__(self, root: Any, digests: Digests) -> None:
+        self._root, self._digests = root, digests
         self._new: list[Any] = []
         self._parts: dict[int, dict[Any, Any]] = {}
         self._classes: dict[str, Any] = {}
@@ -153,6 +159,10 @@ class _Loader:
                 for key in path:
                     value = self.parts(value)[self.load(key)]
                 return value
+            case ["global", name]:
+                return self._digests.shared_values(name)[0]
+            case ["url", text]:
+                return self._class(_URL, object)(text)
             case ["again", number]:
                 return self._new[number]
             case ["enum", name, value]:

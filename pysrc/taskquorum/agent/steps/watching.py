@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from typing import Any, Final
 
 import orjson
 
+from taskquorum.agent.branches import Branch, Branches
 from taskquorum.agent.steps import snapshots
 from taskquorum.agent.steps.call import Call
-from taskquorum.agent.steps.digests import Digests
 from taskquorum.agent.steps.history import Entry, History, StepId
 from taskquorum.agent.steps.object_parts import is_scalar
 from taskquorum.agent.steps.snapshots import PatchError, Snapshot
 
 PATCH_BYTES_MAX: Final = 512 << 10
-_REMEDY: Final = "Return the new value, and assign it outside the step."
+COMPARISONS_MAX: Final = 2_000
+_REMEDY: Final = "Return the new value from the step, or keep it in a blob or a database."
 
 watched: ContextVar[Mapping[str, Any] | None] = ContextVar("taskquorum_watched", default=None)
 """The values of the enclosing `ctx.watching` block."""
@@ -36,28 +36,41 @@ class _Group:
     running: set[Call] = field(default_factory=set)
     last_writer: StepId | None = None
     is_parallel: bool = False
+    is_mixed: bool = False
+    """True if code outside the steps may have changed the value."""
+    comparisons: int = 0
 
 
 class Watching:
     """The watched values of one run of a task function."""
 
-    def __init__(self, digests: Callable[[], Digests], caution: Callable[[str, str], None]) -> None:
-        self._digests, self._caution = digests, caution
+    def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
+        self._branches, self._caution = branches, caution
         self._groups: dict[tuple[int, Call | None], _Group] = {}
 
     def _values(self, call: Call) -> Iterator[tuple[str, Any, tuple[int, Call | None]]]:
         return ((name, value, (id(value), call.outer)) for name, value in call.watched.items() if not is_scalar(value))
 
-    def _snapshot(self, value: Any) -> Snapshot:
-        digests = self._digests()
-        return Snapshot(value, lambda part: digests.shared_name(part) is not None, digests.with_state)
+    def _around_timed_run(self, branch: Branch) -> Callable[[], None]:
+        """Notices a change by code outside the steps. A replay makes that change by itself, at a moment that is not recorded."""
+        digest = self._branches.digests.with_state
+        groups = [one for (_, outer), one in self._groups.items() if outer is branch.home is branch.step and not one.is_mixed]
+        before = [digest(one.snapshot.root) for one in groups]
+
+        def compare() -> None:
+            for group, old in zip(groups, before, strict=True):
+                group.comparisons += 1
+                group.is_mixed = group.comparisons > COMPARISONS_MAX or digest(group.snapshot.root) != old
+
+        return compare
 
     def begin(self, call: Call) -> None:
         for _, value, key in self._values(call):
             if key not in self._groups:
-                self._groups[key] = _Group(self._snapshot(value))
+                self._groups[key] = _Group(Snapshot(value, self._branches.digests))
             self._groups[key].is_parallel |= bool(self._groups[key].running)
             self._groups[key].running.add(call)
+            self._branches.around_timed_run = self._around_timed_run
 
     def end(self, call: Call) -> None:
         for _, _, key in self._values(call):
@@ -65,18 +78,22 @@ class Watching:
                 group.running.discard(call)
                 if not group.running:
                     del self._groups[key]
+        if not self._groups:
+            self._branches.around_timed_run = None
         call.watched = {}
 
-    def finish(self, call: Call, delivered: int) -> bytes | None:
-        """Returns the changes to store in an extra row, if there are any. The step's note `patch` gets the key of that row."""
+    def finish(self, call: Call) -> bytes | None:
+        """Returns the changes to store in an extra row, if there are any."""
         changes: dict[str, str] = {}
         for name, value, key in self._values(call):
             group = self._groups[key]
             try:
                 if not (patch := group.snapshot.patch()) and group.last_writer is None:
                     continue
-                if self._digests().shared_name(value) is not None:
+                if self._branches.digests.shared_name(value) is not None:
                     raise PatchError("the value was created outside the task function")
+                if group.is_mixed:
+                    raise PatchError("code outside the step may have made a part of it")
                 others = [list(one) for one in (group.last_writer, *(one.id for one in group.running if patch)) if one]
                 # The patch is stored as text, because it can be nested more deeply than a result may be.
                 text = orjson.dumps([patch, others, group.is_parallel])
@@ -88,13 +105,9 @@ class Watching:
                 self._caution("step_changes_input", f"{reason}. {_REMEDY}")
             call.values = [one for one in call.values if one.value is not value]  # The digests must not report it again.
             if len(group.running) > 1:
-                group.snapshot = self._snapshot(value)
+                group.snapshot = Snapshot(value, self._branches.digests)
         self.end(call)
-        if not changes:
-            return None
-        row = orjson.dumps(changes)
-        call.extra_notes["patch"] = [blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest(), delivered]
-        return row
+        return orjson.dumps(changes) if changes else None
 
     def restore(self, call: Call, entry: Entry, history: History) -> None:
         """Repeats the changes of a skipped step, once."""
@@ -102,7 +115,7 @@ class Watching:
         try:
             for name, text in orjson.loads(history.details[entry.notes["patch"][0]]).items() if values else ():
                 patch, others, is_parallel = orjson.loads(text)
-                snapshots.apply(values[name], patch, checks=not is_parallel)
+                snapshots.apply(values[name], patch, self._branches.digests, checks=not is_parallel)
                 if not all(history.shows(StepId(*one), "completed") for one in others):
                     reason = f"{name!r} was changed while {call.title} ran beside a step that now runs again"
                     self._caution("change_lost", f"{reason}, so a change can be repeated or lost. Run such steps one at a time.")

@@ -29,13 +29,14 @@ def record_tools() -> None:
 class _ToolCall:
     """One call of a tool, or of a member of a toolset."""
 
-    def __init__(self, *arguments: Any) -> None:
+    def __init__(self, runner: Any, *arguments: Any) -> None:
         self._use = arguments[-1]
         self._tool: Any = arguments[0] if len(arguments) > 1 else None
+        self._state = runner._toolset_for(self._use) if self._tool is None else getattr(self._tool, "func", self._tool)
         self._stop: Exception | None = None
 
     def as_step(self, function: Callable[[Any], Any]) -> Any:
-        with current().watching(tool=getattr(self._tool, "func", None)):
+        with current().watching(tool=self._state):
             return step(f"tool.{self._use.name}", key=lambda _: self._use.id, match=None)(function)(self._use.input)
 
     def arguments(self, call: Callable[[Any], Any]) -> tuple[Any, ...]:
@@ -74,7 +75,7 @@ def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
     def run_tool(runner: Any, *arguments: Any) -> Any:
         if not _is_recorded(runner):
             return method(runner, *arguments)
-        call = _ToolCall(*arguments)
+        call = _ToolCall(runner, *arguments)
         with current().enforce_budget():
             return call.as_step(lambda arguments: call.checked(method(runner, *call.arguments(call.call))))
 
@@ -85,7 +86,7 @@ def _awaiting(method: Callable[..., Any]) -> Callable[..., Any]:
     async def run_tool(runner: Any, *arguments: Any) -> Any:
         if not _is_recorded(runner):
             return await method(runner, *arguments)
-        call = _ToolCall(*arguments)
+        call = _ToolCall(runner, *arguments)
 
         async def run(arguments: Any) -> Any:
             return call.checked(await method(runner, *call.arguments(call.call_async)))

@@ -29,6 +29,7 @@ from taskquorum.integrations.models import (
     is_inside_model_call,
     without_retries,
 )
+from taskquorum.integrations.models.estimates import chosen_limit
 
 M = TypeVar("M", bound=Runnable[Any, Any])
 
@@ -154,7 +155,7 @@ class _Call:
             described.get("ls_model_name") or type(model).__name__,
             {"messages": messages, **options},
             provider=described.get("ls_provider"),
-            max_output_tokens=described.get("ls_max_tokens"),
+            max_output_tokens=chosen_limit(described.get("ls_model_name") or "", described.get("ls_max_tokens")),
             base_url=getattr(model, "openai_api_base", None),
         )
         if (names := _counted.get()) is not None:

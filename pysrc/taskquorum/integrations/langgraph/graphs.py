@@ -13,9 +13,11 @@ from langchain_core.runnables.config import ensure_config
 from langgraph.checkpoint.base import BaseCheckpointSaver
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.pregel import Pregel
+from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
 
 from taskquorum import Context, TaskFailed, current, current_or_none
+from taskquorum.integrations.agent_runs import digest_of
 from taskquorum.integrations.langgraph.checkpointer import (
     Run,
     TaskCheckpointer,
@@ -159,7 +161,13 @@ class _Call:
         self.first: RunnableConfig = {**(config or {}), "configurable": named}
         self.newest: RunnableConfig = {**self.first, "configurable": {k: v for k, v in named.items() if k != "checkpoint_id"}}
         self.place = Places(run.id, functools.partial(separate_steps, ctx, run))
-        self._context, self._context_before = context, _shown(context)
+        values = {
+            "context": context,
+            "config": [one for one in named.values() if type(one) in (list, dict, set)],
+            "InMemoryStore": graph.store if isinstance(graph.store, InMemoryStore) else None,
+        }
+        self._values = {name: (one, digest_of(ctx, one)) for name, one in values.items()}
+        self._checked_after: object = None
 
     def resume(self, answers: dict[str, Any]) -> Command[Any]:
         """Returns the input that continues the graph with these answers, which are given by the ids of their interrupts."""
@@ -181,10 +189,19 @@ class _Call:
         finally:
             running.set(outer)
             observer.set(outer_place)
-            if _shown(self._context) != self._context_before:
+            self._check_values()
+
+    def _check_values(self) -> None:
+        """Warns if a node has changed something that the checkpoints do not hold."""
+        if (change := self.run.store.reach(self.run.id)) is self._checked_after:
+            return
+        self._checked_after = change
+        for name, (value, digest) in list(self._values.items()):
+            if digest_of(self._ctx, value) != digest:
+                del self._values[name]
                 self._ctx.warn_of_lost_state(
-                    "a node or tool has changed the graph's context. A resumed graph skips finished nodes, so that change is "
-                    "lost. Keep the value in the graph's state instead."
+                    f"a node or tool has changed the graph's {name}. A resumed graph skips finished nodes, so that change is "
+                    "lost. Keep the value in the graph's state or in a database."
                 )
 
 
@@ -208,10 +225,6 @@ def _identity(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _identity(item) for key, item in value.items()}
     return [_identity(item) for item in value] if isinstance(value, list | tuple) else value
-
-
-def _shown(context: Any) -> str:
-    return repr(getattr(context, "__dict__", context))
 
 
 def _check_own_threads(ctx: Context, own: object, thread: Any) -> None:

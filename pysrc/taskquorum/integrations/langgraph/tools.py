@@ -17,6 +17,7 @@ from langgraph.types import Command
 
 from taskquorum import Context, current, current_or_none
 from taskquorum.integrations.langgraph.checkpointer import running
+from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
 
 ToolResult = ToolMessage | Command[Any]
@@ -40,18 +41,18 @@ async def call_tool(request: ToolCallRequest, handler: Callable[[ToolCallRequest
     """Calls a tool as a step, or returns its recorded result."""
     if (ctx := current_or_none()) is None or request.tool is None:
         return await handler(request)
-    call = request.tool_call
-    with _around_step(ctx):
-        return _decode(await ctx.step(call["name"], _AsyncTool(request, handler), call["args"], key=call["id"]))
+    call, tool = request.tool_call, _AsyncTool(request, handler)
+    with _around_step(ctx, request):
+        return tool.result(await ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
 
 def call_tool_sync(request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
     """Works like `call_tool` for a plain function."""
     if (ctx := current_or_none()) is None or request.tool is None:
         return handler(request)
-    call = request.tool_call
-    with _around_step(ctx):
-        return _decode(ctx.step(call["name"], _SyncTool(request, handler), call["args"], key=call["id"]))
+    call, tool = request.tool_call, _SyncTool(request, handler)
+    with _around_step(ctx, request):
+        return tool.result(ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
 
 class _ControlFlow(BaseException):
@@ -70,13 +71,25 @@ class _Tool:
 
     def __init__(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Any]) -> None:
         self._request, self._handler = request, handler
+        self._config: Any = getattr(request.runtime, "config", {})  # Middleware can make a request without a runtime.
+        self._writes: list[Any] | None = None
+
+    def result(self, record: Any) -> ToolResult:
+        if self._writes is None and "writes" in record:
+            send_writes(self._config, _decode(record["writes"]))
+        return _decode(record)
+
+    def _record(self, result: ToolResult) -> dict[str, Any]:
+        return _encode(result) | ({"writes": _encode(self._writes)} if self._writes else {})
 
     @contextlib.contextmanager
     def _interruptible(self) -> Iterator[None]:
-        run = running.get()
-        config: Any = getattr(self._request.runtime, "config", {})  # Middleware can make a request without a runtime.
+        run, config = running.get(), self._config
         try:
-            with contextlib.nullcontext() if run is None else own_interrupts(current(), run, config):
+            with (
+                noting_writes(config) as self._writes,
+                contextlib.nullcontext() if run is None else own_interrupts(current(), run, config),
+            ):
                 yield
         except GraphBubbleUp as signal:
             raise _ControlFlow(signal) from None
@@ -85,19 +98,21 @@ class _Tool:
 class _AsyncTool(_Tool):
     async def __call__(self, _arguments: Any) -> dict[str, Any]:
         with self._interruptible():
-            return _encode(await self._handler(self._request))
+            return self._record(await self._handler(self._request))
 
 
 class _SyncTool(_Tool):
     def __call__(self, _arguments: Any) -> dict[str, Any]:
         with self._interruptible():
-            return _encode(self._handler(self._request))
+            return self._record(self._handler(self._request))
 
 
 @contextlib.contextmanager
-def _around_step(ctx: Context) -> Iterator[None]:
+def _around_step(ctx: Context, request: ToolCallRequest) -> Iterator[None]:
+    # A durable graph skips whole nodes, so it checks its context itself.
+    context = getattr(request.runtime, "context", None) if running.get() is None else None
     try:
-        with ctx.enforce_budget():
+        with ctx.enforce_budget(), ctx.watching(context=context):
             yield
     except _ControlFlow as carrier:
         raise carrier.args[0] from None

@@ -24,7 +24,7 @@ from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_o
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.requests import current_meter, install_hooks, own_prices
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
-from taskquorum.integrations.models.tapes import Codec
+from taskquorum.integrations.models.tapes import Codec, json_bytes
 
 C = TypeVar("C")
 
@@ -289,6 +289,9 @@ class _Work(ModelWork):
             return []
         return [(position, functools.partial(channel.release, position)) for position in channel.load(record)]
 
+    def unfinished(self) -> bytes | None:
+        return json_bytes(record) if self._channel is not None and (record := self._channel.tape.record(None)) else None
+
     def decoded(self, record: Mapping[str, Any]) -> ModelResult:
         if "format" not in record:
             replay_of(self._ctx).has_old_model_calls = True
@@ -311,6 +314,9 @@ class _Work(ModelWork):
     def _sending(self) -> Iterator[None]:
         request = self._request
         self._note(request.model)
+        if self._channel is not None and self._channel.has_sent:
+            self._ctx.add_cost(tokens=0, money=0)
+            raise ConnectionError("the recorded stream ends here, because an earlier attempt cancelled it. Retry the task.")
         if "money" not in self.estimate and "money" in self._ctx.budget_units:
             self._ctx.add_cost(tokens=0, money=0)
             raise TaskFailed(

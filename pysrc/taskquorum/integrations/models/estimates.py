@@ -140,3 +140,9 @@ def _pages(pdf: bytes) -> int:
             parts.append(zlib.decompressobj().decompress(packed, max(1, room)))
             room -= len(parts[-1])
     return sum(len(re.findall(rb"/Type\s*/Page\b", part)) for part in parts) or 1 + len(pdf) // 50_000
+
+
+def chosen_limit(model: str, limit: int | None) -> int | None:
+    """Returns a limit on output, or None if it is the model's maximum, which libraries fill in where the API requires one."""
+    maxima = (32_000, 64_000, 128_000) if "claude" in model else (output_maximum(model),)
+    return None if not limit or limit in maxima else limit

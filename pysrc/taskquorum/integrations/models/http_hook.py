@@ -6,6 +6,7 @@ response, and returns the response for the caller.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import contextvars
 import functools
@@ -15,17 +16,18 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Final, Protocol
 
 from taskquorum.integrations.models.endpoints import Json
-from taskquorum.integrations.models.exchanges import Exchange
+from taskquorum.integrations.models.exchanges import Exchange, api_of
+from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
 Handling = Generator[tuple[Any, bool], Any, Any]
 """Each yielded request comes with a flag, which is true if the whole response is needed even for a streaming caller."""
 
 
 class Recorder(Protocol):
-    """Takes a request over. It gets the HTTP library, and a function that sends the request through the hook again."""
+    """Takes a request over. It gets the HTTP library, and a function that sends a request through the hook again."""
 
-    def run_sync(self, library: Any, send: Callable[[], Any]) -> Any: ...
-    async def run(self, library: Any, send: Callable[[], Any]) -> Any: ...
+    def run_sync(self, library: Any, send: Callable[[Any], Any]) -> Any: ...
+    async def run(self, library: Any, send: Callable[[Any], Any]) -> Any: ...
 
 
 is_sending: Final = contextvars.ContextVar("taskquorum_hooked_request", default=False)
@@ -35,6 +37,7 @@ is_sending: Final = contextvars.ContextVar("taskquorum_hooked_request", default=
 @functools.cache
 def install(handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
     """Wraps the clients' public `send` method. A request for which `handler_for` returns None is sent as usual."""
+    follow_submits()
     for name in ("httpx", "httpx2"):
         with contextlib.suppress(ImportError):
             _wrap(importlib.import_module(name), handler_for)
@@ -45,10 +48,12 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
 
     @functools.wraps(send)
     def blocking(self: Any, request: Any, **options: Any) -> Any:
+        if (variables := submitter()) is not None and api_of(request.url.path):
+            return variables.run(blocking, self, request, **options)
         if (handling := handler_for(request)) is None:
             return send(self, request, **options)
         if not isinstance(handling, Generator):
-            recorded = handling.run_sync(library, lambda: blocking(self, request, **options | {"stream": True}))
+            recorded = handling.run_sync(library, lambda sent: blocking(self, sent, **options | {"stream": True}))
             if not options.get("stream"):
                 recorded.read()
             return recorded
@@ -64,10 +69,12 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
 
     @functools.wraps(send_async)
     async def awaiting(self: Any, request: Any, **options: Any) -> Any:
+        if (variables := submitter()) is not None and api_of(request.url.path):
+            return await asyncio.create_task(awaiting(self, request, **options), context=variables)
         if (handling := handler_for(request)) is None:
             return await send_async(self, request, **options)
         if not isinstance(handling, Generator):
-            recorded = await handling.run(library, lambda: awaiting(self, request, **options | {"stream": True}))
+            recorded = await handling.run(library, lambda sent: awaiting(self, sent, **options | {"stream": True}))
             if not options.get("stream"):
                 await recorded.aread()
             return recorded

@@ -12,13 +12,14 @@ from typing import Any, Unpack
 
 from taskquorum import Context, TaskFailed, current_or_none
 from taskquorum.agent.callers import call_on
-from taskquorum.agent.model_costs import replay_of
+from taskquorum.agent.model_costs import expect_report, replay_of
 from taskquorum.agent.steps.error_keys import KeyMask
 from taskquorum.integrations.models import estimates, requests
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
 from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.http_hook import with_body
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
 
 
@@ -60,22 +61,25 @@ class _Recording:
         self._calls, self._ctx, self._http, self._exchange = calls, ctx, request, exchange
         api, body = exchange.api, exchange.body
         self._is_stream = bool(body.get("stream")) or request.url.params.get("alt") == "sse"
+        # Mistral always reports the usage and refuses the option. A signed request cannot be changed.
+        is_fixed = "mistral" in request.url.host or request.headers.get("authorization", "").startswith("AWS4")
+        self._adds_usage = self._is_stream and api in ("chat", "completions") and not body.get("stream_options") and not is_fixed
         limit = estimates.output_limit(api, body) * estimates.choices_of(body)
         self._request = ModelRequest(
             exchange.model,
             body,
-            max_output_tokens=0 if api == "embeddings" else limit or None,
+            max_output_tokens=0 if api == "embeddings" else estimates.chosen_limit(exchange.model, limit),
             base_url=exchange.url.partition("?")[0],
             operation="embeddings" if api == "embeddings" else "chat",
         )
 
-    async def run(self, library: Any, send: Callable[[], Any]) -> Any:
+    async def run(self, library: Any, send: Callable[[Any], Any]) -> Any:
         async def call(live: LiveCall) -> ModelResult:
-            async with contextlib.aclosing(await send()) as response:
+            async with contextlib.aclosing(await send(self._to_send())) as response:
                 if not (self._is_stream and response.is_success):
                     await response.aread()
                     return _whole(live, response)
-                relay = _Relay(live, response, self._exchange)
+                relay = _Relay(live, response, self._exchange, hides_usage=self._adds_usage)
                 async with live.until_closed(unless=lambda: relay.is_finishing):
                     async for text in response.aiter_text():
                         relay.add(text)
@@ -90,13 +94,13 @@ class _Recording:
         except ProviderError as error:
             return self._response(library, error)
 
-    def run_sync(self, library: Any, send: Callable[[], Any]) -> Any:
+    def run_sync(self, library: Any, send: Callable[[Any], Any]) -> Any:
         def call(live: LiveCall) -> ModelResult:
-            with contextlib.closing(send()) as response:
+            with contextlib.closing(send(self._to_send())) as response:
                 if not (self._is_stream and response.is_success):
                     response.read()
                     return _whole(live, response)
-                relay = _Relay(live, response, self._exchange)
+                relay = _Relay(live, response, self._exchange, hides_usage=self._adds_usage)
                 for text in response.iter_text():
                     relay.add(text)
                     if live.is_closed and not relay.is_finishing:
@@ -111,6 +115,11 @@ class _Recording:
                 return streamed_response(library, self._http, SyncBody(items, next(items, None), _without_pieces))
         except ProviderError as error:
             return self._response(library, error)
+
+    def _to_send(self) -> Any:
+        expect_report(self._ctx)
+        body = self._exchange.body
+        return with_body(self._http, body | {"stream_options": {"include_usage": True}}) if self._adds_usage else self._http
 
     @contextlib.contextmanager
     def _enforcing(self) -> Iterator[None]:
@@ -142,10 +151,10 @@ def _whole(live: LiveCall, response: Any) -> ModelResult:
 class _Relay:
     """Passes the lines of a stream to the library, and their text to the task's watchers."""
 
-    def __init__(self, live: LiveCall, response: Any, sent: Exchange) -> None:
+    def __init__(self, live: LiveCall, response: Any, sent: Exchange, *, hides_usage: bool) -> None:
         self._live, self._seen = live, Exchange(sent.api, sent.url, sent.body)
         self._headers: dict[str, str] | None = headers_of(response)
-        self._seen.is_stream = True
+        self._seen.is_stream, self._hides_usage = True, hides_usage
         self._unsent: list[str] = []
         self._texts: list[str] = []
 
@@ -166,7 +175,10 @@ class _Relay:
 
     def _send(self, lines: str) -> None:
         self._seen.feed(raw := lines.encode())
-        self._texts.append("".join(_text(parsed(line[5:])) for line in raw.splitlines() if line.startswith(b"data:")))
+        events = [(line, parsed(line[5:]) if line.startswith(b"data:") else {}) for line in raw.splitlines(keepends=True)]
+        if self._hides_usage:
+            lines = b"".join(line for line, event in events if event.get("choices") or not event.get("usage")).decode()
+        self._texts.append(_text([event for _, event in events]))
         self._live.emit(self._texts[-1])
         self._live.send(Piece(lines, self.is_finishing, self._headers))
         self._headers, self._unsent = None, []

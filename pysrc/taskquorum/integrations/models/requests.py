@@ -57,7 +57,7 @@ def handler_for(request: Any) -> Handling | Recorder | None:
             exchange = Exchange(api, str(request.url), parsed(request.content))
             if meter is not None and exchange.body:
                 return meter.handle(request, exchange)
-            if recorders and exchange.model:
+            if recorders and exchange.model and not model_costs.is_managed_by_step(ctx):
                 return recorders[-1](ctx, request, exchange)
             return _observe(ctx, request, exchange) if exchange.model else None
     elif meter is None and _JOB.search(path):

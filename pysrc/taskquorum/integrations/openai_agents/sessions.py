@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import hashlib
 import json
+import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
@@ -14,13 +16,15 @@ from agents import Session
 from taskquorum import Context
 
 _WRITES: Final = ("add_items", "pop_item", "clear_session", "run_compaction")
+_COMPACTION_FIELDS: Final = frozenset({"_response_id", "_deferred_response_id", "_last_unstored_response_id"})
+"""The attributes from which the SDK's compacting session builds its next request."""
 
 
 class RecordedSession:
     """Wraps a session for one run.
 
-    Each write records a digest of the conversation before it. A replay repeats the write only if it finds that same conversation.
-    A session in memory is therefore filled again, and a session in a database does not get a message twice.
+    A replay repeats a write only for a SQLite session in memory that has not had it. Any other session may be shared, so
+    repeating a write could duplicate a message, or bring back one that was deleted.
     """
 
     def __init__(self, ctx: Context, run_id: Awaitable[str], session: Session) -> None:
@@ -42,38 +46,88 @@ class RecordedSession:
                 return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=None)
             # A session that takes the run's context may use it to choose the conversation.
             scope = {"wrapper": keywords["wrapper"]} if "wrapper" in keywords and name != "run_compaction" else {}
-            return await self._write(name, key, functools.partial(method, *arguments, **keywords), scope)
+            added = (arguments or [keywords.get("items")])[0] if name == "add_items" else None
+            write = _Write(self._ctx, self._session, name, functools.partial(method, *arguments, **keywords), scope, added)
+            return await write.finish(await self._ctx.step(f"session.{name}", write.run, key=key, match=None))
 
         return recorded
 
-    async def _write(self, name: str, key: str, write: Callable[[], Awaitable[Any]], scope: dict[str, Any]) -> Any:
-        session, has_run = self._session, False
 
-        async def run() -> dict[str, Any]:
-            nonlocal has_run
-            has_run, before = True, _digest(await session.get_items(**scope))
-            record = {"before": before, "result": await write()}
-            if name == "run_compaction" and _digest(compacted := await session.get_items()) != before:
-                record["items"] = compacted
+class _Memory:
+    """The ids of the writes that a session in memory has had, and a lock that keeps those of parallel runs in order."""
+
+    def __init__(self) -> None:
+        self.writes: set[str] = set()
+        self._loop, self._lock = asyncio.get_running_loop(), asyncio.Lock()
+
+    @classmethod
+    def of(cls, session: Any) -> _Memory | None:
+        while hasattr(session, "underlying_session"):
+            session = session.underlying_session
+        is_in_memory = str(getattr(session, "db_path", "")) == ":memory:"
+        return vars(session).setdefault("_taskquorum_memory", cls()) if is_in_memory else None
+
+    def lock(self) -> asyncio.Lock:
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            self._loop, self._lock = loop, asyncio.Lock()
+        return self._lock
+
+
+class _Write:
+    """One call of a method that changes a session. `added` holds the items of `add_items`."""
+
+    def __init__(
+        self, ctx: Context, session: Session, name: str, call: Callable[[], Awaitable[Any]], scope: dict[str, Any], added: Any
+    ) -> None:
+        self._ctx, self._session, self._call, self._added = ctx, session, call, added
+        self._read = functools.partial(session.get_items, **scope)
+        self._memory, self._compacts, self._has_run = _Memory.of(session), name == "run_compaction", False
+
+    async def run(self) -> dict[str, Any]:
+        async with contextlib.nullcontext() if self._memory is None else self._memory.lock():
+            self._has_run, items, added = True, await self._read(), self._added
+            record: dict[str, Any] = {"id": uuid.uuid4().hex[:16], "result": None}
+            if added and self._memory is None and self._ctx.attempt > 1 and _digest(items[-len(added) :]) == _digest(added):
+                return record | {"before": None}  # An earlier attempt has made the write, but did not live to record it.
+            record |= {"before": _digest(items), "count": len(items), "result": await self._call()}
+            if self._compacts:
+                record["fields"] = {name: one for name, one in vars(self._session).items() if name in _COMPACTION_FIELDS}
+            if self._memory is not None:
+                self._memory.writes.add(record["id"])
+                if self._compacts and (compacted := await self._read()) != items:
+                    record["items"] = compacted
             return record
 
-        record = await self._ctx.step(f"session.{name}", run, key=key, match=None)
+    async def finish(self, record: Any) -> Any:
         if not isinstance(record, dict) or "before" not in record:  # An earlier release has recorded only the result.
             record = {"before": None, "result": record}
-        if has_run:
-            return record["result"]
-        if _digest(items := await session.get_items(**scope)) != record["before"]:
-            if not items and name == "add_items":
-                self._ctx.warn_of_lost_state(
-                    "the run's session is empty in the replay, and its earlier messages cannot be restored. Use a session that "
-                    "all agents share, or create it inside the task function."
-                )
-        elif name != "run_compaction":
-            await write()
-        elif "items" in record:  # Compacting again would be another paid request with another result.
-            await session.clear_session()
-            await session.add_items(record["items"])
+        if self._memory is not None and self._ctx.step_position is not None:
+            self._warn("a tool or another step has written to a session in memory, and a replay skips that step")
+        if not self._has_run and not await self._restore(record):
+            self._warn("the run's session lacks earlier messages in the replay")
         return record["result"]
+
+    async def _restore(self, record: dict[str, Any]) -> bool:
+        """Repeats the write if that is safe. Returns False if the session seems to lack messages."""
+        is_whole, memory = True, self._memory
+        if memory is None or "id" not in record:
+            is_whole = not self._added or (bool(items := await self._read()) and _digest(items) != record["before"])
+        elif record["id"] not in memory.writes:
+            async with memory.lock():
+                memory.writes.add(record["id"])
+                is_whole = len(await self._read()) == record.get("count")
+                if not self._compacts:
+                    await self._call()
+                elif "items" in record:  # Compacting again would be another paid request with another result.
+                    await self._session.clear_session()
+                    await self._session.add_items(record["items"])
+        for name in record.get("fields", {}).keys() & _COMPACTION_FIELDS:
+            setattr(self._session, name, record["fields"][name])
+        return is_whole
+
+    def _warn(self, reason: str) -> None:
+        advice = "Use a session that all agents share, or a SQLiteSession in memory that the task uses only outside steps."
+        self._ctx.warn_of_lost_state(f"{reason}. {advice}")
 
 
 def _digest(items: list[Any]) -> str:

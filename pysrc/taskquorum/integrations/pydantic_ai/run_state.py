@@ -11,7 +11,6 @@ from pydantic_ai import ModelRetry, RunContext
 from pydantic_ai.durable_exec import durable_unit_scope
 from pydantic_ai.exceptions import ToolRetryError
 from pydantic_ai.usage import RunUsage
-from pydantic_core import to_jsonable_python
 
 from taskquorum import current
 
@@ -30,7 +29,7 @@ async def call_tool(run: RunContext[Any], name: str, key: str | None, call: Call
         finally:
             added.extend([own - before] if own != before else [])
 
-    with current().watching(deps=run.deps, usage=added):
+    with current().watching(deps=run.deps, metadata=run.metadata, usage=added):
         step = current().step(name, run_step, key=key, match=None)
     try:
         return await step
@@ -52,12 +51,13 @@ async def call_output_function(run: RunContext[Any], name: str, call: Callable[[
         except ToolRetryError as retry:
             outcome["retry"] = retry.tool_retry
             return {}
-        if repr(plain := to_jsonable_python(value, bytes_mode="base64", fallback=repr)) == repr(value):
-            return {"value": plain}
+        if type(value) is str:
+            return {"value": value}
         outcome["value"] = value
         return {}
 
-    with current().watching(deps=run.deps, usage=run.usage, output=outcome):
+    # The output can be a part of `deps`. Watching them as one value keeps that identity.
+    with current().watching(deps_or_output=(run.deps, outcome), metadata=run.metadata, usage=run.usage):
         step = current().step(name, run_step, key=f"{run.run_step}/{run.tool_call_id or ''}", match=None)
     record = await step
     if not record and not outcome:  # The value could not be stored, and the task has a warning that says so.
