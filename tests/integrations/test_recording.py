@@ -3,8 +3,10 @@
 import httpx
 import openai
 import pytest
+from langchain.agents import create_agent
 
-from taskquorum import TaskFailed
+from taskquorum import TaskFailed, current
+from taskquorum.integrations.langchain import DurableMiddleware
 from taskquorum.integrations.models import record_model_calls, requests
 from taskquorum.integrations.openai import durable
 from taskquorum.testing import TaskEnvironment
@@ -143,3 +145,22 @@ def test_a_limit_that_is_the_models_maximum_need_not_fit_the_budget(provider, li
     task = TaskEnvironment(budget={"money": 50_000})
     task.run(lambda ctx, _: litellm.completion("anthropic/claude-haiku-4-5", MESSAGES, max_tokens=64_000).id)
     assert provider.requests[0].body["max_tokens"] < 10_000
+
+
+def test_a_sub_agent_without_middleware_repeats_no_tool(provider):
+    searched = []
+
+    def search() -> str:
+        """Searches."""
+        searched.append(1)
+        return "found"
+
+    def delegate() -> str:
+        """Delegates."""
+        create_agent("openai:gpt-4o", [search]).invoke({"messages": ["Search."]})
+        return current().ask("Enough?", name="enough")
+
+    agent = create_agent("openai:gpt-4o", [delegate], middleware=[DurableMiddleware()])
+    task = TaskEnvironment(strict_replay=True, answers={"enough": "yes"})
+    assert in_both_runs(lambda ctx: agent.invoke({"messages": ["Go."]})["messages"][-1].text, task) == TEXT
+    assert searched == [1] and len(provider.requests) == 4 and task.attempts == 3

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import uuid
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextvars import ContextVar
 from typing import Any, Final, cast
 
 from langchain_core.messages import ToolMessage
@@ -19,10 +21,12 @@ from taskquorum import Context, current, current_or_none
 from taskquorum.integrations.langgraph.checkpointer import running
 from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
+from taskquorum.integrations.models.requests import recorders
 
 ToolResult = ToolMessage | Command[Any]
 
 _SERDE: Final = JsonPlusSerializer()
+_recorded: ContextVar[ToolCallRequest | None] = ContextVar("taskquorum_recorded_tool", default=None)
 
 
 class DurableToolNode(ToolNode):
@@ -55,6 +59,25 @@ def call_tool_sync(request: ToolCallRequest, handler: Callable[[ToolCallRequest]
         return tool.result(ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
 
+@functools.cache
+def _record_inner_tools() -> None:
+    """Makes the tools of a graph that runs inside a recorded tool steps too, as long as `record_model_calls` is on.
+
+    The sub-agents of Deep Agents inherit no middleware, so the only way to reach them is a pair of private methods.
+    """
+
+    def wrap(method: Callable[..., Any], record: Callable[..., Any]) -> Callable[..., Any]:
+        def execute(node: ToolNode, request: ToolCallRequest, *others: Any) -> Any:
+            if not recorders or (outer := _recorded.get()) is None or outer.runtime is request.runtime:
+                return method(node, request, *others)
+            return record(request, lambda given: method(node, given, *others))
+
+        return execute
+
+    for name, record in (("_execute_tool_sync", call_tool_sync), ("_execute_tool_async", call_tool)):
+        setattr(ToolNode, name, wrap(getattr(ToolNode, name), record))
+
+
 class _ControlFlow(BaseException):
     """Wraps a LangGraph interrupt so that it can leave a step without being recorded.
 
@@ -85,6 +108,9 @@ class _Tool:
     @contextlib.contextmanager
     def _interruptible(self) -> Iterator[None]:
         run, config = running.get(), self._config
+        if recorders:
+            _record_inner_tools()
+        token = _recorded.set(self._request)
         try:
             with (
                 noting_writes(config) as self._writes,
@@ -93,6 +119,8 @@ class _Tool:
                 yield
         except GraphBubbleUp as signal:
             raise _ControlFlow(signal) from None
+        finally:
+            _recorded.reset(token)
 
 
 class _AsyncTool(_Tool):
