@@ -1,5 +1,6 @@
 """Tests `taskquorum exec` and the programs in `examples/programs` against a real node."""
 
+import contextlib
 import json
 import shutil
 import signal
@@ -193,3 +194,15 @@ def test_a_program_that_disappears_fails_the_attempt(commands: Commands) -> None
     commands.wait_for_status(commands.start("exec", str(program)), "up")
     program.unlink()
     assert commands.run().error["code"] == "program_not_started"
+
+
+def test_a_program_that_a_supervisor_interrupts_runs_again(commands: Commands) -> None:
+    agent = start_script(commands, """trap 'echo saved; exit 0' TERM; echo $PPID > "$FOLDER/pids"; sleep 120 & wait""")
+    task_id = commands.submit(None, retry={"max_attempts": 1})
+    (parent,) = processes_of(commands)
+    for process in (parent, *parent.children(recursive=True)):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.terminate()
+    agent.wait_ended()
+    start_script(commands, "echo whole")
+    assert commands.client.wait(task_id, timeout_s=WAIT_S).result == "whole"

@@ -147,3 +147,10 @@ def test_a_wrong_schema_file_is_refused(content, cause, tmp_path) -> None:
         (tmp_path / "schema.json").write_bytes(content)
     with pytest.raises(ValueError, match=cause):
         _read_schema(str(tmp_path / "schema.json"))
+
+
+def test_a_fragment_of_the_output_is_not_a_result():
+    assert from_output(b'[info] rows\n[\n{"id":1},\n[2]\n]\n') == [{"id": 1}, [2]]
+    assert from_output(b"1234e567\n") == "1234e567"
+    with pytest.raises(TaskFailed, match="closing bracket"):
+        from_output(b"{\n  id: 1\n}\n")

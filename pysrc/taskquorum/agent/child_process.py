@@ -43,10 +43,15 @@ def is_importing() -> bool:
 def main(descriptor: int) -> None:
     """Runs the child process until the agent closes the socket."""
     import asyncio
+    import signal
 
     from taskquorum.common.process import end_with_parent
 
-    end_with_parent()
+    end_with_parent(signal.SIGKILL)
+    # systemd and Ray send SIGTERM to all processes of a service, but only the agent knows when the grace period ends. Unlike
+    # SIG_IGN, a handler is not passed on to the programs that the function starts.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     asyncio.run(_serve(socket.socket(fileno=descriptor)))
 
 

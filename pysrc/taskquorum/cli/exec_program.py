@@ -13,11 +13,11 @@ import tempfile
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Any, Final, NoReturn
 
 from taskquorum.agent import environment
 from taskquorum.agent.context import Context
-from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.cli.exec_result import OutputTail, result_in_file, result_in_output
 from taskquorum.cli.process_group import BackgroundJob
 from taskquorum.common.blob import MEMBER_BYTES
@@ -29,6 +29,8 @@ POLL_S: Final = 0.1
 """Seconds between checks of whether the attempt should stop."""
 LINGER_S: Final = 1.0
 """Seconds that a process such as `tee` gets to write its last output after the program has exited."""
+INTERRUPTIONS_MAX: Final = 100
+"""From this attempt on, an interruption counts as a failure, in case the program causes it itself."""
 READ_BYTES: Final = 64 << 10
 PIPE_BYTES_MAX: Final = 1 << 20
 """The most that a pipe can hold, unless an administrator has raised the system's limit."""
@@ -87,6 +89,8 @@ class Program:
         if code is None:
             context.check()
         assert code is not None, "check() raises once the attempt should stop"
+        if job.was_interrupted:  # Even the code 0 may only mean that the program has saved its progress.
+            _hand_back(context)
         return code
 
     def _failure(self, code: int, stderr: OutputTail) -> TaskFailed:
@@ -99,6 +103,16 @@ class Program:
         last = stderr.kept.decode(errors="replace").strip()
         shown = f". Its standard error ends with:\n{'…' if stderr.is_cut else ''}{last}" if last else ""
         return TaskFailed(f"exit_{code}", f"{self._command[0]} {how}{shown}", retryable=code not in self._no_retry_codes)
+
+
+def _hand_back(context: Context) -> NoReturn:
+    """Ends the attempt without a failure, so that the task returns to the queue."""
+    context.check()
+    reason = "the program was interrupted by a signal that the agent had not sent"
+    if context.attempt >= INTERRUPTIONS_MAX:
+        raise TaskFailed("exit_143", f"{reason}. Check what sends signals on the agent's machine.")
+    context.log(f"{reason}, so it will run again", "warning")
+    raise Suspended({"await": {}})
 
 
 def _environment(context: Context, folder: Path) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import re
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +16,9 @@ from taskquorum.common.json_errors import BYTE_ORDER_MARK, explain, utf8
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 
 _LONG_NUMBER: Final = re.compile(rb"[0-9]{19}")
+_OPENING: Final = re.compile(rb"^\[[ \r]*$", re.MULTILINE)
+_CLOSING: Final = re.compile(rb"\s*[]}][]}),;\s]*")
+_HASH: Final = re.compile(rb"[0-9]+e[0-9]+")
 
 
 class OutputTail:
@@ -60,12 +64,19 @@ def result_in_output(tail: OutputTail) -> Any:
     line = max(text.rfind(b"\n"), text.rfind(b"\r")) + 1
     # JSON that spans several lines starts with an unindented bracket.
     block = max(text.rfind(b"\n{"), text.rfind(b"\n[")) + 1 if text.endswith((b"}", b"]")) else line
-    for start in dict.fromkeys((line, block, 0)):
+    # The rows of a hand-written array may be unindented too, but then its bracket is alone on its line.
+    opening = [0, *(found.start() for found in _OPENING.finditer(text))][-1] if text.endswith(b"]") else line
+    for start in dict.fromkeys((line, block, opening, 0)):
         if start or not tail.is_cut:
             with contextlib.suppress(ValueError):
-                return _parse(text[start:])
+                value = _parse(text[start:])
+                # A commit hash such as 1234e567 is also a number, but not one that JSON can hold.
+                return text[start:].decode() if _HASH.fullmatch(text, start) and value == math.inf else value
     if tail.is_cut and (not line or (not block and text[line:] in (b"}", b"]"))):
         raise _too_large()
+    if _CLOSING.fullmatch(text, line):
+        reason = "the program's output ends with a closing bracket, but not with a JSON value"
+        raise TaskFailed("result_not_json", f"{reason}. Print JSON, or write it to $TASKQUORUM_RESULT.", retryable=False)
     return text[line:].decode(errors="replace")
 
 

@@ -183,6 +183,11 @@ class BackgroundJob(Job):
             if sys.platform == "linux":
                 self._reap_adopted()
 
+    @property
+    def was_interrupted(self) -> bool:
+        """After `stop`, whether a supervisor has signalled all our descendants, as Ray and systemd do. That ends the watchdog."""
+        return self._watch.returncode < 0
+
     def _reap_adopted(self) -> None:
         """Collects adopted processes that left their group and have exited since. They would otherwise remain as zombies."""
         with contextlib.suppress(ChildProcessError):

@@ -46,10 +46,10 @@ def _watch_parent(parent: int) -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-def end_with_parent() -> None:
-    """Asks the kernel to send SIGTERM to this process when the thread that created it exits. Linux only."""
+def end_with_parent(number: int = signal.SIGTERM) -> None:
+    """Asks the kernel to send a signal to this process when the thread that created it exits. Linux only."""
     if _libc is not None:
-        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+        _libc.prctl(_PR_SET_PDEATHSIG, number)
 
 
 def adopt_orphans() -> None:
