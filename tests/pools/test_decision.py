@@ -206,3 +206,13 @@ def test_two_racing_processes_keep_the_maximum_finish_the_work_and_leave_no_job(
                 break
         else:
             pytest.fail(f"seed {seed}: {world.completed} of {submitted} tasks completed, and the jobs are {world.jobs}")
+
+
+def test_agents_that_take_no_waiting_task_are_not_capacity_but_do_not_fill_the_pool():
+    memory, jobs, agents = Memory(), [job(0)], {"agent-0": AgentView(0)}
+    for now in range(60):
+        memory, plan = decide(POLICY, memory, Observation(jobs, agents, 1, 1), now)
+        agents = {one.uid: AgentView(0) for one in jobs}
+        jobs = [*jobs, *map(job, plan.start)]
+        assert (len(jobs) > 1) == (now >= 5)
+    assert len(jobs) == 3 and "takes none of the waiting tasks" in plan.problem

@@ -1,6 +1,7 @@
 """Tests that a pool file is read as people save it, and that each mistake is refused with its line."""
 
 import codecs
+import json
 from pathlib import Path
 
 import pytest
@@ -171,3 +172,22 @@ def test_a_damaged_file_is_read_or_refused_with_a_line(position: int, removed: i
 def test_the_files_of_the_guide_are_valid() -> None:
     blocks = [block for block in read_blocks(ROOT / "docs/guides/pools.md") if block.language == "yaml"]
     assert {read(block.code).name for block in blocks} == {"train"}
+
+
+def with_command(text):
+    return read("".join(f"command: {json.dumps(text)}\n" if one.startswith("command") else one for one in BASE.splitlines(True)))
+
+
+@pytest.mark.parametrize("text", ["pip install a\nrun", "cd /app; run", "a&&b", "run >/tmp/log", "run # now"])
+def test_shell_syntax_in_a_command_is_refused(text):
+    with pytest.raises(PoolFileError, match="does not run in a shell"):
+        with_command(text)
+
+
+@pytest.mark.parametrize("text", ["run\n--fast\n", "run \\\nfast", "run 'a; b'", "run http://a?b&c#d", "run a>=2"])
+def test_one_command_may_look_similar(text):
+    assert len(with_command(text).command) == 2
+
+
+def test_storage_has_units():
+    assert read(BASE + "resources: {ephemeral-storage: 20Gi}\n").resources.custom == {"ephemeral-storage": 20 << 30}

@@ -36,7 +36,7 @@ from taskquorum.agent.config import (
     check_isolation,
     switch,
 )
-from taskquorum.agent.environment import apply_environment
+from taskquorum.agent.environment import apply_environment, apply_pool_environment
 from taskquorum.agent.publishing import Publication
 from taskquorum.agent.retirement import Retirement
 from taskquorum.common.urls import default_servers
@@ -457,6 +457,7 @@ class Agent:
             ServerUnreachableError: The cluster was unreachable when `max_idle_s` had passed.
         """
         stop = stop or asyncio.Event()
+        apply_pool_environment(self.config)
         with self._stopped_by(stop, asyncio.get_running_loop()):
             return await self._serve(stop, Retirement(self.config))
 

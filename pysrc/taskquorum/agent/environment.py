@@ -37,6 +37,7 @@ _VARIABLES: Final = {
 }
 """The variable for each field of `AgentConfig`."""
 NAMES: Final = frozenset(variable.name for variable in _VARIABLES.values())
+_taken_ids: Final[set[str | None]] = set()
 
 
 def agent_environment(
@@ -80,6 +81,14 @@ def apply_environment(config: AgentConfig) -> None:
                 raise ValueError(f"{variable.name} is invalid: {error}") from None
             setattr(config, field, value)
     config.has_read_environment = True
+    _taken_ids.add(config.id)
+
+
+def apply_pool_environment(config: AgentConfig) -> None:
+    """Applies the variables only in a pool's job, and only to the first agent of the process, which the pool is waiting for."""
+    is_job = '"taskquorum.pool"' in os.environ.get(_VARIABLES["labels"].name, "")
+    if is_job and os.environ.get(_VARIABLES["id"].name) not in _taken_ids:
+        apply_environment(config)
 
 
 def parse_pairs(source: str, given: Iterable[str] | None, convert: Callable[[str], V], example: str) -> dict[str, V]:

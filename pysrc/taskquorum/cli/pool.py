@@ -84,8 +84,12 @@ def _run(engine: str, file: Path, check: bool, stop: bool, log_format: str, serv
         loop = PoolLoop(file, engine, open_engine, client, server)
         try:
             if check:
+                if refusal := getattr(loop.engine, "refusal", None):
+                    raise refusal
                 print_line(f"{file} is valid: {loop.file.minimum} to {loop.file.maximum} agents on {loop.engine.place}")
             elif stop:
+                if engine == "ray":  # Kubernetes signals only the agent, which then drains itself.
+                    loop.drain()
                 remove_jobs(loop.engine, loop.file.agent.grace_s + STOP_MARGIN_S)
                 print_line(f"the pool {loop.file.name} has no jobs left")
             else:

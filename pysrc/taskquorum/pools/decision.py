@@ -19,6 +19,8 @@ SLOW_START_S: Final = 30.0
 """Time after which a job without an agent is reported, even if the engine names no problem."""
 LINGER_S: Final = 60.0
 """Time after which a job is stopped if its agent has left or lost its lease, but its process has not ended."""
+PASSED_OVER_S: Final = 5.0
+"""An agent that stays idle beside ready tasks for this long evidently may not take them."""
 STARTS_MAX: Final = 20
 """Number of jobs that one round creates, so that a failure is noticed before a large pool has been filled."""
 
@@ -74,6 +76,10 @@ class Tracked:
     without_agent_since: float | None = None
     is_stopped: bool = False
     has_ended: bool = False
+    idle_since: float | None = None
+    """Since when the agent has been idle while tasks were ready."""
+    is_unproven: bool = False
+    """True if the job was started for the tasks that are still waiting, and has taken none of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +142,7 @@ def decide(policy: Policy, memory: Memory, seen: Observation, now: float) -> tup
     last_demand_at = now if seen.ready or memory.last_demand_at is None else memory.last_demand_at
     backoff = _backoff(policy, memory, seen, now, plan)
     tracked: dict[str, Tracked] = {}
-    starting = idle = busy = 0
+    starting = idle = busy = useless = 0
     for job in seen.jobs:
         before, agent = memory.jobs.get(job.uid, Tracked()), seen.agents.get(job.tags.get("agent", ""))
         after = Tracked(agent is not None, None, before.is_stopped, has_ended(job))
@@ -155,13 +161,21 @@ def decide(policy: Policy, memory: Memory, seen: Observation, now: float) -> tup
             elif is_retired and not agent.is_draining:
                 plan.drain.append(job)
             busy += bool(agent.held)
-            idle += not (agent.held or agent.is_draining or is_retired)
             if not (agent.is_draining or is_retired):
+                if seen.ready and not agent.held:
+                    since = now if before.idle_since is None else before.idle_since
+                    after = replace(after, idle_since=since, is_unproven=before.is_unproven)
+                    idle += now - since < PASSED_OVER_S
+                    # One new agent may have had a task between two rounds. If a second takes none, more would not help.
+                    if now - since >= PASSED_OVER_S and after.is_unproven and (useless := useless + 1) > 1:
+                        idle, plan.problem = idle + 1, plan.problem or _takes_nothing(job)
+                else:
+                    idle += not agent.held
                 tracked[job.uid] = after
                 continue
         else:
             since = now if before.without_agent_since is None else before.without_agent_since
-            after = replace(after, without_agent_since=since)
+            after = replace(after, without_agent_since=since, is_unproven=seen.ready > 0)
             is_unneeded = job.state == "pending" and job_number(job) >= policy.minimum and now - last_demand_at >= policy.idle_s
             if is_retired or is_unneeded:
                 plan.stop.append(job)
@@ -231,6 +245,13 @@ def _numbers_to_start(policy: Policy, jobs: Sequence[Job], missing: int) -> list
     return free[: min(max(missing, sum(number < policy.minimum for number in free)), STARTS_MAX)]
 
 
+def _takes_nothing(job: Job) -> str:
+    return (
+        f"the agent of the job {job.name} takes none of the waiting tasks. Check with `taskquorum explain` that its token, "
+        "version and labels fit them"
+    )
+
+
 def _waiting(job: Job, seconds: float) -> str:
     if job.problem:
         return f"the job {job.name} cannot start: {job.problem}"
@@ -238,5 +259,5 @@ def _waiting(job: Job, seconds: float) -> str:
         return f"the job {job.name} has not started after {seconds:g} s. Check the engine's capacity"
     return (
         f"the job {job.name} is running, but its agent has not registered after {seconds:g} s. Check the job's log, and that "
-        "`server` in the pool file is an address that the job can reach"
+        "`server` in the pool file is an address that the job can reach. With TLS, the job also needs the CA certificate"
     )

@@ -14,6 +14,7 @@ from typing import Any, Final
 from taskquorum.agent.environment import agent_environment
 from taskquorum.client.sync_client import Client
 from taskquorum.common.logs import redacted
+from taskquorum.common.protocol import VERSION_LABEL
 from taskquorum.common.urls import SERVER_VARIABLE, parse_servers, without_userinfo
 from taskquorum.errors import NotFoundError, ProblemError, TaskquorumError
 from taskquorum.pools.decision import AgentView, Backoff, Memory, Observation, Plan, Policy, decide, has_ended
@@ -64,6 +65,8 @@ class PoolLoop:
         self._memory = Memory()
         self._agents: dict[str, Mapping[str, Any]] = {}
         """The records of the jobs' agents that have registered, by id."""
+        self._version: dict[str, str] = {}
+        """The version label of the agent that has registered last. Only the agents' own code knows it."""
         self._is_accepted = False
         self._wait_s = 0.0
         self._problem = ""
@@ -89,6 +92,22 @@ class PoolLoop:
             self._memory, self._wait_s = self._memory.after_outage(), 0.0
             time.sleep(OUTAGE_S)
 
+    def drain(self) -> None:
+        """Gives the running tasks their grace period, before the engine signals their programs together with the agents."""
+        deadline = time.monotonic() + self.file.agent.grace_s
+        own, drained = {job.tags.get("agent", "") for job in self.engine.jobs() if not has_ended(job)}, set[str]()
+        try:
+            while own and time.monotonic() < deadline:
+                held = self._client.demand(self.file.task_types, **self._description(), pool=self.file.name)["pool_agents"]
+                for agent_id in (new := own.intersection(held) - drained):
+                    self._client.drain_agent(agent_id)
+                if not new and not any(map(held.get, own)):
+                    return
+                drained |= new
+                time.sleep(ROUND_S)
+        except (TaskquorumError, TimeoutError) as error:
+            log.warning("the jobs are stopped without draining their agents first: %s", error)
+
     def _round(self, wait_s: float) -> float:
         """Waits up to `wait_s` for demand and acts on it. Returns how long the next round can wait."""
         demand = self._client.demand(self.file.task_types, **self._description(), pool=self.file.name, wait_s=wait_s)
@@ -111,7 +130,7 @@ class PoolLoop:
         agent = self.file.agent
         return {
             "capabilities": agent.capabilities,
-            "labels": {**agent.labels, POOL_LABEL: self.file.name},
+            "labels": {**agent.labels, **self._version, POOL_LABEL: self.file.name},
             "resources": {**agent.resources, "slots": self._policy.tasks_per_agent},
         }
 
@@ -136,6 +155,8 @@ class PoolLoop:
                         record = {"status": "up", "task_types": []}
             if record is not None:
                 records[agent_id] = record
+                if agent_id not in self._agents and job.tags.get("revision", "").startswith(self._policy.digest):
+                    self._version = {name: value for name, value in record.get("labels", {}).items() if name == VERSION_LABEL}
         self._agents = records
         agents = {name: AgentView(held.get(name), record["status"] == "draining") for name, record in records.items()}
         return Observation(jobs, agents, demand["ready"], demand["agents"])
@@ -229,7 +250,9 @@ class PoolLoop:
             return
         self.engine.close()
         self.file, self.engine = file, engine
-        self._policy = self._new_policy()
+        before, self._policy = self._policy, self._new_policy()
+        if before.digest != self._policy.digest:
+            self._version = {}
         self._memory, self._wait_s = replace(self._memory, backoff=Backoff()), 0.0
         notices.info("applied the changed pool file: %d to %d agents", file.minimum, file.maximum)
 

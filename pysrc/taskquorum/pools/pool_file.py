@@ -29,7 +29,9 @@ _KEYS: Final = ("name", "task_types", "command", "image", "minimum", "maximum", 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,38}[a-z0-9])?")
 _VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _MEMORY: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?) ?(?:([kKMGT])(i?))?B?")
-_SHELL_OPERATORS: Final = frozenset({"&&", "||", "|", ";", "&", ">", ">>", "<", "2>&1"})
+_QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+_SHELL_SYNTAX: Final = re.compile(r"&&|\|\||[;&](?:\s|$)|(?:^|\s)(?:[#|<]|[12]?>)|\n(?![\s-])")
+"""Matches operators, comments and further commands. A line that is indented or starts with an option continues the command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,10 +156,10 @@ def _command(root: Section) -> tuple[str, ...]:
     words = root.texts("command") or []
     if words and not root.is_list("command"):
         try:
-            words = shlex.split(words[0].replace("\\\n", ""))
+            words = shlex.split(text := words[0].replace("\\\n", "").strip())
         except ValueError as error:
             raise root.error(f"command cannot be split into arguments ({error}). Check its quotes", "command") from None
-        if words and (_SHELL_OPERATORS.intersection(words) or _VARIABLE.fullmatch(words[0].rpartition("=")[0])):
+        if words and (_SHELL_SYNTAX.search(_QUOTED.sub("x", text)) or _VARIABLE.fullmatch(words[0].rpartition("=")[0])):
             raise root.error('command does not run in a shell. Write it as [sh, -c, "..."], or set variables in env', "command")
     _required(root, "command", words[0] or None if words else None, "taskquorum agent worker:agent")
     if any(word == "--token" or word.startswith("--token=") for word in words):
@@ -188,8 +190,9 @@ def _resources(section: Section) -> Resources:
             raise section.error(f"unknown key 'resources.{name}'. Did you mean {usual}?", name)
 
     def amount(name: str) -> float | None:
-        if name == "memory":
-            return _memory(section)
+        is_size = name.startswith(("ephemeral-storage", "hugepages-")) and (section.text(name) or "")[-1:].isalpha()
+        if name == "memory" or is_size:
+            return _size(section, name)
         milli = re.fullmatch(r"([0-9]{1,9})m", section.text(name) or "") if name == "cpu" else None
         return int(milli[1]) / 1000 if milli else section.number(name, 0, 1e15)
 
@@ -198,13 +201,13 @@ def _resources(section: Section) -> Resources:
     return Resources(amounts.pop("cpu", None), None if memory is None else int(memory), amounts.pop("gpu", None), amounts)
 
 
-def _memory(section: Section) -> int:
-    match = _MEMORY.fullmatch(section.text("memory") or "")
+def _size(section: Section, name: str) -> int:
+    match = _MEMORY.fullmatch(section.text(name) or "")
     size = (
         0 if match is None else int(Decimal(match[1]) * (1024 if match[3] else 1000) ** " KMGT".index((match[2] or " ").upper()))
     )
     if not 1 << 20 <= size <= 1 << 50:
-        raise section.wrong("memory", "a size of at least 1Mi with its unit, such as 512Mi or 4Gi")
+        raise section.wrong(name, "a size of at least 1Mi with its unit, such as 512Mi or 4Gi")
     return size
 
 

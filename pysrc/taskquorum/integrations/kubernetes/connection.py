@@ -118,7 +118,9 @@ class Connection:
             )
             response = self._client.call_api(*request, _request_timeout=TIMEOUT_S)
             data = response.read()  # type: ignore[no-untyped-call]
-            if response.status == 401:
+            # If the program that provides the token fails, the library logs that and sends anonymous requests.
+            is_unknown = response.status == 401 or (response.status == 403 and b"system:anonymous" in data)
+            if is_unknown:
                 # The credentials may have been renewed since they were read.
                 stale, self._client = self._client, self._connect()
                 stale.close()  # type: ignore[no-untyped-call]
@@ -129,8 +131,8 @@ class Connection:
             return item, response.headers.get("Warning", "")
         reason = str((item or {}).get("message") or f"the response (HTTP {response.status}) is not from an API server")
         message = f"cannot {_ACTIONS[method]} {resource} in the Kubernetes namespace {self.namespace}: {reason.rstrip('.')}"
-        if response.status == 401:
-            message += f". Renew the credentials in {self._files or 'the service account'}"
+        if is_unknown:
+            message += f". Renew the credentials in {self._files or 'the service account'}, or log in again"
         elif response.status == 403 and " cannot " in reason:
             message += ". Grant the pool the Role that the manual's Kubernetes page lists"
         raise RejectedError(message, response.status, reason)

@@ -30,6 +30,9 @@ class KubernetesEngine:
         PoolFileError: The pool file has a mistake, or there are no credentials for a cluster.
     """
 
+    refusal: EngineError | None = None
+    """Why the API server has refused to validate a job. It fails `--check`, but a running pool waits for it to be fixed."""
+
     def __init__(self, pool: PoolFile) -> None:
         self._name = pool.name
         self._job_name = re.compile(rf"{re.escape(pool.name)}-(0|[1-9][0-9]{{0,2}})")
@@ -53,6 +56,8 @@ class KubernetesEngine:
             if isinstance(error, RejectedError) and status in (400, 422):
                 raise self._template.mistake(error.reason) from None
             # The server validates a job before it finds that the name is taken.
+            if status in (401, 403, 404):
+                self.refusal = error
             if status != 409:
                 _log.warning("Kubernetes has not validated the pool's jobs: %s", error)
             return
