@@ -10,6 +10,9 @@ import jsonschema
 import pytest
 
 from taskquorum import Blob, Client
+from taskquorum.errors import InvalidError
+from taskquorum_server.features.mcp.arguments import TaskArguments, input_schema
+from taskquorum_server.features.mcp.published import listed_schema
 from tests.integrations.mcp_support import (
     CURRENT,
     FOLLOWS_TASKS,
@@ -503,3 +506,22 @@ def test_revoking_a_token_ends_its_waiting_call(node: Node, admin: Client, mcp: 
         until(lambda: mcp.use("list_tasks", label=f"test={label}")["tasks"], "the task exists", TIMEOUT_S)
         admin.revoke_token(token["id"])
         assert waiting.result().status == 401
+
+
+def test_a_repeated_key_is_marked(mcp):
+    key = unique()
+    first, second = (mcp.use("run_task", task_type="echo", key=key) for _ in range(2))
+    assert "repeated" not in first and second["id"] == first["id"] and second.keys() >= {"repeated", "created_at"}
+
+
+@pytest.mark.parametrize("field", [{"type": "str"}, {"required": True}, {"items": {"minimum": "1"}}])
+def test_an_invalid_schema_is_neither_published_nor_listed(admin, field):
+    schema = {"type": "object", "properties": {"a": field}}
+    with pytest.raises(InvalidError, match="not a valid JSON Schema"):
+        admin.publish_task_type("mistyped", input_schema=schema)
+    assert listed_schema(json.dumps(schema).encode()) is None
+
+
+def test_data_of_any_kind_has_types():
+    for schema in (json.loads(bytes(listed_schema(b"null"))), input_schema(TaskArguments)):
+        assert {"type": "object"} in schema["properties"]["data"]["anyOf"]

@@ -10,6 +10,7 @@ client's tool calls in the current version, and turns the forms in the responses
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import threading
@@ -34,6 +35,8 @@ FORMS_MAX: Final = 100
 """Maximum number of forms that the client has been sent and has not returned."""
 RETRY_S: Final = 14.0
 """How long a request is retried, in addition to its wait. With the default wait, every call ends within 50 s."""
+CLOSING_S: Final = 5.0
+"""How long the requests in progress may still take after the client has closed the input. Their tasks continue."""
 ROUNDS_MAX: Final = 100
 """Maximum number of times that one tool call sends forms."""
 _TOO_LARGE: Final = f"a message must have at most {BODY_BYTES_MAX} bytes. Pass a path or a URL instead of the data itself"
@@ -79,7 +82,9 @@ class Bridge:
         for form in self._open_forms.values():
             if not form.done():
                 form.set_result({"action": "cancel"})
-        await asyncio.gather(*self._requests.values(), *self._asking.values(), return_exceptions=True)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CLOSING_S):
+                await asyncio.gather(*self._requests.values(), *self._asking.values(), return_exceptions=True)
 
     def _receive(self, line: bytes) -> None:
         if len(line) > LINE_BYTES_MAX:

@@ -156,7 +156,9 @@ def _reference(name: str) -> str:
 
 
 def _tuple(items: list[Schema]) -> Schema:
-    return {"type": "array", **({"prefixItems": items} if items else {}), "minItems": len(items), "maxItems": len(items)}
+    # `items` changes nothing here, but some MCP clients refuse an array without it.
+    sizes = {"minItems": len(items), "maxItems": len(items)}
+    return {"type": "array", **({"prefixItems": items} if items else {}), "items": {}, **sizes}
 
 
 def _choice(choices: Sequence[Any]) -> Schema:

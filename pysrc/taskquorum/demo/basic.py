@@ -25,6 +25,8 @@ def echo(ctx: Context, data: Any) -> Any:
 @agent.task("sum", publish=True)
 def sum_inputs(ctx: Context, data: Any) -> Any:
     """Adds up the numbers in the list `data` and the numeric results of the task's dependencies."""
+    if isinstance(data, str):
+        raise TaskFailed("invalid_data", f"sum takes a list of numbers, got the text {data!r:.100}", retryable=False)
     numbers = [*(data or []), *ctx.inputs.values()]
     return sum(number for number in numbers if isinstance(number, int | float))
 

@@ -113,6 +113,8 @@ class Router:
         """Recent matches of paths with parameters. Each agent requests the same few paths repeatedly."""
         for route in routes:
             self._add(route)
+        if "/mcp" in self._exact:  # Some MCP clients add a slash to the URL that they are given.
+            self._exact["/mcp/"] = self._exact["/mcp"]
 
     def _add(self, route: Route) -> None:
         branch = self._root

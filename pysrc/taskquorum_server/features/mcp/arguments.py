@@ -21,7 +21,15 @@ KEY_DESCRIPTION: Final = (
     "instead of starting another."
 )
 Key = Annotated[str, Meta(min_length=1, max_length=255, description=KEY_DESCRIPTION)]
-Data = Annotated[Raw, Meta(description="The task's input. It can be any JSON value. Do not encode it as a string.")]
+ANY_JSON: Final = {
+    "anyOf": [
+        {"type": "object"},
+        {"type": "array", "items": {}},
+        *({"type": one} for one in ("string", "number", "boolean", "null")),
+    ]
+}
+"""Some clients send an argument as a string of JSON unless its schema names a type."""
+Data = Annotated[Raw, Meta(description="The task's input. Do not encode it as a string.", extra_json_schema=ANY_JSON)]
 TaskId = Annotated[str, Meta(description="The task's id.")]
 MaxCost = Annotated[str, Meta(max_length=50, description='A spending limit, such as "0.50 USD".')]
 if TYPE_CHECKING:

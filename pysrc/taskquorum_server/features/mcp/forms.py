@@ -48,6 +48,8 @@ def answer(schema: Any, content: Mapping[str, Raw]) -> bytes:
         return msgspec.json.encode({name: _value(fields[name], content[name]) for name in given})
     if "answer" not in content:
         raise InvalidError("the form's field 'answer' is missing. Fill it in", code="missing_field", field="/answer")
+    if not schema and bytes(content["answer"]).lower() == b'"no"':  # As a string, a refusal would be true in Python.
+        raise InvalidError('enter false to refuse, or "no" in quotes if you mean that text', field="/answer")
     return bytes(_value(schema, content["answer"]))
 
 

@@ -6,6 +6,7 @@ are the other arguments. Any other data is passed in the argument `data`.
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
@@ -15,7 +16,8 @@ import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
 from taskquorum.errors import InvalidError
-from taskquorum_server.features.mcp.arguments import KEY_DESCRIPTION, Arguments, Data, Key, TaskArguments
+from taskquorum_server.features.mcp.arguments import ANY_JSON, KEY_DESCRIPTION, Arguments, Data, Key, TaskArguments
+from taskquorum_server.features.task_types.meta_schema import mistake_in
 from taskquorum_server.http import json_schema
 from taskquorum_server.http.bodies import decode
 from taskquorum_server.http.field_types import empty_object
@@ -54,9 +56,9 @@ def tool_names(task_types: Iterable[str], reserved: Collection[str]) -> dict[str
     type, so a tool's name does not change when other types are published.
     """
     names: dict[str, str] = {}
-    for task_type in sorted(task_types, key=lambda name: (_is_usable(name, reserved), name)):
+    for task_type in sorted(task_types, key=lambda name: (is_usable(name, reserved), name)):
         name = task_type
-        while name in names or not _is_usable(name, reserved):
+        while name in names or not is_usable(name, reserved):
             suffix = blake2b(name.encode(), digest_size=4).hexdigest()
             name = f"{_FORBIDDEN.sub('_', task_type)[: NAME_LENGTH_MAX - len(suffix) - 1]}_{suffix}"
         names[name] = task_type
@@ -68,7 +70,7 @@ def may_be_generated(name: str) -> bool:
     return _SUFFIX.search(name) is not None
 
 
-def _is_usable(name: str, reserved: Collection[str]) -> bool:
+def is_usable(name: str, reserved: Collection[str]) -> bool:
     return len(name) <= NAME_LENGTH_MAX and not _FORBIDDEN.search(name) and name not in reserved
 
 
@@ -79,17 +81,27 @@ def input_schema(schema: Mapping[str, Any] | None) -> dict[str, Any]:
     """Returns the input schema of the tool for a task type whose data has this schema."""
     if schema is not None and _is_flat(schema):
         # The legacy versions do not allow `true` or `false` as the schema of an argument.
-        fields = {name: {} if part is True else part for name, part in schema["properties"].items()}
+        fields = {name: _typed({} if part is True else part) for name, part in schema["properties"].items()}
         return {**schema, "properties": {**fields, "key": _KEY_SCHEMA}}
     if not schema:
-        data = {"description": "The task's input. It can be any JSON value."}
+        data = {"description": "The task's input. It can be any JSON value.", **ANY_JSON}
         return {"type": "object", "properties": {"data": data, "key": _KEY_SCHEMA}, "additionalProperties": False}
     data = dict(schema) if "$id" in schema else _moved(schema)  # References in a schema with an `$id` are relative to it.
     hoisted = {name: data.pop(name) for name in ("$schema", *_DEFINITIONS) if name in data and "$id" not in schema}
     if not isinstance(hoisted.get("$schema", ""), str):
         del hoisted["$schema"]
-    properties = {"data": data, "key": _KEY_SCHEMA}
+    properties = {"data": _typed(data), "key": _KEY_SCHEMA}
     return {"type": "object", "properties": properties, "required": ["data"], "additionalProperties": False, **hoisted}
+
+
+@functools.lru_cache(maxsize=512)
+def listed_schema(stored: bytes) -> Raw | None:
+    """Returns `input_schema` for the JSON of a stored schema, or None if that is invalid, which would break the whole list."""
+    return None if mistake_in(stored) else Raw(msgspec.json.encode(input_schema(msgspec.json.decode(stored))))
+
+
+def _typed(part: dict[str, Any]) -> dict[str, Any]:
+    return part | ANY_JSON if part.keys().isdisjoint(("type", "anyOf", "oneOf", "allOf", "$ref", "enum", "const")) else part
 
 
 def _is_flat(schema: Mapping[str, Any]) -> bool:
@@ -104,7 +116,7 @@ def _is_flat(schema: Mapping[str, Any]) -> bool:
         and isinstance(required, list)
         and all(isinstance(name, str) for name in required)
         and "key" not in (*fields, *required)
-        and _moved(schema) == schema
+        and (b'"$ref"' not in msgspec.json.encode(schema) or _moved(schema) == schema)
     )
 
 

@@ -38,7 +38,7 @@ from taskquorum_server.node.protocol import Native
 
 TASK_AFTER_S: Final = 2.0
 """A client that supports MCP tasks gets one if the result has not arrived after this long."""
-NO_AGENT_WAIT_S: Final = 5.0
+NO_AGENT_WAIT_S: Final = 3.0
 """`run_task` waits only this long if no running agent handles the task, because the usual cause is a mistyped task type."""
 TOOLS_PAGE: Final = 100
 TASK_TYPE_LENGTH_MAX: Final = 50
@@ -64,6 +64,8 @@ class Tools:
     async def listing(self) -> Result:
         """Lists the tools that the token may use, in a stable order. The cursor is the name of the last published tool."""
         after = self._request.params.cursor
+        if after and not published.is_usable(after, ()):
+            raise RpcError(wire.INVALID_PARAMS, "the cursor is invalid. Pass the nextCursor of the previous page")
         shown = [_described(name) for name, tool in _BUILT_IN.items() if not after and self._may(tool.permission)]
         if not self._may(SUBMITS):
             return {"tools": shown}
@@ -115,7 +117,8 @@ class Tools:
         warnings = submitted.get("warnings", ())
         has_no_agent = any(warning["code"] == "no_agent" for warning in warnings)
         seen = await self._watcher.look(submitted["id"], local=True)
-        return await self._finish(seen, no_agent_wait_s if has_no_agent else self._wait_s, warnings)
+        more = {"repeated": submitted["repeated"], "created_at": seen.task.created_at} if "repeated" in submitted else {}
+        return await self._finish(seen, no_agent_wait_s if has_no_agent else self._wait_s, warnings, **more)
 
     async def submit_task(self, arguments: given.TaskArguments | given.GraphArguments) -> Result:
         submitted = await self._submit(arguments)
@@ -130,23 +133,29 @@ class Tools:
     async def _submit(self, arguments: given.TaskArguments | given.GraphArguments) -> dict[str, Any]:
         """Submits under the call's `key`, or else under the header `Idempotency-Key`, with which the bridge protects retries."""
         key = idempotency_key(self._call) if arguments.key is UNSET else arguments.key
-        return await self._tasks.submit(self._call, self._body(arguments), key=key)
+        mark = {"repeated": "This key was used before, so this is the earlier task. To run it again, choose a new key."}
+        return await self._tasks.submit(
+            self._call, self._body(arguments), key=key, if_repeated=None if arguments.key is UNSET else mark
+        )
 
     def _body(self, arguments: given.Arguments) -> bytes:
         # The token's own tenant is left out, so that the body is the same as that of an equal submit over HTTP.
         is_implied = self._tenant == (self._call.tenant or DEFAULT_TENANT)
         return msgspec.json.encode(given.submit_body(arguments) | ({} if is_implied else {"tenant": self._tenant}))
 
-    async def _finish(self, seen: Seen, wait_s: float, warnings: Any = ()) -> Result:
+    async def _finish(self, seen: Seen, wait_s: float, warnings: Any = (), **more: Any) -> Result:
         """Returns the result of a task that this call has started, or else a form, an MCP task or the task's id."""
         if self._request.follows_tasks and self._request.params.request_state is None:
             seen = await self._watcher.wait(seen, self._deadline(TASK_AFTER_S))
             if seen.task.status not in END_STATUSES:
                 return {"resultType": "task", **handle(seen)}
-            return await self._reporter.outcome(seen)
+            return await self._reporter.outcome(seen, **more)
         seen, asking = await self._follow(seen, wait_s)
-        advice = "The task waits for an agent. Follow it with get_task, or cancel it if the warnings show a mistake."
-        more = {"warnings": warnings, "message": advice} if warnings and seen.task.status == "ready" else {}
+        advice = (
+            "The task waits for an agent, which a pool may be starting now. Follow it with get_task. Cancel it only if the "
+            "warnings show a mistake in your call."
+        )
+        more |= {"warnings": warnings, "message": advice} if warnings and seen.task.status == "ready" else {}
         return asking or await self._reporter.outcome(seen, **more)
 
     async def _follow(self, seen: Seen, wait_s: float) -> tuple[Seen, Result | None]:
@@ -196,7 +205,8 @@ class Tools:
         for task in tasks:
             if "error" in task:
                 task["error"] = {"code": task["error"]["code"], "message": task["error"]["message"][:200]}
-        return tool_result({"tasks": tasks} | ({} if page.cursor is None else {"next_cursor": page.cursor}))
+        more = {"next_cursor": page.cursor, "message": "More tasks may match. To continue, pass next_cursor as cursor."}
+        return tool_result({"tasks": tasks} | ({} if page.cursor is None else more))
 
     async def explain_task(self, arguments: given.IdArguments) -> Result:
         found = await self._tasks.explain(self._call, arguments.id, agents=3)
@@ -214,6 +224,8 @@ class Tools:
         tools, shown, bytes_left = {task_type: name for name, task_type in names.items()}, [], TYPES_BYTES_MAX
         for one in listed.items:
             details = {"description": one.description, "input_schema": one.input_schema}
+            if msgspec.json.encode(one.input_schema) in (b"null", b"{}"):
+                del details["input_schema"]
             bytes_left -= len(msgspec.json.encode(details))
             more = {
                 "tool": tools.get(one.name),
@@ -232,8 +244,8 @@ def _published_tools(state: Native, tenant: str, after: str) -> tuple[list[Resul
     for name in following[:TOOLS_PAGE]:
         task_type = names[name]
         description = types[task_type].description or f"Run a task of the type {task_type} and return its result."
-        schema = published.input_schema(types[task_type].input_schema)
-        shown.append({"name": name, "title": task_type, "description": description, "inputSchema": schema})
+        if (schema := published.listed_schema(bytes(types[task_type].input_schema))) is not None:
+            shown.append({"name": name, "title": task_type, "description": description, "inputSchema": schema})
     return shown, following[TOOLS_PAGE - 1] if len(following) > TOOLS_PAGE else None
 
 

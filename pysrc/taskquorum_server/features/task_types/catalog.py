@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 from taskquorum.common.protocol import LIST_LIMIT_MAX
 from taskquorum_server.auth.access import ALL_TENANTS
@@ -28,14 +28,16 @@ PAGES_MAX: Final = 10
 """Maximum number of pages of agents or publications that one list reads."""
 
 
-class _Stored(Struct):
+class Stored(Struct):
+    """A publication whose schemas are still JSON. Decoding those of a whole list would take seconds."""
+
     name: str
     description: str = ""
-    input_schema: dict[str, Any] | None = None
-    output_schema: dict[str, Any] | None = None
+    input_schema: Raw = Raw(b"null")
+    output_schema: Raw = Raw(b"null")
 
     def publication(self) -> Publication:
-        return Publication(self.description, self.input_schema, self.output_schema)
+        return Publication(self.description, msgspec.json.decode(self.input_schema), msgspec.json.decode(self.output_schema))
 
 
 class _Agent(Struct):
@@ -51,8 +53,8 @@ class Durations(NamedTuple):
     p90_ms: float
 
 
-_stored: Final = msgspec.json.Decoder(_Stored).decode
-_stored_list: Final = msgspec.json.Decoder(list[_Stored]).decode
+_stored: Final = msgspec.json.Decoder(Stored).decode
+_stored_list: Final = msgspec.json.Decoder(list[Stored]).decode
 _agents: Final = msgspec.json.Decoder(list[_Agent]).decode
 _histories: Final = msgspec.json.Decoder(list[_History]).decode
 
@@ -78,12 +80,12 @@ def published_type(native: Native, tenant: str, name: str) -> Publication | None
     return stored_publication(native, tenant, name)[1] or stored_publication(native, ALL_TENANTS, name)[1]
 
 
-def published_types(native: Native, tenant: str) -> dict[str, Publication]:
+def published_types(native: Native, tenant: str) -> dict[str, Stored]:
     """Returns all publications that a tenant sees, sorted by name."""
-    found: dict[str, Publication] = {}
+    found: dict[str, Stored] = {}
     for owner in (ALL_TENANTS, tenant):
         pages, _ = _pages(native.documents, {"kind": DOCUMENT_KIND, "tenant": filed_under(owner)})
-        found |= {stored.name: stored.publication() for page in pages for stored in _stored_list(page)}
+        found |= {stored.name: stored for page in pages for stored in _stored_list(page)}
     return dict(sorted(found.items()))
 
 
@@ -92,6 +94,7 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
     pages, is_complete = _pages(native.agents, {"status": "up", "types_for": tenant})
     agents = [agent.task_types for page in pages for agent in _agents(page)]
     accepting = Counter(name for names in agents for name in names if only in (None, name))
+    published: Mapping[str, Stored | Publication]
     if only is None:
         published = published_types(native, tenant)
     else:
@@ -101,7 +104,8 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
     any_type, durations = agents.count([]), usual_durations(native, tenant, names)
     items = []
     for name in names:
-        publication, usual = published.get(name) or Publication(), durations.get(name)
+        publication: Any = published.get(name) or Publication()  # A schema that is still JSON is encoded as it is.
+        usual = durations.get(name)
         items.append(
             TaskTypeShown(
                 name=name,

@@ -7,10 +7,11 @@ from typing import Final
 
 import msgspec
 
-from taskquorum.errors import ConflictError, NotFoundError, ProblemError
+from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
 from taskquorum_server._native import Refusal
 from taskquorum_server.auth.access import ALL_TENANTS
 from taskquorum_server.features.task_types import agent_rights, catalog
+from taskquorum_server.features.task_types.meta_schema import mistake_in
 from taskquorum_server.features.task_types.schema import Publication, TaskTypeList, TaskTypePublished
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import problems, reads
@@ -44,6 +45,9 @@ def publish(call: Call) -> None:
     """Publishes a task type. Nothing is written if it is already published with the same content."""
     (tenant, name), body = _own_type(call), call.decode(_publication)
     _check_size(body)
+    if mistake := mistake_in(msgspec.json.encode(body.input_schema)):
+        detail = f"input_schema is not a valid JSON Schema: {mistake}. Correct it, because model providers would refuse it"
+        raise InvalidError(detail, field="/input_schema")
     owner = catalog.filed_under(tenant)
 
     def is_full(allowed: int) -> bool:

@@ -70,10 +70,13 @@ class TaskOperations:
         self._policy = policy
         self._pools = pools
 
-    async def submit(self, caller: Caller, body: bytes, *, key: str = "", strict: bool | None = None) -> dict[str, Any]:
+    async def submit(
+        self, caller: Caller, body: bytes, *, key: str = "", strict: bool | None = None, if_repeated: dict[str, str] | None = None
+    ) -> dict[str, Any]:
         """Submits the task or graph in `body`, and returns its id, status and revision once a majority has stored it.
 
-        A retry with the same idempotency `key` returns the original ids. With `strict`, warnings are errors.
+        A retry with the same idempotency `key` returns the original ids and the fields of `if_repeated`. With `strict`, warnings
+        are errors.
         """
         item = self._normalized(caller, body, key)
         warnings = preview.find_warnings(self._planning.estimates, item, strict)
@@ -82,7 +85,7 @@ class TaskOperations:
             raise problems.from_outcome(outcome, body_field(item, outcome.field))
         answer = submitted(item, outcome, warnings)
         answer["revision"] = outcome.revision
-        return answer
+        return answer | if_repeated if if_repeated and outcome.replayed else answer
 
     async def dry_run(self, caller: Caller, body: bytes, *, key: str = "", strict: bool | None = None) -> dict[str, Any]:
         """Returns the forecast for the task or graph in `body`, and submits nothing."""
