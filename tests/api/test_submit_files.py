@@ -109,7 +109,8 @@ async def test_many_tasks_are_sent_in_batches_with_stable_idempotency_keys(api: 
     text = "\n".join(map(json.dumps, lines)).encode()
     for _ in range(2):
         code, out, _ = await run(api, "submit", "-", "--json", "--idempotency-key", "k", stdin=text)
-        proposed = [fields for _, fields in api.native.proposed]
+        # The check for an edited file comes first. A real node rejects its tasks, because their dependency is unknown.
+        proposed = [fields for _, fields in api.native.proposed if not fields["tasks"][0].get("dependencies")]
         api.native.proposed.clear()
         assert (code, len(json.loads(out)["items"])) == (0, 2500)
         assert [fields["tasks"][0]["payload"] for fields in proposed] == list(range(2500))
@@ -122,3 +123,4 @@ def test_the_file_format_is_detected_from_its_content() -> None:
     assert split(b'[{"task_type":\n"a"}]') == [("item 1", b'{"task_type": "a"}')]
     assert split(b'{"task_type": "a"}\n{"task') == [("line 1", b'{"task_type": "a"}'), ("line 2", b'{"task')]
     assert split(b'nonsense\n{"task_type": "a"}') is not None
+    assert split(b'{"tasks": [\n{"task_type": "a"}\n]}') is None

@@ -89,6 +89,8 @@ def submit(
             answer = client.submit_raw(text, "application/json", key)
             found = [(Item("", text), answer)]
         else:
+            if key:
+                _check_unedited(client, items, key)
             answer = _submit_all(client, items, key or uuid7())
             found = list(zip(items, answer["items"], strict=True))
         failed = _explain(found)
@@ -120,7 +122,7 @@ def split(text: bytes) -> list[Item] | None:
         # An item can be joined into one line, because a line break in JSON is always whitespace and never part of a string.
         return [Item(f"item {at}", b" ".join(bytes(item).splitlines())) for at, item in enumerate(items, 1)] or None
     lines = [Item(f"line {at}", line) for at, line in enumerate(text.splitlines(), 1) if line.strip()]
-    return lines if len(lines) > 1 and any(_is_whole(line.text) for line in lines[:2]) else None
+    return lines if len(lines) > 1 and any(_is_whole(line.text) for line in lines[:2]) and not _is_whole(text) else None
 
 
 def _is_whole(line: bytes) -> bool:
@@ -150,11 +152,39 @@ def _batches(items: Sequence[Item]) -> list[list[Item]]:
     return batches
 
 
+def _check_unedited(client: Client, items: Sequence[Item], key: str) -> None:
+    """Raises ValueError if a position in the file was used for another item under this key. It creates nothing.
+
+    An item's key is its position, so an inserted line would otherwise submit the last item a second time.
+    """
+
+    def mismatched(sent: Sequence[Item]) -> list[str]:
+        answers = [one for batch in _batches(sent) if batch for one in _submit_batch(client, batch)["items"]]
+        pairs = zip(sent, answers, strict=True)
+        return [item.place for item, one in pairs if one.get("error", {}).get("code") == "idempotency_mismatch"]
+
+    # A task with an unknown dependency is always rejected, and the reason shows whether its key is in use.
+    probes, unknown = [], uuid7()
+    for at, item in enumerate(items, 1):
+        if _is_whole(item.text) and "idempotency_key" not in (spec := orjson.loads(item.text)):
+            probe = {"task_type": "probe", "dependencies": [unknown], "idempotency_key": f"{key}/{at}"}
+            probes.append(Item(item.place, orjson.dumps(probe | {name: spec[name] for name in spec.keys() & {"tenant"}})))
+    if used := set(mismatched(probes[:BATCH_ITEMS_MAX])):
+        used.update(mismatched(probes[BATCH_ITEMS_MAX:]))
+    if changed := mismatched([item for item in _with_keys(items, key) if item.place in used]):
+        raise ValueError(
+            f"nothing was submitted, because {changed[0]} differs from the file that had the key {key!r} before. Add new items "
+            "at the end, or submit them under a new key"
+        )
+
+
+def _with_keys(items: Sequence[Item], key: str) -> list[Item]:
+    return [Item(item.place, _with_default(item.text, "idempotency_key", f"{key}/{at}")) for at, item in enumerate(items, 1)]
+
+
 def _submit_all(client: Client, items: Sequence[Item], key: str) -> Mapping[str, Any]:
     """Submits the items in batches, and returns the combined responses in the form of a single response."""
-    batches = _batches(
-        [Item(item.place, _with_default(item.text, "idempotency_key", f"{key}/{at}")) for at, item in enumerate(items, 1)]
-    )
+    batches = _batches(_with_keys(items, key))
     answers: list[Any] = []
     revision = 0
     for batch in track(batches, transient=True) if on_terminal() and len(batches) > 1 else batches:
