@@ -129,3 +129,9 @@ def test_a_jwt_is_limited_to_task_types_only_in_a_form_that_earlier_releases_ref
     for change in (*scopes, {"task_types": []}, {"task_types": "paint"}, {"fleet": ""}):
         with pytest.raises(UnauthorizedError):
             ann.keys.grant(jwt.encode(limited | change, ann.key, "EdDSA"))
+
+
+def test_keys_of_unknown_types_are_skipped(ann, tmp_path):
+    known = jwt.algorithms.OKPAlgorithm.to_jwk(ann.key.public_key(), as_dict=True)
+    (file := tmp_path / "keys.json").write_text(json.dumps({"keys": [{"kty": "AKP", "alg": "ML-DSA-44"}, known]}))
+    assert _counts(JwtKeys(file), jwt.encode(GOOD, ann.key, "EdDSA"))

@@ -115,3 +115,9 @@ def test_without_opentelemetry_the_context_still_has_the_traceparent(monkeypatch
         assert context.trace == CALLER
     assert delivering(context) is None
     assert Context({"task_id": TASK, "epoch": 1}, {}, Lease(), lambda: None).trace is None
+
+
+async def test_submits_work_while_the_sdk_is_disabled(api, monkeypatch):
+    monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
+    api.component(Tracing).start(TracerProvider())
+    assert (await api.call("POST", "/tasks/distributed", {"task_type": "t"})).status == 202

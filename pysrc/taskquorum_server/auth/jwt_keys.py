@@ -6,7 +6,9 @@ To support key rotation, the key file may hold several keys and is reloaded when
 
 from __future__ import annotations
 
+import functools
 import json
+import logging
 import re
 from collections.abc import Collection
 from pathlib import Path
@@ -107,8 +109,20 @@ def _load_pem(data: bytes) -> list[_Key]:
 def _load_jwk_set(data: bytes) -> list[_Key]:
     """Returns the signing keys of a JWK set. Identity providers also publish keys for other uses, which are skipped."""
     items = [item for item in json.loads(data).get("keys", ()) if item.get("use", "sig") == "sig"]
-    keys = [(jwt.PyJWK(item).key, item.get("kid")) for item in items]
+    keys = []
+    for item in items:
+        try:
+            keys.append((jwt.PyJWK(item).key, item.get("kid")))
+        except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError, KeyError):  # See RFC 7517, section 5.
+            _log_unusable(f"{item.get('kid')!r:.100}")
     return [_Key(key, _algorithm(key), kid) for key, kid in keys if _algorithm(key)]
+
+
+@functools.lru_cache(maxsize=KEYS_MAX)
+def _log_unusable(key_id: str) -> None:
+    logging.getLogger("taskquorum.auth").warning(
+        "--jwt-key: the key %s is skipped, because it is malformed or of an unknown type", key_id
+    )
 
 
 def _algorithm(key: Any) -> str:

@@ -116,7 +116,7 @@ class Tracing:
             span.end()
             call.fail(problem)
 
-        for command in commands:
+        for command in commands if LABEL in carrier else ():  # OTEL_SDK_DISABLED leaves the carrier empty.
             add_label(command, carrier[LABEL], carrier.get(STATE_LABEL, ""))
         propose(commands, applied, failed)
 

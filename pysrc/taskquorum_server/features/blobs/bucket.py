@@ -145,7 +145,7 @@ class Bucket:
         # Many compatible stores refuse boto3's default checksums. Whole reads are compared with their SHA-256 anyway.
         profile = session.get_scoped_config()
         checksums = {
-            name: "when_required" for name in _CHECKSUM_SETTINGS if not (os.environ.get(name.upper()) or name in profile)
+            name: "when_required" for name in _CHECKSUM_SETTINGS if not (os.environ.get(f"AWS_{name.upper()}") or name in profile)
         }
         config = Config(
             connect_timeout=CONNECT_S,
