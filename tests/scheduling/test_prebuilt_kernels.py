@@ -77,3 +77,11 @@ def test_a_chosen_cache_directory_comes_first(tmp_path: Path, monkeypatch: pytes
 def test_nodes_of_one_machine_compile_in_turn() -> None:
     with prebuilt.compiling() as directory, (directory / "compiling.lock").open() as other, pytest.raises(BlockingIOError):
         fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def test_a_directory_that_everyone_can_write_is_not_used(package, tmp_path, monkeypatch):
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path / "shared"))
+    directory = store().parent
+    assert prebuilt.is_trusted(directory)
+    directory.chmod(0o777)
+    assert not prebuilt.is_trusted(directory) and store().is_relative_to(package)

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
-from taskquorum_server.features.usage.counts import OUTCOMES, Day, ModelCounts, Times, TypeCounts
+from taskquorum_server.features.usage.counts import OTHER, OUTCOMES, Day, ModelCounts, Times, TypeCounts
 from taskquorum_server.http.call import Call
 
 DAY_S: Final = 86_400
@@ -80,6 +80,8 @@ def summarize(tenant: str, counted: Day, now_s: float, currency: str) -> Usage:
     """Adds up a day's counts. Counts of an earlier day mean that nothing has happened yet today."""
     if counted.day < now_s // DAY_S:
         counted = Day(int(now_s // DAY_S), False, {})
+    elif tenant == OTHER:  # The counts under this name include those of other tenants.
+        counted = Day(counted.day, True, {})
     by_model: defaultdict[str, list[ModelCounts]] = defaultdict(list)
     for counts in counted.types.values():
         for model, of_model in counts.models.items():

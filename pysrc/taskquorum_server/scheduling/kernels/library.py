@@ -82,6 +82,8 @@ def load() -> Library | None:
     """Returns the compiled kernels, or None if this machine has none that can be loaded."""
     for path in prebuilt.files():
         try:
+            if not (prebuilt.is_trusted(path) and prebuilt.is_trusted(path.parent)):
+                raise PermissionError("other users can write to the file or its directory. Correct their owner and mode")
             return Library(path)
         except (OSError, ImportError) as error:
             LOG.warning("the compiled kernels in %s cannot be loaded: %s", path, error)

@@ -9,6 +9,7 @@ import fcntl
 import hashlib
 import os
 import platform
+import stat
 import sys
 from collections.abc import Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -91,11 +92,17 @@ def _writable_directory() -> Path:
     for directory in places:
         with contextlib.suppress(OSError):
             directory.mkdir(parents=True, exist_ok=True)
-            if os.access(directory, os.W_OK):
+            if os.access(directory, os.W_OK) and is_trusted(directory):
                 return directory
     raise PermissionError(
         f"cannot store the compiled kernels in {' or '.join(map(str, places))}. Set NUMBA_CACHE_DIR to a writable directory"
     )
+
+
+def is_trusted(path: Path) -> bool:
+    """Returns False for a file or directory that another user could have written. The package is as trusted as its own code."""
+    status = path.stat()
+    return path.is_relative_to(_HERE) or (not status.st_mode & stat.S_IWOTH and status.st_uid in (0, os.geteuid()))
 
 
 def _directories() -> list[Path]:
