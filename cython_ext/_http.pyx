@@ -39,6 +39,7 @@ cdef dict STATUS_LINES = {
 
 cdef object ABSOLUTE_TARGET = re.compile(r"(?i)https?://([^/?#@]+)([/?].*)?")
 cdef double TURN_S = 0.005  # Seconds spent on one connection's requests before yielding to other connections.
+cdef Py_ssize_t PIECE_BYTES = 65536
 cdef double LINGER_S = 1.0
 # Maximum number of timed-out connections that one `sweep` call handles. Each takes about as long as a request.
 cdef int TIMED_OUT_AT_ONCE = 8
@@ -51,6 +52,7 @@ cdef enum:
     READING_BODY = 2
     READING_ENDED = 3     # No more data is read from this connection.
 
+include "backlog.pxi"
 include "server.pxi"
 include "exchange.pxi"
 
@@ -73,6 +75,12 @@ cdef class Connection:
     cdef bytes restart_head
     cdef double deadline, stalls_at
     cdef Py_ssize_t unsent
+    # The size of the writes that the transport still holds in part, and the owner for which `Backlog` counts them.
+    cdef long long held_bytes
+    cdef object owner
+    # With TLS, the parts of large writes that the transport has not been given yet.
+    cdef object outbox
+    cdef bint closes_when_sent
     cdef bint writable, paused, last, pumping, closed, lingering, restarting
     cdef tuple rejection
 
@@ -111,6 +119,7 @@ cdef class Connection:
         self.closed = True
         self.reading = READING_ENDED
         self.server.connections.discard(self)
+        self.server.backlog.release(self)
         if self.address is not None:
             self.server.addresses[self.address] -= 1
             if not self.server.addresses[self.address]:
@@ -123,7 +132,7 @@ cdef class Connection:
         self.queue.clear()
         self.current = None
         self.incoming = None
-        self.parser = None
+        self.parser = self.outbox = None
         if self.streaming is not None:
             self.streaming.ended = True
             self.streaming = None
@@ -157,6 +166,13 @@ cdef class Connection:
     def resume_writing(self):
         self.writable = True
         self.stalls_at = 0.0
+        self.write_outbox()
+        if not self.writable:
+            return
+        self.server.backlog.release(self)
+        if self.closes_when_sent:
+            self.abandon()
+            return
         if self.streaming is not None:
             callback = self.streaming.on_drain
             if callback is not None:
@@ -481,7 +497,7 @@ cdef class Connection:
         head = self.head(request, status, content_type, extra, framing)
         if request.method == "HEAD" or status == 304:  # Content-Length still gives the size of the omitted body.
             body = b""
-        if len(body) <= 65536:
+        if len(body) <= PIECE_BYTES:
             self.write(head + body)
         else:
             self.write(head)
@@ -499,7 +515,31 @@ cdef class Connection:
     cdef write(self, bytes data):
         if self.transport is not None and not self.closed:
             self.server.bytes_out += len(data)
-            self.transport.write(data)
+            if self.held_bytes:
+                self.check_backlog()
+            if self.outbox or (len(data) > PIECE_BYTES and not self.transport.can_write_eof()):
+                # The TLS layer would pass the whole write on, and no longer report it as buffered.
+                if self.outbox is None:
+                    self.outbox = deque()
+                    self.transport.set_write_buffer_limits(PIECE_BYTES)
+                self.outbox.append(memoryview(data))
+                self.write_outbox()
+            else:
+                self.transport.write(data)
+            if (len(data) > PIECE_BYTES or not self.writable) and data and self.transport.get_write_buffer_size():
+                self.server.backlog.add(self, None if self.current is None else self.current.owner, len(data))
+
+    cdef write_outbox(self):
+        while self.outbox and self.writable and not self.transport.is_closing():
+            view = self.outbox.popleft()
+            if len(view) > PIECE_BYTES:
+                self.outbox.appendleft(view[PIECE_BYTES:])
+            self.transport.write(bytes(view[:PIECE_BYTES]))
+
+    cdef check_backlog(self):
+        # A TLS transport that is closing can no longer be asked. Its bytes count until the connection is lost.
+        if not self.transport.is_closing() and not self.transport.get_write_buffer_size():
+            self.server.backlog.release(self)
 
     cdef bytes refusal(self, int status, str code, str detail):
         document = self.server.refuse(status, code, detail)
@@ -551,7 +591,10 @@ cdef class Connection:
             self.transport.write_eof()
 
     cdef abandon(self):
-        if self.transport is not None and not self.transport.is_closing():
+        if self.outbox:
+            self.closes_when_sent = True
+            self.deadline = 0.0
+        elif self.transport is not None and not self.transport.is_closing():
             self.deadline = 0.0
             self.transport.close()
 

@@ -6,13 +6,13 @@ cdef class Request:
 
     `route` and `params` are for the handler's own use, and the handler may replace `body`. `on_gone` is called without arguments
     if the client disconnects before the response is complete. `response_headers` holds header lines that are added to any
-    response to this request, including a rejection by the parser.
+    response to this request, including a rejection by the parser. The unread part of the response counts against `owner`.
     """
 
     cdef readonly str method, path, query
     cdef readonly dict headers
     cdef public bytes body, response_headers
-    cdef public object route, params, on_gone
+    cdef public object route, params, on_gone, owner
     cdef readonly double started
     cdef Connection connection
     cdef list chunks
@@ -44,6 +44,11 @@ cdef class Request:
     @property
     def is_answered(self):
         return self.answered
+
+    @property
+    def has_room(self):
+        """Whether the owner's unread responses leave room for another large one."""
+        return self.connection is None or self.connection.server.backlog.has_room(self.owner)
 
     def stream(self, int status, bytes content_type, bytes extra=b""):
         """Starts a response of unknown length and returns its `Stream`."""

@@ -34,6 +34,7 @@ cdef class Server:
     """
 
     cdef readonly Limits limits
+    cdef readonly Backlog backlog
     cdef object admit, dispatch, refuse, clock
     cdef set connections
     cdef dict addresses  # Number of open connections per client address.
@@ -47,6 +48,7 @@ cdef class Server:
         self.refuse = refuse
         self.clock = clock
         self.limits = limits
+        self.backlog = Backlog()
         self.connections = set()
         self.addresses = {}
         self.draining = False
@@ -80,6 +82,8 @@ cdef class Server:
         cdef Connection connection
         self.date_line = f"Date: {formatdate(usegmt=True)}\r\n".encode()
         for connection in list(self.connections):
+            if connection.held_bytes:
+                connection.check_backlog()
             if connection.stalls_at:
                 connection.check_reader(now)
             if connection.deadline and now >= connection.deadline:

@@ -48,6 +48,9 @@ class Request:
     on_gone: Callable[[], None] | None
     response_headers: bytes | None
     """Header lines that are added to any response to this request."""
+    owner: object
+    @property
+    def has_room(self) -> bool: ...
     def drop_body(self) -> bool: ...
     def answer(self, status: int, body: bytes, content_type: bytes = ..., extra: bytes = ...) -> None: ...
     def stream(self, status: int, content_type: bytes, extra: bytes = ...) -> Stream: ...
@@ -68,7 +71,12 @@ class Stream:
     def abort(self) -> None: ...
 
 @final
+class Backlog:
+    bytes_max: int
+    total: int
+
 class Server:
+    backlog: Backlog
     """Holds the state that all connections of a listener share."""
 
     limits: Final[Limits]

@@ -35,6 +35,7 @@ JSON: Final = b"application/json"
 NDJSON: Final = b"application/x-ndjson"
 SSE: Final = b"text/event-stream"
 OCTETS: Final = b"application/octet-stream"
+LARGE_RESPONSE_BYTES: Final = 32 << 10
 IF_MATCH_RETRIES_MAX: Final = 32
 _NO_QUERY: Final[Mapping[str, Any]] = {}
 
@@ -195,6 +196,12 @@ class Call(Caller):
         self.answer(status, msgspec.json.encode(value), JSON, revision, extra)
 
     def answer(self, status: int, body: bytes, content_type: bytes, revision: int | None = None, extra: bytes = b"") -> None:
+        if len(body) > LARGE_RESPONSE_BYTES:
+            self.request.owner = self.tenant
+            if status < 300 and self.request.method == "GET" and not self.request.has_room:
+                detail = "too many large responses of this tenant are waiting to be read. Read or close them, and retry"
+                self.send_problem(BusyError(detail, retry_after_s=1))
+                return
         if revision is not None:
             extra = b"Taskquorum-Revision: %d\r\n%b" % (revision, extra)
         if content_type != OCTETS:
@@ -213,6 +220,7 @@ class Call(Caller):
             )
         if self.token_entry is not None:
             self.token_entry.add_waiting(self)
+        self.request.owner = self.tenant
         stream = self.request.stream(status, content_type, b"Cache-Control: no-store\r\n" + extra)
         self._hooks.record_response(self.request)
         return stream

@@ -6,10 +6,11 @@ rows. If it needs more, it is abandoned and repeated on a worker thread, where t
 
 from __future__ import annotations
 
-from asyncio import Future, get_running_loop
+from asyncio import Future, Semaphore, get_running_loop
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
+from weakref import WeakValueDictionary
 
 from taskquorum_server import turns
 from taskquorum_server._native import LongRead, limit_reads
@@ -20,7 +21,10 @@ T = TypeVar("T")
 
 LOOP_ROWS_MAX: Final = 2_000
 """Maximum number of rows that one read may touch on the event loop. Every 2 KiB of a value counts as one row."""
-_WORKERS: Final = ThreadPoolExecutor(2, "taskquorum-reads")
+THREADS: Final = 2
+_turns: Final[WeakValueDictionary[object, Semaphore]] = WeakValueDictionary()
+"""Each tenant's further reads wait here, so that they do not fill the pool's queue ahead of other tenants."""
+_WORKERS: Final = ThreadPoolExecutor(THREADS, "taskquorum-reads")
 """Thread pool for long reads. It has few threads, which also limits the memory that such reads use at once."""
 
 
@@ -71,6 +75,10 @@ def _run_on_worker(call: Caller, read: Callable[[], T], then: Callable[[T], None
         future.cancel()
         call.abandon()
 
-    future = call.loop.run_in_executor(_WORKERS, read)
+    async def in_turn() -> T:
+        async with _turns.setdefault((call.loop, call.tenant), Semaphore(THREADS)):
+            return await call.loop.run_in_executor(_WORKERS, read)
+
+    future = call.loop.create_task(in_turn())
     future.add_done_callback(finish)
     call.on_gone = drop
