@@ -91,10 +91,14 @@ def threads_in_step(loop: VirtualLoop, module: Any) -> Iterator[None]:
         return blocking_result(future, timeout)
 
     starter = SimpleNamespace(put=lambda work: threads.append(_Thread(loop, work)))
+    # Idle threads of the real pool change its counters when they exit, so those counters must not be patched and restored. Only
+    # earlier releases need that, because they bind their pool at import. No other test uses their pools.
+    pool = type(module._threads)("virtual") if hasattr(module, "_start_in_pool") else module._threads
     with (
+        mock.patch.object(module, "_threads", pool),
         mock.patch.object(Future, "result", result),
         mock.patch.object(module, "SimpleQueue", _Queue, create=True),
-        mock.patch.multiple(module._threads, _queue=starter, _free=math.inf, _waiting=0),
+        mock.patch.multiple(pool, _queue=starter, _free=math.inf, _waiting=0),
     ):
         try:
             yield
