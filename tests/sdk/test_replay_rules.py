@@ -299,3 +299,31 @@ def test_a_replayed_error_keeps_its_context():
             return type(error.__context__).__name__
 
     assert run(job) == ("TimeoutError", [])
+
+
+def test_a_block_that_changes_a_local_list_is_reported():
+    async def job(ctx, data):
+        found = []
+        async with ctx.open_step("search") as step:
+            if not step.is_recorded:
+                found.append(1)
+
+    assert "'found'" in refusal(job, fail_on_warnings=True).message
+
+
+class DeclinedError(Exception):
+    pass
+
+
+def test_an_object_in_the_cause_of_an_error_is_reported():
+    def pay():
+        cause = DeclinedError()
+        cause.reason = object()
+        raise ValueError from cause
+
+    async def job(ctx, data):
+        with pytest.raises(ValueError):
+            await ctx.step("pay", pay)
+        await ctx.sleep(60)
+
+    assert "'reason' of the DeclinedError" in refusal(job, fail_on_warnings=True).message

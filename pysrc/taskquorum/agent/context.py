@@ -23,7 +23,7 @@ from taskquorum.agent.attempt_state import AttemptState, enforces_budget
 from taskquorum.agent.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.emitting import custom_event
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.interpreter import discards_result
+from taskquorum.agent.interpreter import callers_collections, discards_result
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.steps import entries, key_reads, recorded_inputs
 from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
@@ -491,6 +491,8 @@ class Context:
         opened: OpenStep[Any] = OpenStep(self._state, entries.converter_for(returns))
         work = entries.make_work(opened._block, (), {}, quota, estimate, None, None, self.currency)._replace(is_block=True)
         opened._call = entries.draw(self._state, "step", name, key, None, match, work)
+        if match is None:  # A block has no arguments. Its inputs are the variables around it.
+            opened._call.values += self._state.branches.digests.of(None, (), callers_collections())[0]
         return opened
 
     @contextlib.contextmanager

@@ -298,3 +298,8 @@ _EXAMPLES: Final = {
     "whether an asyncio task is awaited": _sees_awaited_tasks,
     "how a function uses its variables and results": _sees_bytecode,
 }
+
+
+def callers_collections() -> dict[str, Any]:
+    """Returns the local lists, dictionaries and sets of the function that has called the caller."""
+    return {name: one for name, one in sys._getframe(2).f_locals.items() if type(one) in (list, dict, set)}
