@@ -22,14 +22,21 @@ def register(app: typer.Typer) -> None:
     app.command()(restore)
 
 
-def backup(file: FileArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+def backup(
+    file: FileArgument,
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+    complete: Annotated[bool, typer.Option("--require-complete", help="Exit with 1 if the backup lacks a lost blob.")] = False,
+) -> None:
     """Back up a running cluster to a new file.
 
     The backup holds the state at a single revision, and is verified before the file gets its final name.
     """
     from taskquorum_server.tools.backup import save_backup
 
-    _print(asyncio.run(save_backup(server, file)), {"file": str(file), "file_bytes": None}, json)
+    _print(manifest := asyncio.run(save_backup(server, file)), {"file": str(file), "file_bytes": None}, json)
+    if complete and manifest.get("lost_blobs"):
+        raise typer.Exit(1)
 
 
 def restore(
