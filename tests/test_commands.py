@@ -33,6 +33,7 @@ CHOSEN_IDS = (
     cmd.DeleteBudget,
     cmd.AnswerBudget,
     cmd.ResetBudget,
+    cmd.DeleteTask,
     cmd.StepRecord,
     cmd.BeginStep,
     cmd.ReportBlob,

@@ -74,7 +74,9 @@ class Stream:
 class Backlog:
     bytes_max: int
     total: int
+    def __init__(self) -> None: ...
 
+@disjoint_base
 class Server:
     backlog: Backlog
     """Holds the state that all connections of a listener share."""

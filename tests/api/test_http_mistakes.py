@@ -55,7 +55,6 @@ def test_a_long_path_is_not_compared_with_any_route(path: str, monkeypatch: pyte
         ("POST", "/api/tasks/distributed", 404, "API paths start with /api/v1"),
         ("PUT", SUBMIT, 405, "Use GET (list or search tasks, newest first) or POST (submit a task"),
         ("GET", f"/tasks/{TASK}/cancel", 405, "Use POST (cancel a task"),
-        ("DELETE", f"{SUBMIT}/{TASK}", 405, "Did you mean POST /api/v1/tasks/{id}/cancel"),
         ("DELETE", SUBMIT, 405, "Use GET (list or search tasks"),
         ("POST", f"{SUBMIT}/", 405, "Remove the trailing slash"),
         ("GET", f"{SUBMIT}/", 422, "the id in the path is empty. Add it, or remove the extra slash"),

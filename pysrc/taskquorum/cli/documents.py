@@ -154,7 +154,8 @@ tenants = commands(
     "tenants",
     "Manage the weights, limits and shares of tenants.",
     "Fields: weight (its part of the agents relative to other tenants, 1 to 1000, default 1), max_live (unfinished tasks), "
-    "max_bytes (data of those tasks), max_blob_bytes (blobs), and shares (a JSON object that overrides the shares in the "
+    "max_bytes (their data and steps, and keys), max_blob_bytes (blobs), and shares (a JSON object "
+    "that overrides the shares in the "
     "settings).",
     ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"),
     cells={"shares": amounts_text},

@@ -11,7 +11,7 @@ from typing import Any, Final
 SECTIONS: Final = {
     "Get started": ("dev", "demo", "agent", "submit", "get", "list"),
     "Inspect tasks": ("steps", "follow", "logs", "explain", "watch", "agents", "usage", "history", "replay"),
-    "Control tasks": ("inbox", "input", "signal", "cancel", "retry", "fork", "reschedule"),
+    "Control tasks": ("inbox", "input", "signal", "cancel", "retry", "fork", "reschedule", "delete"),
     "Connect other tools": ("exec", "pool", "demand", "mcp", "types"),
     "Schedules, graphs and limits": ("schedule", "template", "import", "budget", "quota", "tenant", "pause"),
     "Shared state": ("kv", "txn", "blob", "lock", "conflicts"),
@@ -60,6 +60,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
         "taskquorum retry --error TimeoutError --since 2h",
     ),
     "fork": (f"""taskquorum fork {_TASK} --from-step 2 --data '{{"model": "large"}}'""",),
+    "delete": (f"taskquorum delete {_TASK}",),
     "reschedule": (f"taskquorum reschedule {_TASK} --priority 5 --exclude agent-1",),
     "schedule put": (
         """taskquorum schedule put nightly cron='30 2 * * *' task='{"task_type":"echo"}'""",

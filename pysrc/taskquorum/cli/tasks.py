@@ -1,4 +1,4 @@
-"""The commands for single tasks and task lists: get, explain, list, watch, cancel, reschedule and logs."""
+"""The commands for single tasks and task lists: get, explain, list, watch, cancel, delete, reschedule and logs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ WIDE: Final = 110
 
 def register(app: typer.Typer) -> None:
     """Adds the commands to the application."""
-    for function in (get, explain, watch, cancel, reschedule, logs):
+    for function in (get, explain, watch, cancel, delete, reschedule, logs):
         app.command()(function)
     app.command("list")(list_tasks)
 
@@ -305,6 +305,13 @@ def cancel(
         raise typer.BadParameter(f"--dry-run works only with filters. To preview one task, pass --id {task_id}")
     with Client(server) as client:
         _print_done(client.cancel(whole_id(client, task_id), kill=kill, grace_ms=grace_ms), json)
+
+
+def delete(task_id: TaskArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Delete a finished task and its descendants. This cannot be undone."""
+    with Client(server) as client:
+        client.delete_task(task_id := whole_id(client, task_id))
+        _print_done({"id": task_id, "status": "deleted"}, json)
 
 
 def reschedule(

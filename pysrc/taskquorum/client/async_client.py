@@ -384,6 +384,18 @@ class AsyncClient(
             body["grace_ms"] = grace_ms
         return await self._post(f"/tasks/{segment(task_id)}/cancel", body, safe=True)
 
+    async def delete_task(self, task_id: str) -> None:
+        """Deletes a finished task and its descendants, with their data, results, steps and output.
+
+        Args:
+            task_id: The task's id.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ConflictError: One of the tasks has not finished, or an unfinished task needs its result.
+        """
+        await self.link.call("DELETE", f"/tasks/distributed/{segment(task_id)}")
+
     async def reschedule(
         self,
         task_id: str,

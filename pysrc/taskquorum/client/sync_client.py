@@ -1126,6 +1126,18 @@ class Client(SyncBase):
         """
         return self._run(self.aio.cancel(task_id, kill=kill, grace_ms=grace_ms))
 
+    def delete_task(self, task_id: str) -> None:
+        """Deletes a finished task and its descendants, with their data, results, steps and output.
+
+        Args:
+            task_id: The task's id.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ConflictError: One of the tasks has not finished, or an unfinished task needs its result.
+        """
+        self._run(self.aio.delete_task(task_id))
+
     def reschedule(
         self, task_id: str, *, exclude_agents: Sequence[str] = (), priority: int | None = None, not_before: str | None = None
     ) -> Mapping[str, Any]:

@@ -214,7 +214,7 @@ def requested_tenant(call: Requester, named: str | None) -> str | None:
 def authorize_object(
     call: Requester, reference: Reference, then: Callable[[], object], *, local: bool, input_of: str | None = None
 ) -> None:
-    """Calls `then` if the caller may use the task or agent, or if it does not exist.
+    """Calls `then` if the caller may use the task or agent. For a tenant, a missing task equals that of another tenant.
 
     With `local`, this node's state decides even if it is out of date. `input_of` is a task that needs this task's result.
     """
@@ -231,6 +231,8 @@ def authorize_object(
         if not final and (owner is None or problem is not None):
             # This node may not have applied the newest registration or submit yet.
             call.node.await_read_index(lambda: authorize(True), call.fail)
+        elif tenant is not None and owner is None and reference.kind == "task":
+            raise hidden_error(reference)  # Any other error of the handler would show that the id is not in use.
         elif problem is not None:
             raise problem
         else:

@@ -489,6 +489,22 @@ MESSAGES: dict[str, str] = {
         "the request would exceed the tenant's limit of {1} bytes of task_data; live tasks use {0}. Retry after some have "
         "finished, or raise max_bytes."
     ),
+    "the tenant stores {} bytes and may store {}": (
+        "the request would exceed the tenant's limit of {1} bytes; its keys and the data and steps of its live tasks use {0}. "
+        "Retry after some tasks have finished, delete keys, or raise max_bytes."
+    ),
+    "the tenant's steps exceed twice {} bytes": (
+        "the steps of the tenant's live tasks exceed twice its limit of {0} bytes. Raise max_bytes, and retry the task."
+    ),
+    "the tenant's keys may have {} bytes": (
+        "the tenant's keys would exceed its limit of {0} bytes. Delete keys, or raise max_bytes."
+    ),
+    "the live task {} cannot be deleted": (
+        "task {0} cannot be deleted, because it has not finished. Cancel it first with POST /api/v1/tasks/{0}/cancel."
+    ),
+    "the needed task {} cannot be deleted": (
+        "task {0} cannot be deleted while an unfinished task needs its result. Cancel that task, or wait for it."
+    ),
     "at most {} tasks": "the request must contain at most {0} tasks",
     "several tasks need a parent with a join": (
         "several tasks can be submitted together only as a graph. Make the first task the parent of the others, and give it a "

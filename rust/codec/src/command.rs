@@ -56,7 +56,7 @@ pub use people::{GiveInput, SendSignal, Suspend};
 pub use sharing::{ConflictPolicy, ConflictRule, Loser, Prefer, Sharing};
 pub use start::{Concurrency, Gang, RateLimit, StartRules};
 pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, HandBack, RecordSteps, StepId, StepRecord, StepState};
-pub use task::{Cancel, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
+pub use task::{Cancel, DeleteTask, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
 pub use txn::{Comparison, GetKey, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 
 /// The content of a normal Raft entry: the leader's timestamps, a random seed and the commands.
@@ -93,7 +93,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114"
     )]
     pub body: Option<Body>,
 }
@@ -260,6 +260,8 @@ pub enum Body {
     ConfirmStop(ConfirmStop),
     #[prost(message, tag = "113")]
     ResetBudget(ResetBudget),
+    #[prost(message, tag = "114")]
+    DeleteTask(DeleteTask),
 }
 
 impl Body {
@@ -304,7 +306,7 @@ impl Body {
 
     fn is_of_version_11(&self) -> bool {
         match self {
-            Self::ConfirmStop(_) | Self::ResetBudget(_) => true,
+            Self::ConfirmStop(_) | Self::ResetBudget(_) | Self::DeleteTask(_) => true,
             Self::AwaitSteps(wait) if wait.hand_back.is_some() => true,
             Self::RecordSteps(record) => record.steps.iter().any(|step| step.state == StepState::Defer as i32),
             Self::Txn(txn) => !txn.writer.is_empty(),
@@ -474,6 +476,7 @@ impl Body {
             Self::ForgetSteps(_) => "forget_steps",
             Self::AnswerBudget(_) => "answer_budget",
             Self::ResetBudget(_) => "reset_budget",
+            Self::DeleteTask(_) => "delete_task",
             Self::SkipTime(_) => "skip_time",
             Self::BeginBlob(_) => "begin_blob",
             Self::ReportBlob(_) => "report_blob",

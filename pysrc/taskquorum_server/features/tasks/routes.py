@@ -7,9 +7,10 @@ from typing import Any, Final
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
 from taskquorum_server.features.steps import rewind
-from taskquorum_server.features.tasks import answers, bulk, changes, handlers, schema, search, wait
+from taskquorum_server.features.tasks import answers, bulk, changes, deletion, handlers, schema, search, wait
 from taskquorum_server.features.tasks.operations import CANCELS
 from taskquorum_server.http import query
+from taskquorum_server.http.field_types import DocumentDeleted
 from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, PAGE, RESUMES, queries, route
 from taskquorum_server.http.routing import OneOf
 
@@ -53,6 +54,10 @@ ROUTES: Final = (
     route(
         "reschedule_task", "POST", "/tasks/{id}/reschedule", handlers.reschedule, "Put an unfinished task back into the queue",
         "tasks", {200: answers.TaskState}, body=schema.RescheduleBody, permission=OPERATES,
+    ),
+    route(
+        "delete_task", "DELETE", "/tasks/distributed/{id}", deletion.delete, "Delete a finished task and its descendants",
+        "tasks", {200: DocumentDeleted}, permission=OPERATES,
     ),
     route(
         "cancel_task", "POST", "/tasks/{id}/cancel", handlers.cancel, "Cancel a task and its children", "tasks",

@@ -126,6 +126,11 @@ class Cancel(Command):
     grace_ms: int = 0
 
 
+class DeleteTask(Command):
+    NAME = "delete_task"
+    task_id: str
+
+
 class Reschedule(Command):
     NAME = "reschedule"
     task_id: str

@@ -223,6 +223,15 @@ pub struct Cancel {
     pub grace_ms: u64,
 }
 
+/// Deletes an ended task with its descendants. A large tree takes several commands, the last of which deletes the task itself.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeleteTask {
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "json::id")]
+    pub task_id: Vec<u8>,
+}
+
 /// Puts a live task back into the queue.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]

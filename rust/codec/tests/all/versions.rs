@@ -99,7 +99,11 @@ fn max_cost_needs_version_9() {
 #[test]
 fn stop_confirmations_and_replaced_results_need_version_11() {
     let replacing = common::constraints::replacing_bodies().map(|(_, body)| body);
-    for mut body in replacing.into_iter().chain([common::constraints::confirm_stop(), common::constraints::reset_budget()]) {
+    for mut body in replacing.into_iter().chain([
+        common::constraints::confirm_stop(),
+        common::constraints::reset_budget(),
+        common::constraints::delete_task(),
+    ]) {
         body.adapt_to(10);
         assert_eq!(body.machine_version(), 11, "{}", body.name());
     }

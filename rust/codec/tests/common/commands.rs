@@ -87,7 +87,7 @@ pub fn bodies() -> Vec<Body> {
         super::steps::bodies(),
         super::blobs::bodies(),
         super::journal::bodies(),
-        vec![super::constraints::confirm_stop(), super::constraints::reset_budget()],
+        vec![super::constraints::confirm_stop(), super::constraints::reset_budget(), super::constraints::delete_task()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,

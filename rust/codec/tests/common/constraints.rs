@@ -11,6 +11,10 @@ pub fn confirm_stop() -> Body {
     Body::ConfirmStop(ConfirmStop { task_id: id(1), epoch: 2, agent_id: text("agent") })
 }
 
+pub fn delete_task() -> Body {
+    Body::DeleteTask(codec::command::DeleteTask { task_id: vec![7; 16] })
+}
+
 pub fn reset_budget() -> Body {
     Body::ResetBudget(ResetBudget { tenant: text("t"), id: text("b"), next_wall_us: 1, condition: None })
 }

@@ -24,4 +24,5 @@ mod step_budget;
 mod step_quota;
 mod stopping;
 mod superseding;
+mod tenant_bytes;
 mod wait_graph;

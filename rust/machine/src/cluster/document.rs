@@ -195,6 +195,7 @@ pub(crate) struct Usage {
     /// Total size of the tasks' payloads.
     pub(crate) bytes: u64,
     pub(crate) label_bytes: u64,
+    pub(crate) step_bytes: u64,
 }
 
 impl Usage {

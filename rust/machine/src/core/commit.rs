@@ -21,7 +21,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::Counters;
 use crate::core::task_edits::TaskEdit;
 use crate::core::version::{GROUPS_VERSION, KEY_HISTORY_VERSION};
-use crate::tasks::task::{LiveTask, dependencies_of, label_bytes, parent_of, status_of};
+use crate::tasks::task::{LiveTask, dependencies_of, label_bytes, parent_of, status_of, step_bytes};
 
 impl Machine {
     pub(super) fn commit(&mut self, batch: &mut Batch, effects: Effects) {
@@ -102,6 +102,9 @@ impl Machine {
                 Usage::count(&mut self.usage, &row.tenant, row.payload_bytes, 0, true);
                 Usage::count(&mut self.usage, &row.tenant, before.payload_bytes, 0, false);
             }
+            if edit.was_live() {
+                self.count_step_bytes(&row.tenant, before.step_bytes, step_bytes(row));
+            }
         }
         if edit.was_live() == status.ended() {
             self.link_task(id, row, !status.ended());
@@ -133,6 +136,16 @@ impl Machine {
             self.writers.set(&writer, live);
         }
         Usage::count(&mut self.usage, &row.tenant, row.payload_bytes, label_bytes(&row.labels), live);
+        let (before, after) = if live { (0, step_bytes(row)) } else { (step_bytes(row), 0) };
+        self.count_step_bytes(&row.tenant, before, after);
+    }
+
+    fn count_step_bytes(&mut self, tenant: &str, before: u64, after: u64) {
+        if before != after
+            && let Some(used) = self.usage.get_mut(tenant)
+        {
+            used.step_bytes = used.step_bytes + after - before;
+        }
     }
 
     /// Adds, replaces or removes a live task, together with its entries in the queue, the timers and the admission indexes.
@@ -226,6 +239,10 @@ impl Machine {
     }
 
     fn commit_counters(&mut self, counters: &Counters) {
+        for (tenant, change) in &counters.key_bytes {
+            let bytes = self.key_bytes.remove(tenant).unwrap_or_default() + change;
+            self.key_bytes.extend((bytes != 0).then(|| (tenant.clone(), bytes)));
+        }
         let meta = &mut self.meta;
         for (count, change) in meta.tasks_by_status.iter_mut().zip(counters.by_status) {
             *count = count.saturating_add_signed(change);

@@ -87,6 +87,7 @@ pub(super) fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, Load
         Ok(())
     })?;
     load_documents(rows, &mut machine)?;
+    count_keys(rows, &mut machine)?;
     machine.live_ranges = row::live_ranges(rows)?;
     machine.entities = EntityTables::load(rows, &mut machine.tally)?;
     each(rows, Cf::Session, |key, value| load_session(&mut machine, key, value))?;
@@ -141,6 +142,18 @@ fn load_documents(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), Loa
         result?;
     }
     Ok(())
+}
+
+fn count_keys(rows: &dyn StateRead, machine: &mut Machine) -> Result<(), LoadError> {
+    let mut result = Ok(());
+    // The rows that start with 0 belong to no tenant.
+    rows.scan(Cf::Key, &[], &[1], &mut |key, value| {
+        let Some((tenant, name)) = row::key::scoped_name(key) else { return true };
+        result = decoded(Cf::Key, value)
+            .map(|row| *machine.key_bytes.entry(tenant.to_owned()).or_default() += crate::state::key::size_of_key(name, &row));
+        result.is_ok()
+    })?;
+    result
 }
 
 fn load_document(machine: &mut Machine, kind: DocumentKind, key: &[u8], value: &[u8]) -> Result<(), LoadError> {

@@ -50,6 +50,8 @@ pub struct Machine {
     pub(crate) documents: Documents,
     /// The number and size of each tenant's live tasks.
     pub(crate) usage: BTreeMap<String, Usage>,
+    /// The total size of the names and values of each tenant's keys.
+    pub(crate) key_bytes: BTreeMap<String, i64>,
     /// The number of schedules, locks, agents and other limited objects that each tenant has.
     pub(crate) tally: Tally,
     /// The ranges of task ids that have a row in [`codec::row::index::BY_LIVE`]. Each range is given by its first id.
@@ -134,6 +136,7 @@ impl Machine {
             sessions: Sessions::default(),
             documents: Documents::default(),
             usage: BTreeMap::new(),
+            key_bytes: BTreeMap::new(),
             tally: Tally::default(),
             live_ranges: BTreeSet::new(),
             timers: TimerQueue::default(),
@@ -391,7 +394,7 @@ impl Machine {
             ("members", self.members == other.members),
             ("sessions", self.sessions == other.sessions),
             ("documents", self.documents == other.documents),
-            ("usage", self.usage == other.usage),
+            ("usage", self.usage == other.usage && self.key_bytes == other.key_bytes),
             ("tally", self.tally == other.tally),
             ("live_ranges", self.live_ranges == other.live_ranges),
             ("timers", self.timers == other.timers),

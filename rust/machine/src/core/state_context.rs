@@ -35,6 +35,8 @@ pub(crate) struct Counters {
     pub(crate) events_first_revision: Option<u64>,
     pub(crate) documents: i64,
     pub(crate) audits: i64,
+    /// The changes to [`Machine::key_bytes`], which is derived from the keys instead of being stored.
+    pub(crate) key_bytes: std::collections::BTreeMap<String, i64>,
     /// The new machine version, or 0 to leave it unchanged.
     pub(super) machine_version: u32,
     /// Number of microseconds by which to advance cluster time.

@@ -22,6 +22,7 @@ pub(crate) struct Before {
     /// The number of bytes that the task contributed to the size limit on retained tasks. See [`stored_bytes`].
     stored_bytes: i64,
     pub(super) payload_bytes: u64,
+    pub(super) step_bytes: u64,
     pub(super) hash: u128,
 }
 
@@ -36,6 +37,7 @@ impl Before {
             completed_wall_us: row.completed_wall_us,
             stored_bytes: stored_bytes(row),
             payload_bytes: row.payload_bytes,
+            step_bytes: crate::tasks::task::step_bytes(row),
             hash,
         }
     }

@@ -25,6 +25,10 @@ pub(crate) fn with_row(outcome: Outcome, row: &KeyRow) -> Outcome {
     Outcome { key_revision: row.revision, create_revision: row.create_revision, key_version: row.version, ..outcome }
 }
 
+pub(crate) fn size_of_key(name: &str, row: &KeyRow) -> i64 {
+    i64::try_from(name.len() + row.value.len()).unwrap_or(i64::MAX)
+}
+
 /// Checks a precondition. If it fails, rejects the command and reports the current revision and version.
 pub(crate) fn check(condition: Option<&KeyCondition>, found: Option<&KeyRow>, what: &str) -> ApplyResult {
     let holds = match condition {
@@ -65,6 +69,7 @@ impl StateContext<'_> {
             lease: command.lease.clone(),
             replaced_revision: 0,
         };
+        self.resize_key(tenant, before.map_or(0, |row| size_of_key(name, row)), size_of_key(name, &row))?;
         self.attach(tenant, name, before.map_or("", |row| &row.lease), &row.lease);
         let old = found.as_ref().map(|f| f.hash);
         self.write(Cf::Key, key::tenant_scoped(tenant, name), Some(row::encode(&row)), old);
@@ -92,6 +97,7 @@ impl StateContext<'_> {
     }
 
     pub(super) fn remove_key(&mut self, tenant: &str, name: &str, found: Found) {
+        self.count_key_bytes(tenant, -size_of_key(name, &found.row));
         self.attach(tenant, name, &found.row.lease, "");
         self.write(Cf::Key, key::tenant_scoped(tenant, name), None, Some(found.hash));
         let row = KeyRow { value: Vec::new(), lease: String::new(), ..found.row };

@@ -139,6 +139,7 @@ impl ApplyContext<'_> {
         }
         let specs = std::slice::from_ref(spec);
         self.check_room(&original.tenant, 1, spec.payload.len() as u64)?;
+        self.state.check_tenant_bytes(&original.tenant, spec.payload.len() as u64 + crate::tasks::task::step_bytes(original))?;
         self.state.check_budgets(Shape::Single, specs, &original.tenant, funding)?;
         self.state.check_quotas(Shape::Single, specs, &original.tenant)?;
         Ok(id)

@@ -308,7 +308,8 @@ impl ApplyContext<'_> {
     /// Rejects a step whose values, of total size `bytes`, would exceed the task's limits.
     pub(super) fn check_room_for_row(&mut self, id: TaskId, before: Option<StepIndexRow>, bytes: usize) -> ApplyResult {
         if has_room(self.steps_of(id)?, u32::from(before.is_none()), bytes) {
-            return Ok(());
+            let tenant = self.task(id)?.tenant.clone();
+            return if bytes == 0 { Ok(()) } else { self.state.check_tenant_steps(&tenant) };
         }
         self.refuse_task(id, Refusal::TooManySteps, too_many_steps())
     }

@@ -287,7 +287,7 @@ impl Machine {
     /// Returns whether an ended task must be kept because the result of a live ancestor is assembled from it. This is usually not
     /// the case for a child that its parent awaited as a step, because the child's result is copied into that step. The exception
     /// is a child that is itself a graph, which is needed for as long as the step exists.
-    fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
+    pub(super) fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
         let (mut id, mut row) = (id, Cow::Borrowed(row));
         for _ in 0..=CALL_DEPTH_MAX + NESTING_MAX {
             let Some(parent) = parent_of(&row) else { break };
@@ -336,7 +336,7 @@ fn plain_tasks(rows: &dyn StateRead, start: &[u8], takes: impl Fn(usize, u64) ->
     Ok(plain)
 }
 
-fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
+pub(super) fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
     let mut row = TaskRow::default();
     decode_task(&mut row, id, value, &[]).map(|()| row)
 }
@@ -374,7 +374,7 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes those of the ended tasks that exist and are no longer needed. Their events are emitted in the order of `ids`.
-    fn forget_tasks(&mut self, ids: Vec<TaskId>) -> ApplyResult {
+    pub(super) fn forget_tasks(&mut self, ids: Vec<TaskId>) -> ApplyResult {
         let (machine, state) = (self.machine, &mut self.state);
         // Most clusters have no conflict records, so one check here avoids a lookup for each task.
         let any_conflict = !state.view.scan(Cf::Index, &[index::BY_CONFLICT], &[], 1)?.is_empty();
@@ -400,7 +400,7 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes the value rows of all tasks that this command deletes.
-    fn forget_values(&mut self) -> ApplyResult {
+    pub(super) fn forget_values(&mut self) -> ApplyResult {
         let ids: Vec<TaskId> = self.tasks.forgotten().iter().map(|task| task.id).collect();
         let mut values = Vec::new();
         self.state

@@ -63,6 +63,7 @@ impl ApplyContext<'_> {
         }
         let bytes = command.tasks.iter().map(|task| task.payload.len() as u64).sum();
         self.check_room(&command.tenant, ids.len() as u64, bytes)?;
+        self.state.check_tenant_bytes(&command.tenant, bytes)?;
         for (position, id) in ids.iter().enumerate().skip(1) {
             if self.find_task(*id)?.is_some() {
                 return refuse(

@@ -155,12 +155,15 @@ pub(crate) fn agent_of(row: &TaskRow) -> &str {
     if status_of(row).held() { &row.assigned_agent_id } else { &row.ahead_agent_id }
 }
 
+pub(crate) fn step_bytes(row: &TaskRow) -> u64 {
+    row.steps.as_ref().map_or(0, |steps| steps.bytes)
+}
+
 /// Returns the total size of a task's data, result, steps and queued signals. Once the task has ended, this counts toward the
 /// size limit on retained tasks.
 pub(crate) fn stored_bytes(row: &TaskRow) -> i64 {
-    let step_bytes = row.steps.as_ref().map_or(0, |steps| steps.bytes);
     let queued_bytes = row.dialogue.as_ref().map_or(0, |dialogue| dialogue.queued_bytes);
-    i64::try_from(row.payload_bytes + row.result_bytes + step_bytes + queued_bytes).unwrap_or(i64::MAX)
+    i64::try_from(row.payload_bytes + row.result_bytes + step_bytes(row) + queued_bytes).unwrap_or(i64::MAX)
 }
 
 /// Returns the approximate size of the labels when encoded as a JSON object.

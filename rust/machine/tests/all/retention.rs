@@ -138,3 +138,32 @@ fn a_blob_counts_once_and_only_if_all_its_references_are_finished_tasks() {
     assert_eq!(chosen(&cluster, 1_100_000).expect("the live task has ended").task_ids, [id(3).to_vec()]);
     cluster.check();
 }
+
+#[test]
+fn a_large_graph_is_deleted_in_portions_once_it_has_ended() {
+    let mut cluster = Cluster::new();
+    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
+    let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
+    graph.tasks.extend((2..=1_500).map(|number| TaskSpec {
+        name: number.to_string(),
+        parent_id: id(1).to_vec(),
+        ..spec(id(number))
+    }));
+    let delete = || Body::DeleteTask(codec::command::DeleteTask { task_id: id(1).to_vec() });
+    let cancel = Body::Cancel(Cancel { task_id: id(1).to_vec(), ..Cancel::default() });
+    for (bodies, left) in [(vec![Body::Submit(graph), delete()], 1_500), (vec![cancel, delete()], 500), (vec![delete()], 0)] {
+        cluster.run(bodies);
+        assert_eq!(cluster.rows.tasks().count(), left);
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_task_can_be_deleted_and_submitted_again_within_one_entry() {
+    let mut cluster = Cluster::new();
+    let cancel = Body::Cancel(Cancel { task_id: id(1).to_vec(), ..Cancel::default() });
+    let delete = Body::DeleteTask(codec::command::DeleteTask { task_id: id(1).to_vec() });
+    cluster.run(vec![submit(spec(id(1))), cancel, delete, submit(spec(id(1)))]);
+    assert!(cluster.rows.tasks().map(|(_, row)| row.status().ended()).eq([false]));
+    cluster.check();
+}

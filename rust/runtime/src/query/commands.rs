@@ -84,6 +84,7 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
             object.text("tenant", &c.tenant);
             object.text("id", &c.id);
         }
+        Body::DeleteTask(c) => object.id("task_id", &c.task_id),
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
         Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),

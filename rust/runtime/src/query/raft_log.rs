@@ -243,6 +243,7 @@ mod tests {
             Body::AwaitSteps(AwaitSteps::default()),
             Body::ForgetSteps(ForgetSteps::default()),
             Body::AnswerBudget(AnswerBudget { raise_by: vec![Amount::default()], ..Default::default() }),
+            Body::DeleteTask(codec::command::DeleteTask { task_id: id() }),
             Body::ResetBudget(codec::command::ResetBudget::default()),
             Body::SkipTime(SkipTime::default()),
             Body::SignalTask(SignalTask::default()),

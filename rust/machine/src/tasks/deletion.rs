@@ -1,0 +1,78 @@
+//! Deletes an ended task and its descendants on request, by the same rules and with the same effects as retention.
+
+use codec::command::DeleteTask;
+use codec::row::{Cf, TaskRow, index};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::effort::row_effort;
+use crate::core::limits::{EFFORT_PORTION, RETENTION_ITEMS_MAX, STEPS_MAX};
+use crate::tasks::retention::task_row;
+use crate::tasks::task::stored_bytes;
+
+/// A task on the path from the root to the task that is deleted next.
+struct Visit {
+    id: TaskId,
+    row: TaskRow,
+    effort: usize,
+    /// The index key at which the search for further children continues.
+    next_key: Vec<u8>,
+}
+
+impl ApplyContext<'_> {
+    /// Deletes children before their parents, so that the rest of the tree stays reachable for the next command.
+    pub(crate) fn delete_task(&mut self, command: &DeleteTask) -> ApplyResult<Outcome> {
+        let Ok(id) = TaskId::from_slice(&command.task_id) else {
+            return refuse(Refusal::Invalid, "/id", "a task id has 16 bytes");
+        };
+        let Some(root) = self.visit(id)? else { return refuse(Refusal::NotFound, "", format!("no task {id}")) };
+        self.check_deletable(&root)?;
+        let (mut path, mut ids, mut steps, mut effort) = (vec![root], Vec::new(), 0, 0);
+        while ids.len() < RETENTION_ITEMS_MAX && steps < STEPS_MAX && effort < EFFORT_PORTION / 2 {
+            let Some(mut last) = path.pop() else { break };
+            if let Some(child) = self.next_child(&mut last)? {
+                self.check_deletable(&child)?;
+                path.extend([last, child]);
+            } else {
+                steps += last.row.steps.as_ref().map_or(0, |steps| steps.count);
+                effort += last.effort;
+                ids.push(last.id);
+            }
+        }
+        self.forget_tasks(ids)?;
+        self.forget_values()?;
+        Ok(Outcome::accepted(self.state.revision))
+    }
+
+    fn visit(&self, id: TaskId) -> ApplyResult<Option<Visit>> {
+        let Some(value) = self.state.view.get(Cf::Task, &id.0)? else { return Ok(None) };
+        let row = task_row(id, &value)?;
+        let effort = row_effort(value.len()) + usize::try_from(stored_bytes(&row)).unwrap_or_default();
+        Ok(Some(Visit { id, row, effort, next_key: index::by_parent_prefix(id) }))
+    }
+
+    fn next_child(&self, parent: &mut Visit) -> ApplyResult<Option<Visit>> {
+        let prefix = index::by_parent_prefix(parent.id);
+        while let Some((key, _)) = self.state.view.scan(Cf::Index, &prefix, &parent.next_key, 1)?.pop() {
+            parent.next_key = [&key[..], &[0]].concat();
+            // An older child belongs to a deleted task that had the same id, possibly in another tenant.
+            if let Some(id) = index::plain_id_at_end(&key)
+                && let Some(child) = self.visit(id)?.filter(|child| child.row.submit_revision >= parent.row.submit_revision)
+            {
+                return Ok(Some(child));
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_deletable(&self, Visit { id, row, .. }: &Visit) -> ApplyResult {
+        if self.machine.tasks.contains_key(id) {
+            return refuse(Refusal::WrongState, "", format!("the live task {id} cannot be deleted"));
+        }
+        if self.machine.is_needed(*id) || self.machine.is_part_of_result(&|cf, key| self.state.view.get(cf, key), *id, row)? {
+            let detail = format!("the needed task {id} cannot be deleted");
+            return refuse(Refusal::WrongState, "", detail);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+"""Tests the deletion of tasks, the limit on a tenant's bytes, and that other tenants' tasks look like missing ones."""
+
+import itertools
+import json
+import threading
+import urllib.error
+import urllib.request
+import uuid
+from pathlib import Path
+
+import pytest
+
+from taskquorum import Agent, Client, Dag, Task
+from taskquorum.errors import ConflictError, NotFoundError
+from tests.support.cluster import LONG_LEASE_S, Cluster
+
+pytestmark = pytest.mark.cluster
+ADMIN = "0123456789abcdef" * 4
+
+
+@pytest.fixture(scope="module")
+def url():
+    cluster = Cluster(1, settings=f"[node]\nlease_ms = {int(LONG_LEASE_S * 1000)}\n")
+    (node,) = cluster.nodes.values()
+    node.environment, node.token = {"TASKQUORUM_ADMIN_TOKEN": ADMIN, "TASKQUORUM_SMALL": "1"}, ADMIN
+    with cluster:
+        agent = Agent(node.url, token=ADMIN, slots=4)
+        agent.add("record", record)
+        (thread := threading.Thread(target=agent.run)).start()
+        yield node.url
+        agent.stop()
+        thread.join()
+
+
+async def record(ctx, data):
+    ctx.emit("secret")
+    for _ in range(data.get("steps", 1)):
+        await ctx.step("write", lambda: "x" * 40_000)
+    if "child" in data:
+        await ctx.call(Task("record", data["child"]))
+
+
+def token_of(url, **limits):
+    with Client(url, token=ADMIN) as admin:
+        admin.put_document("tenants", tenant := uuid.uuid4().hex, limits)
+        return admin.create_token(["submit", "read", "operate", "work"], tenant=tenant)["token"]
+
+
+def send(url, token, method, path, body=None):
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    request = urllib.request.Request(url + path, None if body is None else json.dumps(body).encode(), headers, method=method)
+    try:
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+
+
+def test_a_task_is_deleted_with_its_descendants_once_nothing_needs_it(url):
+    with Client(url, token=token_of(url)) as client:
+        task_id = client.submit(Task("record", {"child": {"child": {}}}), wait=True).id
+        waiting = client.submit(Task("other", dependencies=[task_id])).id
+        for one, reason in ((task_id, "needs its result"), (waiting, "has not finished")):
+            with pytest.raises(ConflictError, match=reason):
+                client.delete_task(one)
+        assert len(list(client.search())) == 4
+        client.cancel(waiting)
+        client.delete_task(task_id)
+        assert [one.id for one in client.search()] == [waiting]
+        for read in (client.get, client.steps, client.delete_task, lambda one: list(client.output(one))):
+            with pytest.raises(NotFoundError):
+                read(task_id)
+
+
+def test_one_request_deletes_a_large_graph(url):
+    with Client(url, token=token_of(url)) as client:
+        graph = client.submit(Dag([Task("other", name=str(number)) for number in range(2_500)])).id
+        client.cancel(graph)
+        client.wait(graph)
+        client.delete_task(graph)
+        assert not list(client.search())
+
+
+def test_steps_and_forks_count_against_the_limit(url):
+    with Client(url, token=(token := token_of(url, max_bytes=100_000))) as client:
+        large = client.submit(Task("record", {"steps": 4}), wait=True)
+        assert large.succeeded and "max_bytes" in send(url, token, "POST", f"/api/v1/tasks/{large.id}/fork", {"from_step": 1})[1]
+        assert client.submit(Task("record", {"steps": 9}), wait=True).error["code"] == "too_many_steps"
+        assert client.submit(Task("record"), wait=True).succeeded
+
+
+def test_keys_count_against_the_limit(url):
+    token, value = token_of(url, max_bytes=100_000), {"value": "x" * 60_000}
+    requests = [
+        ("PUT", "/api/v1/state/a", value, True),
+        ("PUT", "/api/v1/state/a", value, True),
+        ("PUT", "/api/v1/state/b", value, False),
+        ("POST", "/api/v1/tasks/distributed", {"task_type": "other", "task_data": value}, False),
+        ("DELETE", "/api/v1/state/a", None, True),
+        ("PUT", "/api/v1/state/b", value, True),
+    ]
+    for *request, is_accepted in requests:
+        status, text = send(url, token, *request)
+        assert status < 300 if is_accepted else status == 429, text
+
+
+def test_another_tenants_task_looks_like_a_missing_one(url):
+    with Client(url, token=token_of(url)) as client:
+        ids, token = (client.submit(Task("other")).id, str(uuid.uuid4())), token_of(url)
+    routes = [line.split()[1:] for line in (Path(__file__).parents[1] / "api/operations.txt").read_text().splitlines()]
+    routes = [route for route in routes if len(route) == 2 and "/tasks/" in route[1] and "{id}" in route[1]]
+    assert len(routes) > 15
+    for (method, path), body in itertools.product(routes, ({}, {"epoch": 1}, {"epoch": "x"})):
+        sent = None if method in ("GET", "DELETE") else body
+        foreign, missing = (send(url, token, method, path.replace("{id}", one), sent) for one in ids)
+        assert foreign == missing, (method, path)
