@@ -13,7 +13,7 @@ cdef class Backlog:
     cdef readonly long long total
     cdef dict totals, connections
 
-    def __init__(self):
+    def __cinit__(self):
         self.bytes_max = 256 << 20
         self.totals = {}
         self.connections = {}

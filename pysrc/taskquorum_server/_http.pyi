@@ -74,9 +74,8 @@ class Stream:
 class Backlog:
     bytes_max: int
     total: int
-    def __init__(self) -> None: ...
 
-@disjoint_base
+@final
 class Server:
     backlog: Backlog
     """Holds the state that all connections of a listener share."""
