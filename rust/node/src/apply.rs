@@ -93,13 +93,13 @@ impl ApplyDriver {
     pub fn step(&mut self, rows: &dyn StateRead, input: ApplyInput) -> Result<AppliedBatch, ApplyError> {
         match input {
             ApplyInput::Entries { entries, configurations } => self.entries(rows, entries, configurations),
-            ApplyInput::LookForDue { cluster_us, wall_us, forget } => {
+            ApplyInput::LookForDue { cluster_us, wall_us, doubted_us, forget } => {
                 let mut report = self.report();
                 report.looked = true;
                 report.due = self.machine.due(cluster_us, wall_us, DUE_MAX);
                 if forget > 0 {
                     let limits = &self.machine.documents().settings().retention;
-                    self.forgotten.set_time(cluster_us, wall_us);
+                    self.forgotten.set_time(cluster_us, wall_us.saturating_sub(doubted_us));
                     report.retention = self.machine.retention(rows, limits, forget, &mut self.forgotten)?;
                     report.is_retention_cut_short = self.forgotten.is_cut_short();
                 }

@@ -1,5 +1,7 @@
 //! Cluster time, which the leader's monotonic clock advances and log entries carry (invariants.md: monotonic-cluster-time).
 
+use machine::CLOCK_JUMP_US;
+
 use crate::event::Micros;
 
 /// Estimates cluster time between the timestamps in the log. It never runs backwards, and it drifts toward the wall clock by at
@@ -35,9 +37,52 @@ impl ClusterClock {
     }
 }
 
+/// How long a jump of the wall clock must last before retention believes it. This gives an operator time to correct the clock.
+const DISTRUST_US: Micros = 24 * 3_600_000_000;
+
+/// Notices when this node's wall clock jumps ahead of its monotonic clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WallJump {
+    /// The monotonic time and the wall time of the last reading that was believed.
+    believed: Option<(Micros, u64)>,
+    ahead_us: u64,
+}
+
+impl WallJump {
+    pub fn observe(&mut self, now_us: Micros, wall_us: u64) {
+        let (at_us, believed_us) = self.believed.unwrap_or((now_us, wall_us));
+        self.ahead_us = wall_us.saturating_sub(believed_us + (now_us - at_us));
+        if self.ahead_us <= CLOCK_JUMP_US || now_us - at_us >= DISTRUST_US {
+            *self = Self { believed: Some((now_us, wall_us)), ahead_us: 0 };
+        }
+    }
+
+    /// Returns the size of a jump that is not believed yet, or 0.
+    pub fn ahead_us(&self) -> u64 {
+        self.ahead_us
+    }
+
+    pub fn alert(&self, node_id: &str) -> Option<String> {
+        let seconds = self.ahead_us / 1_000_000;
+        (seconds > 0).then(|| {
+            format!("clock of {node_id} has jumped {seconds} s ahead. If that is wrong, correct it within a day, before retention follows it")
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::ClusterClock;
+    use super::{ClusterClock, DISTRUST_US, WallJump};
+
+    #[test]
+    fn a_jump_of_the_wall_clock_is_believed_after_a_day() {
+        let (mut jump, week) = (WallJump::default(), 7 * DISTRUST_US);
+        for (now_us, offset_us, ahead_us) in [(1, 0, 0), (2, week, week), (3, 0, 0), (4, week, week), (DISTRUST_US + 3, week, 0)]
+        {
+            jump.observe(now_us, week + now_us + offset_us);
+            assert_eq!((jump.ahead_us(), jump.alert("n").is_some()), (ahead_us, ahead_us > 0));
+        }
+    }
 
     #[test]
     fn slews_toward_the_wall_by_at_most_five_percent() {

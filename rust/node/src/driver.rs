@@ -21,7 +21,7 @@ use codec::command::Command;
 use codec::log::{ConfState, HardState, Identity, LogBase, LogEntry};
 use consensus::{Consensus, ConsensusError};
 
-use crate::clock::ClusterClock;
+use crate::clock::{ClusterClock, WallJump};
 use crate::compaction::Compaction;
 use crate::compaction::snapshots::Snapshots;
 use crate::config::Config;
@@ -63,6 +63,7 @@ pub struct Driver {
     leader: Leader,
     membership: Membership,
     clock: ClusterClock,
+    wall_jump: WallJump,
     compaction: Compaction,
     integrity: Integrity,
     next_tick_us: Micros,
@@ -96,6 +97,7 @@ impl Driver {
             leader: Leader::default(),
             membership: Membership::default(),
             clock: ClusterClock::default(),
+            wall_jump: WallJump::default(),
             next_tick_us: start.now_us + config.tick_us,
             next_report_us: start.now_us,
             revision: 0,

@@ -218,7 +218,8 @@ pub enum ApplyInput {
     Entries { entries: Vec<LogEntry>, configurations: Vec<(u64, codec::log::ConfState)> },
     /// Asks the leader's apply thread to find the timers that have expired by the given cluster time and wall time, and up to
     /// `forget` items whose retention period has passed.
-    LookForDue { cluster_us: u64, wall_us: u64, forget: usize },
+    /// `wall_us` may be ahead of the real time by `doubted_us`, which retention leaves out.
+    LookForDue { cluster_us: u64, wall_us: u64, doubted_us: u64, forget: usize },
     /// Reports whether this node is the leader. State changes are passed to the scheduling policy only while `leader` is true.
     Role { leader: bool, term: u64 },
     /// The id of this node's session, which identifies the commands whose outcomes must be reported.

@@ -5,6 +5,8 @@
 const REST_US: u64 = 30_000_000;
 /// Time between two passes for each task that had to be kept. This limits the average work to 4,000 such tasks a second.
 const REST_PER_KEPT_TASK_US: u64 = 250;
+/// A wall time that is ahead by more than this many microseconds counts as a jump of the clock, which must not delete anything.
+pub const CLOCK_JUMP_US: u64 = 60_000_000;
 
 /// The position in each index at which the next scan for expired data resumes. Rows before it are either still needed or already
 /// deleted. Skipping them matters, because the store is slow to scan over deleted rows until it has compacted them.
@@ -14,6 +16,7 @@ pub struct RetentionCursor {
     pub(super) by_key_age: Vec<u8>,
     pub(super) cluster_us: u64,
     pub(super) wall_us: u64,
+    leader_wall_us: Option<u64>,
     pub(super) is_cut_short: bool,
     /// Number of expired tasks that this pass has skipped because they are still needed.
     kept_tasks: u64,
@@ -24,7 +27,7 @@ pub struct RetentionCursor {
 impl RetentionCursor {
     /// Sets the leader's current time. The state machine's own time stands still while nothing is written.
     pub fn set_time(&mut self, cluster_us: u64, wall_us: u64) {
-        (self.cluster_us, self.wall_us) = (cluster_us, wall_us);
+        (self.cluster_us, self.leader_wall_us) = (cluster_us, Some(wall_us));
     }
 
     /// Returns true if the last scan reached a limit on its work before it had seen all expired tasks and events.
@@ -34,11 +37,13 @@ impl RetentionCursor {
 
     /// Prepares for a scan of a state with the given times, and starts a new pass if one is due.
     pub(super) fn begin_scan(&mut self, cluster_us: u64, wall_us: u64) {
-        let (cluster_us, wall_us) = (cluster_us.max(self.cluster_us), wall_us.max(self.wall_us));
+        let (cluster_us, leader_us) = (cluster_us.max(self.cluster_us), self.leader_wall_us.take().unwrap_or(wall_us));
+        // The state's wall time never moves back, so it stays wrong after a clock has jumped.
+        let wall_us = if wall_us > leader_us + CLOCK_JUMP_US { leader_us } else { wall_us.max(leader_us) };
         if self.restart_us.is_some_and(|restart_us| cluster_us >= restart_us) {
             *self = Self::default();
         }
-        self.set_time(cluster_us, wall_us);
+        (self.cluster_us, self.wall_us) = (cluster_us, wall_us);
     }
 
     pub(super) fn end_task_scan(&mut self, kept_tasks: usize, is_cut_short: bool) {

@@ -131,6 +131,7 @@ impl Driver {
         assert!(now_us >= self.node.now_us, "monotonic time ran backwards");
         self.node.now_us = now_us;
         self.node.wall_us = wall_us;
+        self.wall_jump.observe(now_us, wall_us);
     }
 
     fn tick(&mut self, now_us: Micros, wall_us: u64) {

@@ -161,7 +161,13 @@ impl Driver {
         let forget = if retention { self.leader.retention_pacer.begin_scan(self.node.now_us) } else { 0 };
         self.leader.scan_at_us = self.node.now_us + SCAN_US;
         self.leader.scanning = true;
-        self.node.effects.push(Effect::Apply(ApplyInput::LookForDue { cluster_us, wall_us: self.node.wall_us, forget }));
+        let doubted_us = self.wall_jump.ahead_us().max(self.node.peers.ahead_of_majority_us(self.node.now_us));
+        self.node.effects.push(Effect::Apply(ApplyInput::LookForDue {
+            cluster_us,
+            wall_us: self.node.wall_us,
+            doubted_us,
+            forget,
+        }));
     }
 
     /// Queues the commands of this node's callers, or commands that another node has forwarded.

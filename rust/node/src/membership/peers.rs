@@ -122,6 +122,15 @@ impl Peers {
         peer.report = Some(report);
     }
 
+    /// Returns how far this node's clock is ahead of the time that most reachable nodes have reached, or 0 for ordinary skew.
+    pub fn ahead_of_majority_us(&self, now_us: Micros) -> u64 {
+        let reachable = self.peers.iter().filter(|(id, peer)| peer.report.is_some() && self.fresh(**id, now_us));
+        let mut skews: Vec<i64> = reachable.map(|(_, peer)| peer.clock_skew_us).chain([0]).collect();
+        skews.sort_unstable();
+        let ahead_us = skews[(skews.len() - 1) / 2].min(0).unsigned_abs();
+        if ahead_us > machine::CLOCK_JUMP_US { ahead_us } else { 0 }
+    }
+
     /// Counts the given voters that were recently reachable, including this node.
     pub fn healthy(&self, voters: &[u64], own: u64, now_us: Micros) -> usize {
         let fresh =
