@@ -95,3 +95,11 @@ def test_templates_and_schedules_use_the_currency_of_the_cluster() -> None:
         fired = until(lambda: client.document("schedules", "often")["last_task_id"], "the schedule submits a task")
         assert client.cost(fired)["currency"] == "EUR"
         assert client.get(fired)["max_cost"] == {"money": 1_000_000}
+
+
+def test_settings_without_a_currency_keep_it():
+    with Cluster(1) as cluster, Client(cluster.servers) as client:
+        other, euro = {"retention": {"tasks_max": 9}}, {"currency": "EUR"}
+        bodies = [other, euro, other, {"currency": "USD"}, euro, {}]
+        found = [client.put_document("settings", "", body)["currency"] for body in bodies]
+    assert found == ["USD", "EUR", "EUR", "USD", "EUR", "USD"]

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.errors import InvalidError, NotFoundError, ProblemError
 from taskquorum_server.features.documents import templates
 from taskquorum_server.features.documents.schema import (
@@ -41,7 +42,7 @@ next due time (wall clock, µs). For other documents it returns 0.
 """
 CheckReferences = Callable[[Native, NodeContext, Any, str], None]
 """Callback that raises ProblemError if a request body refers to an object that the tenant does not have. It is called after this
-node has caught up with the leader.
+node has caught up with the leader, and may complete the body from the stored state.
 """
 
 
@@ -112,6 +113,12 @@ class Documents:
         lists.answer(call, call.state.documents, {"kind": self.kind, "tenant": tenant})
 
 
+def _keep_currency(state: Native, planning: NodeContext, body: Settings, tenant: str) -> None:
+    """Keeps the currency unless the body names one or is empty. Clients that do not know the field leave it out."""
+    if body.currency is UNSET and body != Settings() and planning.currency() != DEFAULT_CURRENCY:
+        body.currency = planning.currency()
+
+
 def _check_pause(body: Pause, tenant: str) -> int:
     targets = [value for value in (body.task_type, body.tenant, body.label) if value is not UNSET]
     if len(targets) + body.all != 1:
@@ -171,7 +178,7 @@ def _check_submit(body: bytes, pointer: str, context: PlanningContext | None = N
         raise
 
 
-SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings))
+SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), check_references=_keep_currency)
 TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant))
 PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), _check_pause)
 TEMPLATES: Final = Documents("template", msgspec.json.Decoder(templates.Template), _check_template, scoped=True)

@@ -101,7 +101,7 @@ class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The cluster's settings. Omitted fields take their default values.
 
     `currency` is the code of the currency in which the cluster counts money. The default is `USD`. Changing it does not convert
-    existing limits or costs.
+    existing limits or costs, so an omitted currency stays as it is. Only an empty body resets it.
     """
 
     weights: Weights | UnsetType = UNSET
