@@ -387,6 +387,11 @@ bench-sdk: build .venv/.peers
 	$(BIN)/python -m bench.sdk --out bench/out/sdk.json $(if $(SYSTEMS),--systems $(SYSTEMS)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(if $(RUN_S),--seconds $(RUN_S))
 
+##: bench-durable	Compare steps, signals and streams with DBOS (under ten minutes; needs PostgreSQL and Linux namespaces)
+.PHONY: bench-durable
+bench-durable: build .venv/.peers
+	$(BIN)/python -m bench.sdk.durable
+
 ##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (about 7 hours) [ONLY="a b" MINUTES_MAX=n]
 .PHONY: bench-all
 bench-all: build .venv/.peers

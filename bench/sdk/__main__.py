@@ -86,9 +86,9 @@ def main() -> int:
                     failed = True
                     continue
                 rounds[-1][name] = figures
-                print(f"round {index + 1}, {name}: {_listed(figures)}", flush=True)
+                print(f"round {index + 1}, {name}: {summary.listed(figures)}", flush=True)
                 if threads and SYSTEMS[name].module == "on_taskquorum":
-                    print(f"  µs per task by thread: {_listed(dict(sorted(threads.items(), key=lambda item: -item[1])))}")
+                    print(f"  µs per task by thread: {summary.listed(dict(sorted(threads.items(), key=lambda item: -item[1])))}")
                 if given.out:
                     given.out.parent.mkdir(parents=True, exist_ok=True)
                     given.out.write_text(json.dumps(setup | {"rounds": rounds}, indent=1) + "\n")
@@ -96,10 +96,6 @@ def main() -> int:
         # An interrupted benchmark still reports the runs that it has finished.
         print("", *summary.report(rounds), sep="\n")
     return int(failed)
-
-
-def _listed(figures: Figures) -> str:
-    return ", ".join(f"{name} {summary.number(value)}" for name, value in figures.items())
 
 
 if __name__ == "__main__":

@@ -106,22 +106,26 @@ def number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
-def report(rounds: Sequence[Round]) -> list[str]:
+def listed(figures: Figures) -> str:
+    return ", ".join(f"{name} {number(value)}" for name, value in figures.items())
+
+
+def report(rounds: Sequence[Round], labels: Mapping[str, str] = LABELS, ratios: Sequence[Ratio] = RATIOS) -> list[str]:
     """Returns the lines of the summary: each system's medians and ranges, and then the medians of the ratios of each round."""
     lines = []
     for system in dict.fromkeys(system for each in rounds for system in each):
         runs = [each[system] for each in rounds if system in each]
         lines.append(f"{system}: median (range) of {len(runs)} round{'s' if len(runs) > 1 else ''}")
-        lines += [f"  {label:32}{Spread.of([run[name] for run in runs])}" for name, label in LABELS.items() if name in runs[0]]
+        lines += [f"  {label:32}{Spread.of([run[name] for run in runs])}" for name, label in labels.items() if name in runs[0]]
         lines += [
             f"  NOT SUSTAINED in round {at}: {doubt}"
             for at, each in enumerate(rounds, 1)
             for doubt in doubts(each.get(system, {}))
         ]
-    measured = [(ratio, Spread.of(values)) for ratio in RATIOS if (values := ratio.values(rounds))]
+    measured = [(ratio, Spread.of(values)) for ratio in ratios if (values := ratio.values(rounds))]
     if measured:
         lines.append("ratios within each round: median (range)")
     for ratio, spread in measured:
         name = f"{' '.join(ratio.over)} / {' '.join(ratio.under)}"
-        lines.append(f"  {name:54}{spread!s:24}{ratio.verdict(spread.median)}".rstrip())
+        lines.append(f"  {name:53} {spread!s:24}{ratio.verdict(spread.median)}".rstrip())
     return lines
