@@ -186,3 +186,32 @@ def test_closing_a_langchain_stream_stops_the_model(is_async: bool) -> None:
     task = TaskEnvironment(strict_replay=True)
     assert task.run(awaiting if is_async else plain).startswith("word ")
     assert (task.attempts, calls, has_ended.is_set()) == (2, [1], False)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_reading_past_the_end_of_a_stream_that_an_error_has_closed_warns(fails):
+    class Slow(BaseChatModel):
+        _llm_type = "slow"
+
+        def _generate(self, *_, **__):
+            raise NotImplementedError
+
+        def _stream(self, *_, **__):
+            for _ in range(3_000):
+                yield ChatGenerationChunk(message=AIMessageChunk("word "))
+                time.sleep(0.01)
+
+    async def function(ctx, _):
+        async with contextlib.aclosing(durable_model(Slow()).astream("Why?")) as chunks:
+            async for _ in chunks:
+                if not fails:
+                    break
+                if ctx.attempt == 1:
+                    raise ConnectionError
+        await ctx.sleep(60)
+
+    task = TaskEnvironment()
+    with contextlib.suppress(ConnectionError):
+        task.run(function)
+    task.run(function)
+    assert [one["code"] for one in task.warnings] == ["stream_incomplete"] * fails

@@ -50,3 +50,17 @@ def test_finished_timeouts_and_other_timers_do_not_count():
 
     (task := TaskEnvironment()).run(job)
     assert (task.warnings, task.attempts) == ([], 2)
+
+
+def test_a_suspension_that_cuts_off_work_outside_a_step_warns(monkeypatch):
+    for module in ("branches", "steps.waits"):
+        monkeypatch.setattr(f"taskquorum.agent.{module}.WORKING_S", 0.05)
+
+    async def job(ctx, data):
+        reader = asyncio.StreamReader()
+        if ctx.attempt > 1:
+            reader.feed_eof()
+        await asyncio.gather(reader.read(), ctx.sleep(3_600))
+
+    (task := TaskEnvironment()).run(job)
+    assert [one["code"] for one in task.warnings] == ["work_interrupted"]

@@ -504,12 +504,20 @@ WARNINGS: Final = {
         "Identical calls have no fixed order, so a replay may swap their results. Pass `key`. With `fail_on_warnings`, this "
         "fails the task."
     ),
+    "stream_incomplete": (
+        "A replay has read past the point at which an earlier attempt closed a model's stream, so the response is incomplete. "
+        "Retry from that step. With `fail_on_warnings`, this fails the task."
+    ),
     "step_changes_input": (
         "A step changed one of its inputs, and a replay loses that change. Return the new value. With `fail_on_warnings`, this "
         "fails the task."
     ),
     "timeout_not_durable": (
         "An asyncio timeout was active when the task was suspended, and did not run during the wait. Use `ctx.timeout` instead."
+    ),
+    "work_interrupted": (
+        "The task was suspended while a branch was waiting for I/O or a thread outside a step. That work runs again after the "
+        "wait. Put it in a step."
     ),
 }
 

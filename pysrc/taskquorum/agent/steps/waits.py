@@ -250,7 +250,7 @@ class Waits:
         # Suspend sooner in two cases. A child task may need this task's slot. Or a thread is in a durable wait, and the coroutine
         # that looks busy is probably just waiting for that thread.
         needs_slot = any(call.kind == "child" for call in self._others) and not self._state.calls.has_free_slot()
-        has_threads = any(call.branch == THREAD for call in (*self._sleeps, *self._others))
+        has_threads = self._has_threads()
         latest = replay.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
         until = latest if has_threads else now
         for _, blocked in replay.pace.blocked_branches():
@@ -262,6 +262,9 @@ class Waits:
                 is_imminent = blocked.expires_at < now + UNCLEAR_S
                 until = max(until, blocked.expires_at + 0.001) if is_imminent or self._question_to_show() is None else until
         return until - now
+
+    def _has_threads(self) -> bool:
+        return any(call.branch == THREAD for call in (*self._sleeps, *self._others))
 
     def _question_to_show(self) -> Entry | None:
         """Returns the newest open question if the task still has to be suspended to make it visible, or None.
@@ -295,9 +298,14 @@ class Waits:
             if replay.history.notes.get("shown_question", (0, 0))[0] != question.number:
                 replay.history.notes["shown_question"] = question.number, replay.journal.cluster_us() + int(limit_s * 1e6)
             ends_us.append(replay.history.notes["shown_question"][1])
+            reason = f"an asyncio timeout around {name} starts again after the suspension, so it can take twice as long"
+            self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
         elif limit_s is not None:
             reason = f"an asyncio timeout stops counting while the task is suspended to wait for {name}"
             self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
+        if not self._has_threads() and any(one.patience_s == WORKING_S and one.wakes_at is None for one in blocked):
+            reason = f"the wait for {name} has interrupted a branch that was waiting for I/O or a thread outside a step"
+            self._state.warn("work_interrupted", f"{reason}, so that work will run again. Put it in a step")
         if unseen := broken_probes():
             self._state.warn(
                 "python_unsupported",

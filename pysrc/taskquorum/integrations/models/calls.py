@@ -297,6 +297,10 @@ class _Work(ModelWork):
             replay_of(self._ctx).has_old_model_calls = True
         if self._channel is not None and self._channel.load(record):
             self._channel.release()
+        if self._channel is not None and record.get("closed"):
+            reason = f"an earlier attempt closed the stream of {record['model']!r} early, so the response may be incomplete"
+            advice = "Retry the task from that step. If the body of a loop can fail, read the whole stream first."
+            self._channel.on_overrun = lambda: self._ctx._state.caution("stream_incomplete", f"{reason}. {advice}")
         usage = None if record["usage"] is None else Usage(**record["usage"])
         return ModelResult(
             record["response"], usage, record["model"], record["duration_ms"], record["request_id"], headers=record.get("headers")
@@ -390,6 +394,7 @@ class _Work(ModelWork):
             "request_id": result.request_id,
             "response": result.response,
             "format": RECORD_FORMAT,
+            **({"closed": True} if self._live.is_closed else {}),
             **({"headers": result.headers} if result.headers else {}),
             **({} if self._channel is None else self._channel.tape.record(result.response)),
         }

@@ -30,6 +30,12 @@ class Channel:
         self._recorded: deque[tuple[int, Any]] | None = None
         self.has_sent = self.is_closed = False
         self.on_close: Callable[[], None] | None = None
+        self.on_overrun: Callable[[], None] | None = None
+        """Is set if the recorded stream was closed early, and is called if the reader now asks for more than it holds."""
+
+    def note_end(self) -> None:
+        if self.on_overrun is not None and self.has_sent and not self.is_closed:
+            self.on_overrun()
 
     def send(self, item: Any, position: int) -> None:
         if self._codec is not None:
@@ -81,6 +87,7 @@ class ModelStream:
             return item
         self._items.put_nowait(_END)
         self._step.result()
+        self._channel.note_end()
         raise StopAsyncIteration
 
     async def result(self) -> ModelResult:
@@ -140,6 +147,7 @@ class SyncModelStream:
             return item
         self._items.put(_END)
         self._step.result()
+        self._channel.note_end()
         raise StopIteration
 
     def result(self) -> ModelResult:
