@@ -55,7 +55,8 @@ def test_help_is_complete_and_shows_its_examples(path: str) -> None:
 def test_a_command_is_run_without_building_the_others() -> None:
     for name in ROOT.commands:
         assert list(typer.main.get_command(application_for(name)).commands) == [name]
-    assert application_for("--server") is application_for("lsit") is app
+    for other in ("--server", "lsit"):
+        assert list(typer.main.get_command(application_for(other)).commands) == list(ROOT.commands)
 
 
 @EVERY_COMMAND

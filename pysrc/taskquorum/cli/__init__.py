@@ -12,12 +12,11 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
 
-from taskquorum.cli.plain_output import print_failure, set_up_streams
+from taskquorum.cli.plain_output import print_failure, print_line, set_up_streams
 from taskquorum.common.process import die_with_parent
-from taskquorum.common.release import has_server
+from taskquorum.common.release import SERVER_COMMANDS, has_server, release
 from taskquorum.errors import TaskquorumError
 
-SERVER_COMMANDS: Final = ("serve", "dev", "demo", "inspect", "backup", "restore", "mirror", "certs")
 _EXTRA_CLI: Final = ("typer", "rich", "msgspec")
 
 
@@ -41,7 +40,9 @@ def _dispatch(arguments: list[str]) -> None:
         raise ValueError(
             f"`{command}` needs the server, but only the client is installed. To get it, install the package taskquorum"
         )
-    if command == "serve" and "--help" not in arguments:
+    if command == "--version":
+        print_line(f"taskquorum {release()}")
+    elif command == "serve" and "--help" not in arguments:
         import_module("taskquorum_server.cli.serve").alone(arguments[1:])
     elif (command in ("agent", "exec") and "--help" not in arguments) or not all(map(find_spec, _EXTRA_CLI)):
         from taskquorum.cli import plain_parser
@@ -50,8 +51,9 @@ def _dispatch(arguments: list[str]) -> None:
     else:
         # Garbage collection is paused during the imports. They create many objects and almost no garbage, so it only costs time.
         gc.disable()
-        from taskquorum.cli.application import application_for
+        from taskquorum.cli.commands import application_for
 
+        app = application_for(command)
         gc.freeze()
         gc.enable()
-        application_for(command)()
+        app()

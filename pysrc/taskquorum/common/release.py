@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from importlib.util import find_spec
+from typing import Final
 
 from taskquorum import __version__
+
+SERVER_COMMANDS: Final = ("serve", "dev", "demo", "inspect", "backup", "restore", "mirror", "certs")
 
 
 def release() -> str:
