@@ -10,9 +10,7 @@ import urllib.request
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-import uvloop
-
-from bench.sdk.client import CHAIN, FAN, GRAPH_RUNS, SLOTS, Figures, Queue, main, median_ms, tune_collector
+from bench.sdk.client import CHAIN, FAN, GRAPH_RUNS, SLOTS, Figures, Queue, main, median_ms
 from taskquorum import Agent, AsyncClient, Context, Dag, Task
 
 COMPLETED: Final = 'tasks{status="completed"}'
@@ -99,9 +97,6 @@ async def empty(ctx: Context, data: Any) -> int:
 def work(servers: str) -> None:
     agent = Agent(servers, slots=SLOTS, drain_grace_s=5.0)
     agent.add("empty", empty)
-    # The agent gets the same event loop and the same collector settings as the other systems' workers.
-    asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
-    tune_collector()
     agent.run()
 
 

@@ -49,7 +49,10 @@ RATIOS: Final = (
 async def measure(name: str, only: list[str], seconds: float) -> Figures:
     (module, option), figures = SYSTEMS[name], Figures()
     with tempfile.TemporaryDirectory() as directory:
-        async with asyncio.timeout(120 + 10 * seconds), import_module(f"{__package__}.{module}").started(Path(directory), option) as system:
+        async with (
+            asyncio.timeout(120 + 10 * seconds),
+            import_module(f"{__package__}.{module}").started(Path(directory), option) as system,
+        ):
             tune_collector()
             await asyncio.gather(*(system.run("steps", 10) for _ in range(20)))
             for workload in only:

@@ -1,6 +1,6 @@
 """DBOS at its best: workflows start in the worker's process without a queue, on uvloop and with a tuned garbage collector.
 
-The workers and PostgreSQL listen on Unix sockets. Programs exist as coroutines and as plain functions, and the faster kind counts.
+The workers and PostgreSQL listen on Unix sockets. Programs run as coroutines and as plain functions, and the faster counts.
 """
 
 from __future__ import annotations
@@ -171,7 +171,9 @@ async def started(directory: Path, copies: int) -> AsyncIterator[Dbos]:
         url = f"postgresql://postgres@/bench?host={primary.directory}"
         sockets, workers = [directory / f"worker-{number}" for number in range(WORKERS)], []
         for socket in sockets:  # One after the other, because the first creates the tables.
-            workers.append(stack.enter_context(Process([sys.executable, "-m", __name__, url, str(socket)], directory / "workers.log")))
+            workers.append(
+                stack.enter_context(Process([sys.executable, "-m", __name__, url, str(socket)], directory / "workers.log"))
+            )
             until(socket.exists, "the worker listens", 60)
         client = DBOSClient(system_database_url=url, use_listen_notify=True, system_database_pool_size=20)
         stack.callback(client.destroy)
