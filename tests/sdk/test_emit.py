@@ -105,3 +105,24 @@ async def test_a_reassigned_attempt_continues_after_its_earlier_output() -> None
         sender.emit(KEY, "second run")
         await sender.flush(KEY, is_whole=True)
     assert (seen[0]["offset"], seen[0]["oldest"], seen[0]["text"]) == (9, 9, "second run")
+
+
+async def test_first_and_last_text_do_not_wait_for_a_batch(monkeypatch):
+    for name in ("BATCH_S", "BATCH_MAX_S"):
+        monkeypatch.setattr(f"taskquorum.agent.output.{name}", 3_600)
+    received = asyncio.Queue()
+
+    async def answer(writes):
+        received.put_nowait([one["text"] for one in writes])
+        return web.json_response({"items": [{"status": "ok", "offset": one["size"]} for one in writes]})
+
+    async with sending_to(answer) as sender, asyncio.timeout(30):
+        sender.emit(("a", 1), "1", "step", True)
+        assert await received.get() == ["1"]
+        sender.emit(("a", 1), "2", "step")
+        sender.emit(("b", 1), "other")
+        assert await received.get() == ["other"]
+        sender.emit(("a", 1), "3", "next", True)
+        assert await received.get() == ["23"]
+        sender.emit(("a", 1), "4", "next")
+        assert (await sender.flush(("a", 1), True), await received.get()) == (0, ["4"])

@@ -52,8 +52,14 @@ REQUEST_BYTES = 512 << 10
 """No further attempt's output is added to a request once it contains this many bytes of text."""
 PROXY_REQUEST_BYTES_MIN = 8 << 10
 """The smallest value to which `REQUEST_BYTES` is reduced when a proxy rejects large requests."""
-BATCH_S = 0.02
-"""Seconds for which output is collected between two requests. The wait is cut short when an attempt finishes."""
+BATCH_S, BATCH_MAX_S = 0.02, 0.2
+"""Shortest and longest time for which text is collected. Events, a step's first text and an attempt's last text do not wait."""
+WRITES_PER_S = 150
+"""Within those limits, the time grows with the number of streams, so that the agent sends this many writes a second."""
+GAP_S = 0.005
+"""Shortest time between the starts of two requests."""
+LARGE_BYTES = 8 << 10
+"""So much unsent text does not wait either, because collecting more would save little."""
 PROBE_S = 2.0
 """Seconds between checks of how much output the leader has, for attempts that have nothing new to send.
 
@@ -82,7 +88,7 @@ log = logging.getLogger("taskquorum.agent")
 
 def utf8(text: str) -> bytes:
     """Encodes text as UTF-8, replacing characters that the cluster does not accept."""
-    return printable(text, sys.maxsize).encode()
+    return (text if text.isprintable() else printable(text, sys.maxsize)).encode()
 
 
 class Emitted:
@@ -131,7 +137,17 @@ def _identifier(step: str) -> str:
 class _Output(Emitted):
     """The output of one attempt, and how much of it has been sent."""
 
-    __slots__ = ("acknowledged", "acknowledged_events", "flushed", "is_deferred", "is_whole", "key")
+    __slots__ = (
+        "acknowledged",
+        "acknowledged_events",
+        "flushed",
+        "is_deferred",
+        "is_whole",
+        "key",
+        "step",
+        "token_bytes",
+        "tokens",
+    )
 
     def __init__(self, key: Key, start: int, first_event: int) -> None:
         super().__init__(start, first_event)
@@ -145,6 +161,13 @@ class _Output(Emitted):
         """Created when the task function has finished. Completes when there is nothing more to send."""
         self.is_whole = False
         """True if the task function has finished and all of its output has reached the agent."""
+        self.step, self.tokens, self.token_bytes = "", list[bytes](), 0
+        """The step that has emitted last, and its further text. That is added to the tail in one piece, which is much cheaper."""
+
+    def settle(self, bytes_max: int) -> None:
+        if self.tokens:
+            self.add(b"".join(self.tokens), self.step, False, bytes_max)
+            self.tokens, self.token_bytes = [], 0
 
 
 class OutputSender:
@@ -160,13 +183,15 @@ class OutputSender:
         self._outputs: dict[Key, _Output] = {}
         self._due: dict[Key, _Output] = {}
         """The outputs that have text to send, longest waiting first."""
+        self._urgent: dict[Key, _Output] = {}
+        """Those of them that do not wait for the next batch."""
         self._lost: dict[Key, tuple[int, int]] = {}
         """The output size and event count of each abandoned attempt. If the attempt is assigned again, its output continues from
         there.
         """
         self._share = OUTPUT_BYTES_MAX
         self._sending: asyncio.Task[None] | None = None
-        self._has_due, self._has_ended = asyncio.Event(), asyncio.Event()
+        self._has_due, self._has_urgent = asyncio.Event(), asyncio.Event()
         self._is_refused = self._has_warned = False
         self._request_bytes = REQUEST_BYTES
         self._omitted_until: dict[str, float] = {}
@@ -183,13 +208,32 @@ class OutputSender:
         if not (item or begins) or not self._is_running(key):
             return
         with self._lock:
-            output = self._outputs.get(key) or self._open(key)
+            is_first, output = key not in self._outputs, self._outputs.get(key) or self._open(key)
             if output.flushed is not None:
                 return
-            output.add(item, step, begins, self._share, dropped)
-            if key in self._due or output.is_deferred:
+            is_urgent = begins or is_first
+            if (
+                isinstance(item, Event)
+                or is_urgent
+                or dropped
+                or step != output.step
+                or output.token_bytes + len(item) > LARGE_BYTES
+            ):
+                output.settle(self._share)
+                output.add(item, step, begins, self._share, dropped)
+                output.step = step
+                is_urgent |= isinstance(item, Event) or output.tail.end - output.acknowledged > LARGE_BYTES
+            else:
+                output.tokens.append(item)
+                output.token_bytes += len(item)
+            if output.is_deferred:
                 return
+            is_awake = bool(self._urgent if is_urgent else self._due)
             self._due[key] = output
+            if is_urgent:
+                self._urgent[key] = output
+            if is_awake:
+                return
         with contextlib.suppress(RuntimeError):  # The event loop has already been closed.
             # Use an empty context, so that the sender's warnings are not copied to the emitting task's log.
             self._loop.call_soon_threadsafe(self._wake, context=contextvars.Context())
@@ -219,8 +263,8 @@ class OutputSender:
             if not self._is_refused:
                 with self._lock:
                     output.flushed, output.is_whole = self._loop.create_future(), is_whole
+                    output.settle(self._share)
                 self._mark_due(output)
-                self._has_ended.set()
                 await asyncio.wait_for(output.flushed, FLUSH_S)
         except TimeoutError:
             return max(0, output.tail.end - output.acknowledged)
@@ -247,14 +291,21 @@ class OutputSender:
         with self._lock:
             if self._outputs.get(output.key) is output:
                 del self._outputs[output.key]
-                self._due.pop(output.key, None)
+                self._dequeue(output)
         if output.flushed is not None and not output.flushed.done():
             output.flushed.set_result(None)
+
+    def _dequeue(self, output: _Output) -> None:
+        self._due.pop(output.key, None)
+        self._urgent.pop(output.key, None)
+        output.settle(self._share)
 
     def _mark_due(self, output: _Output) -> None:
         with self._lock:
             if self._outputs.get(output.key) is output and not output.is_deferred:
                 self._due[output.key] = output
+                if output.flushed is not None or output.tail.end - output.acknowledged > LARGE_BYTES:
+                    self._urgent[output.key] = output
         self._wake()
 
     def _resume(self, output: _Output) -> None:
@@ -263,23 +314,27 @@ class OutputSender:
 
     def _wake(self) -> None:
         self._has_due.set()
+        if self._urgent:
+            self._has_urgent.set()
         if self._outputs and (self._sending is None or self._sending.done()):
             self._sending = asyncio.Task(self._send_all(), loop=self._loop, context=contextvars.Context())
 
     async def _send_all(self) -> None:
         """Sends output for as long as any attempt has some."""
-        probe_at, failures = self._loop.time() + PROBE_S, 0
+        probe_at, batch_at, failures = self._loop.time() + PROBE_S, 0.0, 0
         while self._outputs:
             if self._loop.time() >= probe_at:
                 probe_at = self._loop.time() + PROBE_S
                 for output in list(self._outputs.values()):
                     self._mark_due(output)
             self._has_due.clear()
-            self._has_ended.clear()
-            batch = self._take()
-            if not batch:
-                await _wait(self._has_due, probe_at - self._loop.time())
+            self._has_urgent.clear()
+            is_early = (now := self._loop.time()) < batch_at
+            if not (batch := self._take(self._urgent if is_early else self._due)):
+                await (_wait(self._has_urgent, batch_at - now + 0.001) if is_early else _wait(self._has_due, probe_at - now))
                 continue
+            if not is_early:
+                batch_at = now + (BATCH_S if self._due else min(BATCH_MAX_S, max(BATCH_S, len(batch) / WRITES_PER_S)))
             server = self._link.server
             try:
                 await self._send(batch)
@@ -291,14 +346,14 @@ class OutputSender:
                 await self._pause_after(error, failures)
             else:
                 failures = 0
-                await _wait(self._has_ended, BATCH_S)
+                await asyncio.sleep(now + GAP_S - self._loop.time())
 
-    def _take(self) -> list[tuple[_Output, dict[str, Any]]]:
+    def _take(self, outputs: dict[Key, _Output]) -> list[tuple[_Output, dict[str, Any]]]:
         batch: list[tuple[_Output, dict[str, Any]]] = []
         size = 0
         with self._lock:
-            while self._due and size < self._request_bytes and len(batch) < WRITES_MAX:
-                output = self._due.pop(next(iter(self._due)))
+            while outputs and size < self._request_bytes and len(batch) < WRITES_MAX:
+                self._dequeue(output := next(iter(outputs.values())))
                 write, write_bytes = _next_write(output, min(WRITE_BYTES_MAX, self._request_bytes))
                 batch.append((output, write))
                 size += write_bytes
@@ -332,7 +387,7 @@ class OutputSender:
         elif written["status"] == "deferred":
             with self._lock:
                 output.is_deferred = True
-                self._due.pop(output.key, None)
+                self._dequeue(output)
             self._loop.call_later(written["retry_after_ms"] / 1000, self._resume, output)
         else:
             output.acknowledged = written["offset"]
