@@ -298,3 +298,9 @@ def test_a_command_is_authorized_exactly_when_all_its_objects_belong_to_the_tena
 def test_a_cluster_wide_command_is_not_authorized_for_a_tenant() -> None:
     problem, _ = Tenancy(FakeNative()).authorize("a", cmd.DrainNode("node-1"))
     assert problem is not None and problem.code == "wrong_tenant"
+
+
+async def test_a_batch_of_steps_leaves_out_the_tasks_of_other_tenants(bound):
+    items = [{"task_id": THEIRS, "agent_id": "mine", "epoch": 1, "steps": [{"name": "a", "status": "completed"}]}]
+    assert (await bound.call("POST", "/agents/mine/steps", {"items": items})).json == {"items": [None]}
+    assert bound.native.proposed == []

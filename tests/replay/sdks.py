@@ -145,7 +145,7 @@ class CurrentSdk(Sdk):
         )
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
-        calls.machine_version = CONSTRAINTS_VERSION
+        calls.machine_version, calls.has_stream = CONSTRAINTS_VERSION, False
         calls.emit = lambda *event: None  # Steps report their waits to followers.
         context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")
         context._state.fails_on_warnings = self._mode == "failing"

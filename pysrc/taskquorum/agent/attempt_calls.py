@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
 from taskquorum.agent.locks import attempt_lock
 from taskquorum.agent.persistence import persist
+from taskquorum.agent.step_sender import StepSender
 from taskquorum.agent.steps.call import ElasticEstimate
 from taskquorum.agent.steps.history import HistoryCache
 from taskquorum.agent.steps.reservations import POLL_S
@@ -46,6 +47,8 @@ class Calls:
 
     machine_version: int = CONSTRAINTS_VERSION
     """The cluster's machine version. A child process keeps this default, because its agent removes unsupported fields."""
+    has_stream = False
+    """True while the agent holds a stream, through which it learns of answers and finished children."""
 
     def __init__(
         self, link: Link, agent_id: str, emit: Callable[[Key, str | Event, str, bool], None], keeps_steps: bool = True
@@ -56,6 +59,7 @@ class Calls:
         """
         self.histories = HistoryCache() if keeps_steps else None
         self.has_free_slot: Callable[[], bool] = lambda: True
+        self.steps = StepSender(link, agent_id)
         self._emit = emit
         self._link = link
         self.agent_id = agent_id
@@ -88,6 +92,9 @@ class Calls:
 
     async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
         """Sends a request that is safe to retry, and returns the response body."""
+        is_record = body is not None and path.endswith("/steps")
+        if is_record and (response := await self.steps.record(path.split("/")[2], body or b"")) is not None:
+            return response
         wait_ms = int(query.get("wait_ms", 0))
         return (await self._link.call(method, path, body=body, params=query or None, safe=True, wait_ms=wait_ms)).body
 

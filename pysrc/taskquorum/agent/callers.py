@@ -45,6 +45,8 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def is_async(function: Callable[..., Any]) -> bool:
+    if type(function) is types.FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
+        return True
     call = getattr(function, "__call__", None)  # noqa: B004 — finds objects with an async `__call__`.
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 

@@ -71,6 +71,10 @@ class EventHandler(Protocol):
 
     def on_command(self, command: Mapping[str, Any]) -> None: ...
 
+    def on_stream(self, is_open: bool) -> None: ...
+
+    def on_steps(self, key: Key, last_number: int) -> None: ...
+
     def on_calls(self, calls: Sequence[Mapping[str, Any]]) -> None: ...
 
     def on_unregistered(self, problem: ProblemError) -> None:
@@ -143,6 +147,7 @@ class StreamChannel:
             except (aiohttp.ClientError, ServerUnreachableError, OSError, TimeoutError) as error:
                 log.warning("%s is not responding (%s); trying the next server", server, error or type(error).__name__)
             finally:
+                self._handler.on_stream(False)
                 for task in (reading, reopening):
                     task.cancel()
                 await asyncio.gather(reading, reopening, return_exceptions=True)
@@ -171,6 +176,7 @@ class StreamChannel:
                     if not received:
                         received = True
                         first_line.reschedule(None)
+                        self._handler.on_stream(True)
                     if not self._take(_parse_lines(lines)):
                         return True
         except aiohttp.ConnectionTimeoutError:
@@ -190,6 +196,8 @@ class StreamChannel:
                 self._handler.on_assignment(item["assign"])
             elif "command" in item:
                 self._handler.on_command(item["command"])
+            elif "steps" in item:
+                self._handler.on_steps((item["steps"]["task_id"], item["steps"]["epoch"]), item["steps"]["last_number"])
             elif "call" in item:
                 self._handler.on_calls([item["call"]])
             elif "end" in item:

@@ -174,6 +174,10 @@ class _Child:
             "internal error: an isolated process tried to start another isolated process. Please report this bug."
         )
 
+    def announce(self, last_number: int) -> None:
+        if self._attempt is not None:
+            self._attempt.context._state.announce(last_number)
+
     def note_over_budget(self) -> None:
         if self._attempt is not None:
             self._attempt.context._state.is_over_budget = True

@@ -152,6 +152,7 @@ class Dispatcher:
         await self._executor.close()
         await self._processes.close()
         await self._output.close()
+        self._calls.steps.close()
 
     def _note_idle(self) -> None:
         if not self._attempts and not self._outbox.unsettled:
@@ -197,6 +198,13 @@ class Dispatcher:
             attempt.context._state.is_over_budget = True
             if attempt.interrupt is not None:
                 attempt.interrupt(None)
+
+    def on_stream(self, is_open: bool) -> None:
+        self._calls.has_stream = is_open
+
+    def on_steps(self, key: Key, last_number: int) -> None:
+        if (attempt := self._attempts.get(key)) is not None:
+            (attempt.announce or attempt.context._state.announce)(last_number)
 
     def on_calls(self, calls: Sequence[Mapping[str, Any]]) -> None:
         if calls:

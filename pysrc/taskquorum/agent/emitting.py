@@ -99,4 +99,5 @@ class Emitter:
 
     def _label(self, step: Call) -> str:
         assert step.id is not None
-        return step.id.label(self._state.ensure_replay().history.generation)
+        step.label = step.label or step.id.label(self._state.ensure_replay().history.generation)
+        return step.label

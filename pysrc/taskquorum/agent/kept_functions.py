@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import orjson
+
 if TYPE_CHECKING:
     from taskquorum.agent.running_attempt import Attempt
 
@@ -23,8 +25,10 @@ HOLDING_S, HOLDING_S_PER_ENTRY = 0.5, 0.002
 The time is short, because the function's child tasks may need that resource. It is `HOLDING_S` seconds plus `HOLDING_S_PER_ENTRY`
 for each journal entry, which is still much longer than a replay would take.
 """
-KEPT_MAX = 128
-"""Maximum number of functions that an agent keeps in memory. The oldest is evicted first."""
+KEPT_BYTES_MAX = 256 << 20
+"""Maximum estimated size of the functions that an agent keeps in memory. The oldest is evicted first."""
+FUNCTION_BYTES, COPIES = 128 << 10, 4
+"""A function counts as `FUNCTION_BYTES` and `COPIES` times its data and results, which it holds in several forms."""
 
 
 @dataclass(slots=True, eq=False)
@@ -34,6 +38,8 @@ class Run:
     attempt: Attempt
     task: asyncio.Task[None] | None = None
     timer: asyncio.TimerHandle | None = None
+    data_bytes: int = 0
+    bytes: int = 0
 
 
 class KeptFunctions:
@@ -42,14 +48,19 @@ class KeptFunctions:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._runs: dict[str, Run] = {}
+        self._bytes = 0
 
     def add(self, run: Run) -> None:
         task_id = run.attempt.key[0]
         self._evict(task_id)
-        if len(self._runs) >= KEPT_MAX:
-            self._evict(next(iter(self._runs)))
         state = run.attempt.context._state
-        entries = len(state.ensure_replay().history.entries)
+        replay = state.ensure_replay()
+        run.data_bytes = run.data_bytes or _json_bytes([state.assignment, run.attempt.context.inputs])
+        run.bytes = FUNCTION_BYTES + COPIES * (run.data_bytes + replay.history.bytes + replay.loaded_bytes)
+        self._bytes += run.bytes
+        while self._runs and self._bytes > KEPT_BYTES_MAX:
+            self._evict(next(iter(self._runs)))
+        entries = len(replay.history.entries)
         self._runs[task_id] = run
         run.timer = self._loop.call_later(min(KEEP_S, HOLDING_S + HOLDING_S_PER_ENTRY * entries), self._review, run)
 
@@ -90,4 +101,12 @@ class KeptFunctions:
         run = self._runs.pop(task_id, None)
         if run is not None and run.timer is not None:
             run.timer.cancel()
+            self._bytes -= run.bytes
         return run
+
+
+def _json_bytes(value: Any) -> int:
+    try:
+        return len(orjson.dumps(value, default=lambda _: None))
+    except TypeError:  # The function has changed its data into something that JSON cannot hold.
+        return FUNCTION_BYTES

@@ -157,6 +157,7 @@ class Child:
         assert self._reader is not None and self._clock is not None
         clock = self._clock
         attempt.interrupt = self._interrupt
+        attempt.announce = lambda last_number: self._send("announce", last_number=last_number)
         self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
@@ -172,7 +173,7 @@ class Child:
         except (asyncio.IncompleteReadError, ConnectionError):
             return await self._died(attempt)
         finally:
-            attempt.interrupt = None
+            attempt.interrupt = attempt.announce = None
             self._lease.follow(attempt.key, None)
 
     def _take(self, attempt: Attempt, message: dict[str, Any], value: bytes) -> Ended | None:

@@ -61,6 +61,7 @@ class _Check:
     def __init__(self, state: AttemptState, inputs: Mapping[str, Any], checkpoint: Any) -> None:
         real = state.calls
         self.loop, self.agent_id, self.machine_version = real.loop, real.agent_id, real.machine_version
+        self.has_stream = False
         self.request, self.read, self.blobs, self.start = real.request, real.read, real.blobs, real.start
         assignment = {**state.assignment, "has_steps": True, "checkpoint": checkpoint}
         self._context = Context(assignment, inputs, state.lease, self._drop_report, cast("Calls", self), strict_replay=True)

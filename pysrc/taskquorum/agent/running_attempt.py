@@ -16,6 +16,7 @@ class Attempt:
     """An attempt that is running on this agent."""
 
     __slots__ = (
+        "announce",
         "assignment",
         "context",
         "ended",
@@ -45,6 +46,8 @@ class Attempt:
         """
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
+        self.announce: Callable[[int], None] | None = None
+        """For an isolated function, the callback that calls `AttemptState.announce` in its process."""
         self.interrupt: Callable[[Stop | None], None] | None = None
         """For an isolated function, the callback that interrupts its process. It is used instead of cancelling `task`.
 

@@ -71,7 +71,7 @@ class MemoryCalls:
             as_json(self.environment.inputs, "inputs"),
             self.environment.strict_replay or self.environment.fail_on_warnings,
         )
-        self.machine_version = CONSTRAINTS_VERSION
+        self.machine_version, self.has_stream = CONSTRAINTS_VERSION, False
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("Calls", self), strict)
         self.state = self.context._state
         self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay

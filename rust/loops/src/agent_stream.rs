@@ -78,6 +78,12 @@ pub enum Message {
         kind: CommandKind,
         reason: String,
     },
+    /// The steps of an attempt that the agent holds have reached `last_number`. This is only a hint, and may be repeated.
+    Steps {
+        id: TaskId,
+        epoch: u32,
+        last_number: u32,
+    },
     /// The agent gets no new tasks. The value is "agent" or "node", depending on which of the two is draining.
     Drain(&'static str),
     /// There may be new tasks that the agent is invited to bid on.
@@ -245,6 +251,11 @@ impl AgentStream {
         let new = assigned.filter(|epoch| held != Some(*epoch));
         if let Some(epoch) = held.filter(|_| new.is_none() || self.is_poll) {
             messages.extend(self.command(rows, id, epoch, &task)?);
+            // Outcomes arrive only from children and from questions.
+            let may_have_news = |calls_ended| calls_ended > 0 || task.dialogue.is_some();
+            let is_running = !self.is_poll && task.epoch == epoch && task.status().held();
+            let steps = task.steps.as_ref().filter(|steps| is_running && may_have_news(steps.calls_ended));
+            messages.extend(steps.map(|steps| Message::Steps { id, epoch, last_number: steps.last_number }));
         }
         if let Some(epoch) = new.filter(|_| self.assignments_left > 0) {
             let mut after = (task.status() == Status::Ready).then(|| self.indexed_tasks(rows)).transpose()?;

@@ -83,7 +83,7 @@ class Cancellations:
         return bool(call.extra_notes.get("absorbed")) and replay.ending is None
 
     def is_inside_unwinding(self, call: Call) -> bool:
-        return any(call.is_inside(step) for step in self.unwinding)
+        return bool(self.unwinding) and any(call.is_inside(step) for step in self.unwinding)
 
     def _mark_cancelled(self, call: Call, after: int, timing: dict[str, int]) -> None:
         replay = self._replay

@@ -39,6 +39,9 @@ _VOLATILE: Final = re.compile(
     rb"|\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d+)?|\b[12]\d{9,18}(?:\.\d+)?\b|\d+\.\d{6,}"
 )
 """Matches UUIDs, timestamps and long decimal fractions, which typically come from clocks and random numbers."""
+_AS_ZEROS: Final = bytes.maketrans(b"123456789abcdef.-", b"0" * 17)
+_VOLATILE_CHARACTERS: Final = re.compile(rb"[0-9a-f.T :-]*.?", re.DOTALL)
+new_hash: Final = functools.partial(blake2b, digest_size=8)
 
 
 _DEFAULTS_MAX: Final = 48
@@ -75,10 +78,9 @@ class Inputs:
     def fingerprint(self) -> str:
         return _digest(self.text)
 
-    @property
-    def shape(self) -> str:
-        """A digest that is equal for inputs which differ only in UUIDs and timestamps."""
-        return _digest(_VOLATILE.sub(b"", self.text))
+    def shape(self, digest: Callable[[bytes], str]) -> str:
+        """Returns a digest that is equal for inputs which differ only in UUIDs and timestamps."""
+        return digest(without_volatile(self.text))
 
     @property
     def stable(self) -> Stable | None:
@@ -209,8 +211,18 @@ class _LeanInputs(Inputs):
         return plain
 
 
+def without_volatile(text: bytes) -> bytes:
+    """Removes the matches of `_VOLATILE`. The pattern is slow, so it runs only from eight characters that can begin a match."""
+    zeros, kept, done, end = text.translate(_AS_ZEROS), [], 0, 0
+    while (start := zeros.find(b"00000000", end)) >= 0 and (stretch := _VOLATILE_CHARACTERS.match(text, start)):
+        for found in _VOLATILE.finditer(text, start, end := stretch.end()):
+            kept.append(text[done : found.start()])
+            done = found.end()
+    return b"".join([*kept, text[done:]])
+
+
 def _digest(text: bytes) -> str:
-    return blake2b(text, digest_size=8).hexdigest()
+    return new_hash(text).hexdigest()
 
 
 def _is_immutable(value: Any) -> bool:

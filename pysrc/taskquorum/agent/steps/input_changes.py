@@ -8,6 +8,7 @@ from typing import Any, Final
 from taskquorum.agent.branches import Branches
 from taskquorum.agent.steps.call import Call
 from taskquorum.agent.steps.digests import ANY, NAME_BYTES_MAX, Digests, shown
+from taskquorum.agent.steps.value_walk import ATOMS
 
 CHANGES_MAX: Final = 4
 """Maximum number of changed inputs that a step's record lists."""
@@ -38,6 +39,8 @@ class InputChanges:
 
         `delivered` is the position of the last outcome that the function has received.
         """
+        if not [one for one in call.values if one.cell is not None or type(one.value) not in ATOMS]:
+            return
         pairs = list(zip(call.values, self._digests.again(call.values), strict=True))
         changed = [old for old, new in pairs if old.digest != new.digest and ANY not in (old.digest, new.digest)][:CHANGES_MAX]
         if not changed:

@@ -62,6 +62,8 @@ class Journal:
         self.history = History()
         self.older_server: OlderServer | None = None
         """Set if the cluster runs an older release whose journal format needs translation."""
+        self.announced = 0
+        """The number of the newest row, if the cluster has announced it since the last `refresh`."""
         self.has_ceilings = True
         """False if a node of an older release has rejected the field `ceiling`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
@@ -129,7 +131,7 @@ class Journal:
 
     def refresh(self) -> None:
         """Schedules a read of the journal, to pick up results of child tasks and answers to questions."""
-        self._wants_page = True
+        self._wants_page, self.announced = True, 0
         self._send_soon()
 
     async def flush(self) -> None:
@@ -284,10 +286,10 @@ class Journal:
         changed = []
         for write in rows:
             self.history.last_number += 1
-            if is_detail_row(write.wire):
-                self.history.add_details(write.wire["key"], write.result or b"null")
-            elif not is_input_row(write.wire):
+            if not is_input_row(write.wire):
                 changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
+            elif is_detail_row(write.wire):
+                self.history.add_details(write.wire["key"], write.result or b"null")
         self._on_change(changed)
         return None
 

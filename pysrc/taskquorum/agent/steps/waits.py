@@ -20,13 +20,15 @@ from taskquorum.agent.steps.history import Entry
 from taskquorum.agent.steps.journal import for_function
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
 
 if TYPE_CHECKING:
     from taskquorum.agent.steps.replay import Replay
 
 POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
 """Shortest and longest interval for polling for child results and answers while other branches prevent suspension."""
+POLL_BESIDE_STREAM_S = 5.0
+"""The interval while the agent's stream announces them. It matters only if the stream's node hangs or falls behind."""
 KEEP_FROM_ENTRIES = 16
 """With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
 
@@ -238,8 +240,10 @@ class Waits:
         if not self._others or self._replay.history.last_number == 0:
             return seconds
         interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._replay.moved_at) / 10))
+        if self._state.calls.has_stream and self._state.calls.machine_version >= CONSTRAINTS_VERSION:
+            interval_s = POLL_BESIDE_STREAM_S
         self._polled_at = max(self._polled_at, self._replay.moved_at)
-        if now >= self._polled_at + interval_s:
+        if now >= self._polled_at + interval_s or self._replay.journal.announced > self._replay.history.last_number:
             self._polled_at = now
             self._replay.journal.refresh()
         return min(seconds or interval_s, self._polled_at + interval_s - now)

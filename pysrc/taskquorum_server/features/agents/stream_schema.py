@@ -49,6 +49,14 @@ class ReportBody(Struct, forbid_unknown_fields=True):
     bids: Annotated[list[Bid], Meta(max_length=BATCH_ITEMS_MAX)] = []
 
 
+class StepsNotice(Struct):
+    """Tells a running attempt that an answer or a child's outcome may have arrived. Read the steps if `last_number` is new."""
+
+    task_id: str
+    epoch: int
+    last_number: int
+
+
 class StreamLine(Struct):
     """One line of an agent's stream. Exactly one field is set.
 
@@ -60,6 +68,7 @@ class StreamLine(Struct):
     assign: agents_answers.Assignment | UnsetType = UNSET
     command: agents_answers.AgentCommand | UnsetType = UNSET
     call: human_input_answers.Call | UnsetType = UNSET
+    steps: StepsNotice | UnsetType = UNSET
     ping: int | UnsetType = UNSET
     end: Literal["stopping", "stale_agent", "unknown_agent", "superseded"] | UnsetType = UNSET
 

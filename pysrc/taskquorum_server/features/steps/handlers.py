@@ -4,18 +4,28 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
-from taskquorum.common.protocol import CONSTRAINTS_VERSION
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION
+from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps import records
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.steps.quota_waits import QuotaWaits
-from taskquorum_server.features.steps.schema import AwaitBody, BeginBody, CallBody, ForgetBody, RecordBody
+from taskquorum_server.features.steps.schema import (
+    AwaitBody,
+    BeginBody,
+    CallBody,
+    ForgetBody,
+    RecordBody,
+    RecordsBody,
+    StepsChanged,
+)
 from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.allowance import Allowance
 from taskquorum_server.features.tasks.fields import AppliedFields
@@ -33,6 +43,7 @@ from taskquorum_server.node.node import Outcome, StepOutcome
 from taskquorum_server.turns import paced
 
 _record: Final = msgspec.json.Decoder(RecordBody)
+_records: Final = msgspec.json.Decoder(RecordsBody)
 _begin: Final = msgspec.json.Decoder(BeginBody)
 _call: Final = msgspec.json.Decoder(CallBody)
 _await: Final = msgspec.json.Decoder(AwaitBody)
@@ -61,18 +72,17 @@ def listing(call: Call) -> None:
     call.read(lambda: reads.run(call, lambda: call.state.task_steps(raw, call.query.get("after", 0)), show))
 
 
-def _show(call: Call, outcome: Outcome) -> None:
+def _changed(outcome: Outcome) -> StepsChanged:
     step = StepOutcome.of(outcome)
-    shown = {
-        "replayed": outcome.replayed,
-        "held_back": step.held_back or None,
-        "wait_ms": step.wait_ms,
-        "calls_ended": step.calls_ended,
-        "cluster_us": step.cluster_us,
-        "last_number": step.last_number,
-        "revision": outcome.revision,
-    }
-    call.object({**shown, "reserved": dict(step.reserved)} if step.reserved else shown, outcome.revision)
+    held_back: Any = step.held_back or None
+    reserved = dict(step.reserved) if step.reserved else UNSET
+    return StepsChanged(
+        outcome.replayed, held_back, step.wait_ms, step.calls_ended, step.cluster_us, step.last_number, outcome.revision, reserved
+    )
+
+
+def _show(call: Call, outcome: Outcome) -> None:
+    call.object(_changed(outcome), outcome.revision)
 
 
 def record(call: Call) -> None:
@@ -81,13 +91,36 @@ def record(call: Call) -> None:
     Unlike submits, steps are accepted even if the disk is nearly full, because rejecting them would lose work that is already
     done.
     """
-    task_id, body = call.task_id(), call.decode(_record)
-    steps = [records.record_of(step, f"/steps/{position}") for position, step in enumerate(paced(body.steps))]
-    notes, warnings = records.task_notes(body.notes), tuple(cmd.TaskWarning(one.code, one.message) for one in body.warnings)
-    command = cmd.RecordSteps(
-        task_id, body.epoch, body.agent_id, body.generation, steps, body.read_revisions, notes, warnings, body.sequence
-    )
+    command = records.command_of(call.task_id(), call.decode(_record))
     when_supported(call, records.needs_journal(command), lambda: call.propose(command, lambda outcome: _show(call, outcome)))
+
+
+def record_many(call: Call) -> None:
+    """Records the steps of several of an agent's tasks in one proposal."""
+    agent_id, items, commands = call.name("id"), call.decode(_records).items, dict[int, cmd.RecordSteps]()
+    if (count := sum([len(item.steps) for item in items])) > BATCH_ITEMS_MAX:
+        raise InvalidError(f"a request can record at most {BATCH_ITEMS_MAX} steps, got {count}. Split it", field="/items")
+    for index, item in enumerate(paced(items)):
+        if item.agent_id != agent_id:
+            raise InvalidError("agent_id must equal the id in the path", field=f"/items/{index}/agent_id")
+        try:
+            commands[index] = records.command_of(item.task_id.lower(), item)
+        except ProblemError:
+            continue
+
+    def propose(refusals: Sequence[ProblemError | None]) -> None:
+        allowed = [index for index, refusal in zip(commands, refusals, strict=True) if refusal is None]
+
+        def answer(outcomes: Sequence[Outcome]) -> None:
+            changed = {index: _changed(one) for index, one in zip(allowed, outcomes, strict=True) if not one.refusal}
+            call.object({"items": list(map(changed.get, range(len(items))))}, outcomes[-1].revision if outcomes else None)
+
+        if allowed:
+            call.node.propose([commands[index] for index in allowed], answer, call.fail)
+        else:
+            answer(())
+
+    when_supported(call, True, lambda: tenancy.authorize_commands(call, list(commands.values()), propose))
 
 
 def begin(call: Call, quota_waits: QuotaWaits) -> None:

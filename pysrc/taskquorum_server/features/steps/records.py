@@ -10,11 +10,20 @@ from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.human_input.questions import checked_question
-from taskquorum_server.features.steps.schema import EntryFields, OldStatus, StepIdentity, StepRecord
+from taskquorum_server.features.steps.schema import EntryFields, OldStatus, RecordBody, StepIdentity, StepRecord
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import wall_us
+from taskquorum_server.turns import paced
 
 _OLD_STATUSES: Final = frozenset(get_args(OldStatus))
+
+
+def command_of(task_id: str, body: RecordBody) -> cmd.RecordSteps:
+    steps = [record_of(step, f"/steps/{position}") for position, step in enumerate(paced(body.steps))]
+    notes, warnings = task_notes(body.notes), tuple([cmd.TaskWarning(one.code, one.message) for one in body.warnings])
+    return cmd.RecordSteps(
+        task_id, body.epoch, body.agent_id, body.generation, steps, body.read_revisions, notes, warnings, body.sequence
+    )
 
 
 def record_of(step: StepRecord, at: str) -> cmd.StepRecord:

@@ -35,6 +35,10 @@ ROUTES: Final = (
         permission=WORKS,
     ),
     route(
+        "record_agent_steps", "POST", "/agents/{id}/steps", handlers.record_many, "Record the steps of several tasks", "agents",
+        {200: schema.RecordsChanged}, body=schema.RecordsBody, body_required=True, permission=WORKS,
+    ),
+    route(
         "begin_step", "POST", "/tasks/{id}/steps/begin", handlers.begin, "Reserve quota and budget for a step",
         "agents", {200: schema.StepsChanged}, query=queries(query.WAIT_MS), body=schema.BeginBody, body_required=True,
         permission=WORKS,

@@ -14,7 +14,7 @@ from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
 from taskquorum_server.features.tasks.answers import TaskWarning
 from taskquorum_server.features.tasks.schema import StepNumber, TaskSubmit
-from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Moment, Name, Text, json_null
+from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Moment, Name, Text, Uuid, json_null
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
 StepKey = Annotated[str, Meta(max_length=255)]
@@ -97,6 +97,16 @@ class RecordBody(Struct, forbid_unknown_fields=True):
     notes: Raw | UnsetType = UNSET
     warnings: Annotated[list[TaskWarning], Meta(max_length=BATCH_ITEMS_MAX)] = []
     sequence: Amount = 0
+
+
+class TaskRecords(RecordBody, forbid_unknown_fields=True, kw_only=True):
+    task_id: Uuid
+
+
+class RecordsBody(Struct, forbid_unknown_fields=True):
+    """Records up to 1,000 steps of several tasks. Each item is accepted or rejected independently."""
+
+    items: Annotated[list[TaskRecords], Meta(max_length=BATCH_ITEMS_MAX)]
 
 
 class BeginBody(Struct, forbid_unknown_fields=True):
@@ -214,6 +224,11 @@ class StepsChanged(Struct):
     revision: int
     reserved: dict[str, int] | UnsetType = UNSET
     """The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored."""
+
+
+class RecordsChanged(Struct):
+    items: list[StepsChanged | None]
+    """The outcomes in the order of the request. For null, send the item to `POST /tasks/{id}/steps`, which gives the reason."""
 
 
 class StepShown(Struct):

@@ -74,6 +74,11 @@ pub enum Signal {
     Asked {
         task: TaskId,
     },
+    /// An answer or the outcome of a child has arrived in the steps of a task that the agent is running.
+    Arrived {
+        task: TaskId,
+        agent: Arc<str>,
+    },
     /// A measurement for the metrics by task type.
     Usage(crate::Usage),
     /// An agent's registration or status changed.

@@ -165,7 +165,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let mut outcome = StepRow { error, child_id: child.to_vec(), ..in_state(called, StepState::Completed) };
-        outcome.arrived_cluster_us = self.arrival_us();
+        outcome.arrived_cluster_us = self.note_arrival(parent)?;
         if outcome.error.is_none() {
             let result = match self.task(child)?.small_value(ValueKind::Result) {
                 Some(result) => Some(result.to_vec()),

@@ -202,7 +202,7 @@ impl ApplyContext<'_> {
         let asked = self.step_row(id, number)?;
         let before = asked.index(number);
         let mut row = StepRow { result: value.to_vec(), ..in_state(asked, StepState::Completed) };
-        row.arrived_cluster_us = self.arrival_us();
+        row.arrived_cluster_us = self.note_arrival(id)?;
         if let Some(question) = &mut row.question {
             question.signal_sequence = sequence;
             question.took_broadcast = matches!(from, From::Signal) && sequence == 0 && self.state.keeps_constraints();

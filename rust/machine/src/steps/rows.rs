@@ -111,9 +111,14 @@ impl ApplyContext<'_> {
             .map_or_else(|| Ok(StepRow { id: Some(step.clone()), ..StepRow::default() }), |found| self.step_row(id, found.number))
     }
 
-    /// Returns the value of [`StepRow::arrived_cluster_us`] for an outcome that arrives now.
-    pub(super) fn arrival_us(&self) -> u64 {
-        if self.state.keeps_constraints() { self.state.cluster_us } else { 0 }
+    /// Returns the value of [`StepRow::arrived_cluster_us`] for an outcome that arrives now, and tells the task's agent about it.
+    pub(super) fn note_arrival(&mut self, id: TaskId) -> ApplyResult<u64> {
+        let row = self.task(id)?;
+        if row.status().held() {
+            let agent = row.assigned_agent_id.as_str().into();
+            self.state.signals.push(crate::Signal::Arrived { task: id, agent });
+        }
+        Ok(if self.state.keeps_constraints() { self.state.cluster_us } else { 0 })
     }
 
     /// Returns the number that the task's next step row will get.

@@ -270,7 +270,9 @@ impl Host {
                 Signal::Status { task, status } if self.subscriptions.in_task(*task) => {
                     hints.tasks.insert(*task, *status);
                 }
-                Signal::Assigned { task, agent } if self.subscriptions.in_agent(agent) => hints.of_agent(agent, Some(*task)),
+                Signal::Assigned { task, agent } | Signal::Arrived { task, agent } if self.subscriptions.in_agent(agent) => {
+                    hints.of_agent(agent, Some(*task))
+                }
                 Signal::Command { task, agent } if self.subscriptions.in_agent(agent) => hints.of_agent(agent, *task),
                 Signal::AgentChanged { agent } => {
                     for watched in [agent.as_ref(), ANY_AGENT].into_iter().filter(|id| self.subscriptions.in_agent(id)) {

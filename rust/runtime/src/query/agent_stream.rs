@@ -137,6 +137,9 @@ impl AgentStream {
                 Message::Command { id, epoch, kind, reason } => {
                     write(Kind::Command, &command_json(kind.name(), Some((id, epoch)), &reason));
                 }
+                Message::Steps { id, epoch, last_number } => {
+                    write(Kind::Steps, format!(r#"{{"task_id":"{id}","epoch":{epoch},"last_number":{last_number}}}"#).as_bytes());
+                }
                 Message::Drain(reason) => write(Kind::Command, &command_json("drain", None, reason)),
                 Message::CallsChanged if with_calls => {
                     let open = negotiation::open_calls(rows, self.messages.agent_id(), self.messages.tenant())?;
@@ -158,6 +161,8 @@ enum Kind {
     Assign,
     Command,
     Call,
+    /// Never part of a poll.
+    Steps,
 }
 
 impl Kind {
@@ -166,6 +171,7 @@ impl Kind {
             Self::Assign => "assign",
             Self::Command => "command",
             Self::Call => "call",
+            Self::Steps => "steps",
         }
     }
 }

@@ -90,6 +90,7 @@ impl World {
             match &message {
                 Message::Assign { id, epoch, .. } => drop(open.known.insert((*id, *epoch))),
                 Message::CallsChanged => open.bids = bids(&mut this.rng, &this.id, state),
+                Message::Steps { .. } => continue,
                 _ => {}
             }
             if !matches!(message, Message::CallsChanged) || !open.bids.is_empty() {
@@ -115,7 +116,7 @@ impl World {
                 Message::Assign { id, epoch, task, after } => self.assigned(agent, id, epoch, task, after),
                 Message::Command { id, epoch, kind, .. } => drop(self.agents[agent].obey(id, epoch, kind)),
                 Message::Over(_) => return self.unregister(agent),
-                Message::Drain(_) | Message::CallsChanged | Message::Foreign(_) => {}
+                Message::Drain(_) | Message::CallsChanged | Message::Steps { .. } | Message::Foreign(_) => {}
             }
         }
     }

@@ -1,0 +1,72 @@
+"""Tests agents whose tasks record steps at the same time, or wait while a step is running."""
+
+import asyncio
+import threading
+
+import pytest
+
+from taskquorum.agent import kept_functions
+from taskquorum.agent.steps import waits
+from tests.support.replaying import HOUR, result_of
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.cluster
+
+
+def test_tasks_that_share_requests_get_their_own_records(site):
+    barrier = asyncio.Barrier(20)
+
+    async def together(number):
+        await barrier.wait()
+        return number
+
+    async def work(ctx, data):
+        return [await ctx.step("together", together, data + at) for at in range(3)]
+
+    site.serve(work, slots=20)
+    for data, task_id in [(data, site.submit(work, data)) for data in range(0, 60, 3)]:
+        assert (
+            result_of(site.finish(task_id)) == [one["result"] for one in site.client.steps(task_id)] == [data, data + 1, data + 2]
+        )
+
+
+@pytest.mark.parametrize("kind", ["signal", "question", "child"])
+def test_an_outcome_reaches_a_working_task_without_a_poll(site, monkeypatch, kind):
+    for name in ("POLL_FIRST_S", "POLL_MAX_S", "POLL_BESIDE_STREAM_S"):
+        monkeypatch.setattr(waits, name, HOUR)
+    may_end = threading.Event()
+
+    def child(ctx, data):
+        return may_end.wait(30)
+
+    async def work(ctx, data):
+        working = asyncio.ensure_future(ctx.step("think", asyncio.sleep, HOUR))
+        ways = {"signal": ctx.wait_for_signal, "question": ctx.ask, "child": lambda _: ctx.call(site.task(child))}
+        return await ways[kind]("go"), working.cancel()
+
+    site.serve(work, child)
+    task_id = site.submit(work)
+    until(lambda: site.client.steps(task_id), "the task waits")
+    may_end.wait(0.2)  # The agent reads the journal once after it has written the wait.
+    may_end.set()
+    if kind == "signal":
+        site.client.signal("go", True, task_id=task_id)
+    elif kind == "question":
+        site.client.give_input(task_id, True)
+    assert result_of(site.finish(task_id)) == [True, True]
+
+
+@pytest.mark.parametrize(("data_bytes", "result_bytes", "runs"), [(0, 0, 1), (200_000, 0, 2), (0, 200_000, 2), (0, 2_000_000, 2)])
+def test_waiting_functions_are_limited_by_their_bytes(site, monkeypatch, data_bytes, result_bytes, runs):
+    monkeypatch.setattr(kept_functions, "KEPT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(waits, "KEEP_FROM_ENTRIES", 0)
+    started = []
+
+    async def work(ctx, data):
+        started.append(ctx.task_id)
+        await ctx.step("read", "x".__mul__, result_bytes)
+        await ctx.ask("Go?")
+
+    first, _ = (site.reach(site.submit(work, "x" * data_bytes), "input_required").id for _ in range(2))
+    result_of(site.finish(first, {"Go?": True}))
+    assert started.count(first) == runs
