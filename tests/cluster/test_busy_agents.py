@@ -1,12 +1,16 @@
 """Tests agents whose tasks record steps at the same time, or wait while a step is running."""
 
 import asyncio
+import signal
+import sys
 import threading
 
 import pytest
 
+from taskquorum import Task
 from taskquorum.agent import kept_functions
 from taskquorum.agent.steps import waits
+from tests.support.process import Process
 from tests.support.replaying import HOUR, result_of
 from tests.support.waiting import until
 
@@ -70,3 +74,39 @@ def test_waiting_functions_are_limited_by_their_bytes(site, monkeypatch, data_by
     first, _ = (site.reach(site.submit(work, "x" * data_bytes), "input_required").id for _ in range(2))
     result_of(site.finish(first, {"Go?": True}))
     assert started.count(first) == runs
+
+
+@pytest.mark.parametrize(("slots", "runs"), [(1, 2), (2, 1)])
+def test_an_agent_keeps_one_waiting_function_for_each_slot(site, monkeypatch, slots, runs):
+    monkeypatch.setattr(kept_functions, "KEPT_MIN", 1)
+    monkeypatch.setattr(waits, "KEEP_FROM_ENTRIES", 0)
+    started = []
+
+    async def work(ctx, data):
+        started.append(ctx.task_id)
+        await ctx.ask("Go?")
+
+    site.serve(work, slots=slots)
+    first, _ = (site.reach(site.submit(work), "input_required").id for _ in range(2))
+    result_of(site.finish(first, {"Go?": True}))
+    assert started.count(first) == runs
+
+
+FORKING = """
+import multiprocessing, sys, time, taskquorum
+
+def work(ctx, data):
+    (child := multiprocessing.get_context("fork").Process(target=time.sleep, args=(20,))).start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+(agent := taskquorum.Agent(sys.argv[1])).add("fork", work)
+agent.run()
+"""
+
+
+def test_terminating_a_forked_process_does_not_stop_the_agent(site, tmp_path):
+    with Process([sys.executable, "-c", FORKING, site.cluster.url], tmp_path / "log"):
+        for _ in range(3):
+            assert site.client.submit(Task("fork"), wait=True, timeout_s=60).result == -signal.SIGTERM

@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
-from taskquorum.agent import child_process, collector, event_loops, mistakes
+from taskquorum.agent import child_process, collector, forks, mistakes
 from taskquorum.agent.bidding import BidFunction
 from taskquorum.agent.config import (
     TASK_TYPE_MAX,
@@ -410,10 +410,12 @@ class Agent:
         apply_environment(self.config)
         retirement = Retirement(self.config)
         self.config.validate()
+        if threading.current_thread() is threading.main_thread():
+            forks.reset_signals_in_forks()
         stop = asyncio.Event()  # It outlives a restart, so that a restart cannot undo a request to stop.
         with (
             collector.room_for(int(self.config.slots)),
-            asyncio.Runner(loop_factory=event_loops.loop_factory()) as runner,
+            asyncio.Runner() as runner,
             self._stopped_by(stop, loop := runner.get_loop()),
         ):
             working = loop.create_task(self._run_until_signal(stop, is_importing, retirement))

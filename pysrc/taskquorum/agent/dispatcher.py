@@ -90,6 +90,7 @@ class Dispatcher:
         self._bidding = Bidding(bidders, self._wake)
         self._processes = Processes(config, types, self._lease, self._output)
         self._executor = Executor(types, self._link, self._processes.run, self._on_end)
+        self._executor.kept.slots = int(config.slots)
         self._stops = StopConfirmations(link, config.id, self._executor.working)
         self._attempts: dict[Key, Attempt] = {}
         self._prefetched: dict[Key, Mapping[str, Any]] = {}

@@ -25,6 +25,8 @@ HOLDING_S, HOLDING_S_PER_ENTRY = 0.5, 0.002
 The time is short, because the function's child tasks may need that resource. It is `HOLDING_S` seconds plus `HOLDING_S_PER_ENTRY`
 for each journal entry, which is still much longer than a replay would take.
 """
+KEPT_MIN = 128
+"""An agent keeps this many functions, or one for each slot. The count limits what no estimate sees, such as open files."""
 KEPT_BYTES_MAX = 256 << 20
 """Maximum estimated size of the functions that an agent keeps in memory. The oldest is evicted first."""
 FUNCTION_BYTES, COPIES = 128 << 10, 4
@@ -48,7 +50,7 @@ class KeptFunctions:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._runs: dict[str, Run] = {}
-        self._bytes = 0
+        self._bytes = self.slots = 0
 
     def add(self, run: Run) -> None:
         task_id = run.attempt.key[0]
@@ -58,7 +60,7 @@ class KeptFunctions:
         run.data_bytes = run.data_bytes or _json_bytes([state.assignment, run.attempt.context.inputs])
         run.bytes = FUNCTION_BYTES + COPIES * (run.data_bytes + replay.history.bytes + replay.loaded_bytes)
         self._bytes += run.bytes
-        while self._runs and self._bytes > KEPT_BYTES_MAX:
+        while self._runs and (self._bytes > KEPT_BYTES_MAX or len(self._runs) >= max(KEPT_MIN, self.slots)):
             self._evict(next(iter(self._runs)))
         entries = len(replay.history.entries)
         self._runs[task_id] = run

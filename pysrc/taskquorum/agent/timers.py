@@ -47,7 +47,7 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
         handle, when = schedule(time, fire, **options), time if is_absolute else loop.time() + time
         is_reschedulable = isinstance(getattr(callback, "__self__", None), asyncio.Timeout)
         timer = Timer(handle, when, None if _ends_block(callback) else future, is_reschedulable, has_fired)
-        timers[:] = [*(one for one in timers[-_TIMERS_MAX:] if one.is_pending), timer]
+        timers[:] = [one for one in timers[-_TIMERS_MAX:] if one.is_pending] + [timer]
         return handle
 
     def call_at(when: float, callback: Any, *arguments: Any, **options: Any) -> asyncio.TimerHandle:
