@@ -85,6 +85,8 @@ def submit(
             text = _with_default(text, "max_cost", limits)
         elif limits and items is not None:
             items = [Item(item.place, _with_default(item.text, "max_cost", limits)) for item in items]
+        if key:
+            _check_same_form(client, items[0].text if items else text, key, is_list=bool(items))
         if items is None:
             answer = client.submit_raw(text, "application/json", key)
             found = [(Item("", text), answer)]
@@ -152,26 +154,39 @@ def _batches(items: Sequence[Item]) -> list[list[Item]]:
     return batches
 
 
+def _probe(item: Item, key: str) -> Item | None:
+    """Returns a task with an unknown dependency. It is always rejected, and the reason shows whether its key is in use."""
+    if not _is_whole(item.text) or "idempotency_key" in (spec := orjson.loads(item.text)):
+        return None
+    probe = {"task_type": "probe", "dependencies": [uuid7()], "idempotency_key": key}
+    return Item(item.place, orjson.dumps(probe | {name: spec[name] for name in spec.keys() & {"tenant"}}))
+
+
+def _mismatched(client: Client, sent: Sequence[Item]) -> list[str]:
+    answers = [one for batch in _batches(sent) if batch for one in _submit_batch(client, batch)["items"]]
+    return [
+        item.place for item, one in zip(sent, answers, strict=True) if one.get("error", {}).get("code") == "idempotency_mismatch"
+    ]
+
+
+def _check_same_form(client: Client, first: bytes, key: str, *, is_list: bool) -> None:
+    """Raises ValueError if a file has changed between one item and a list, whose first item has another key."""
+    probes = [_probe(Item("a single item", first), key), _probe(Item("a list", first), f"{key}/1")]
+    if _mismatched(client, list(filter(None, probes))) == [other := "a single item" if is_list else "a list"]:
+        raise ValueError(
+            f"nothing was submitted, because the key {key!r} was used for {other} before. Give the new items a new key"
+        )
+
+
 def _check_unedited(client: Client, items: Sequence[Item], key: str) -> None:
     """Raises ValueError if a position in the file was used for another item under this key. It creates nothing.
 
     An item's key is its position, so an inserted line would otherwise submit the last item a second time.
     """
-
-    def mismatched(sent: Sequence[Item]) -> list[str]:
-        answers = [one for batch in _batches(sent) if batch for one in _submit_batch(client, batch)["items"]]
-        pairs = zip(sent, answers, strict=True)
-        return [item.place for item, one in pairs if one.get("error", {}).get("code") == "idempotency_mismatch"]
-
-    # A task with an unknown dependency is always rejected, and the reason shows whether its key is in use.
-    probes, unknown = [], uuid7()
-    for at, item in enumerate(items, 1):
-        if _is_whole(item.text) and "idempotency_key" not in (spec := orjson.loads(item.text)):
-            probe = {"task_type": "probe", "dependencies": [unknown], "idempotency_key": f"{key}/{at}"}
-            probes.append(Item(item.place, orjson.dumps(probe | {name: spec[name] for name in spec.keys() & {"tenant"}})))
-    if used := set(mismatched(probes[:BATCH_ITEMS_MAX])):
-        used.update(mismatched(probes[BATCH_ITEMS_MAX:]))
-    if changed := mismatched([item for item in _with_keys(items, key) if item.place in used]):
+    probes = [probe for at, item in enumerate(items, 1) if (probe := _probe(item, f"{key}/{at}"))]
+    if used := set(_mismatched(client, probes[:BATCH_ITEMS_MAX])):
+        used.update(_mismatched(client, probes[BATCH_ITEMS_MAX:]))
+    if changed := _mismatched(client, [item for item in _with_keys(items, key) if item.place in used]):
         raise ValueError(
             f"nothing was submitted, because {changed[0]} differs from the file that had the key {key!r} before. Add new items "
             "at the end, or submit them under a new key"
