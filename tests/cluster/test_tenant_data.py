@@ -9,13 +9,16 @@ import uuid
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from taskquorum import Agent, Client, Dag, Task
+from taskquorum.cli.application import app
 from taskquorum.errors import ConflictError, NotFoundError
 from tests.support.cluster import LONG_LEASE_S, Cluster
 
 pytestmark = pytest.mark.cluster
 ADMIN = "0123456789abcdef" * 4
+WRITTEN = []
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +38,7 @@ def url():
 async def record(ctx, data):
     ctx.emit("secret")
     for _ in range(data.get("steps", 1)):
-        await ctx.step("write", lambda: "x" * 40_000)
+        await ctx.step("write", lambda: WRITTEN.append(ctx.task_id) or "x" * 40_000)
     if "child" in data:
         await ctx.call(Task("record", data["child"]))
 
@@ -66,6 +69,8 @@ def test_a_task_is_deleted_with_its_descendants_once_nothing_needs_it(url):
                 client.delete_task(one)
         assert len(list(client.search())) == 4
         client.cancel(waiting)
+        with pytest.raises(ConflictError, match="cannot be deleted alone"):
+            client.delete_task(client.steps(task_id)[-1]["child_id"])
         client.delete_task(task_id)
         assert [one.id for one in client.search()] == [waiting]
         for read in (client.get, client.steps, client.delete_task, lambda one: list(client.output(one))):
@@ -85,8 +90,11 @@ def test_one_request_deletes_a_large_graph(url):
 def test_steps_and_forks_count_against_the_limit(url):
     with Client(url, token=(token := token_of(url, max_bytes=100_000))) as client:
         large = client.submit(Task("record", {"steps": 4}), wait=True)
-        assert large.succeeded and "max_bytes" in send(url, token, "POST", f"/api/v1/tasks/{large.id}/fork", {"from_step": 1})[1]
-        assert client.submit(Task("record", {"steps": 9}), wait=True).error["code"] == "too_many_steps"
+        assert large.succeeded and "max_bytes" in send(url, token, "POST", f"/api/v1/tasks/{large.id}/fork", {"from_step": 4})[1]
+        assert client.wait(client.fork(large.id, from_step=1)["id"]).succeeded
+        huge = client.submit(Task("record", {"steps": 9}), wait=True)
+        assert huge.error["code"] == "too_many_steps" and len(client.steps(huge.id)) == WRITTEN.count(huge.id)
+        assert "max_bytes" in send(url, token, "POST", f"/api/v1/tasks/{huge.id}/retry", {})[1]
         assert client.submit(Task("record"), wait=True).succeeded
 
 
@@ -115,3 +123,15 @@ def test_another_tenants_task_looks_like_a_missing_one(url):
         sent = None if method in ("GET", "DELETE") else body
         foreign, missing = (send(url, token, method, path.replace("{id}", one), sent) for one in ids)
         assert foreign == missing, (method, path)
+
+
+@pytest.mark.parametrize("counts", [(1, 1, 2), (2, 2, 1)])
+def test_a_file_that_changes_between_one_line_and_several_creates_no_duplicate(url, tmp_path, counts):
+    variables, codes = {"TASKQUORUM_TOKEN": (token := token_of(url))}, []
+    for count in counts:
+        (file := tmp_path / "tasks.json").write_text('{"task_type": "other"}\n' * count)
+        codes.append(
+            CliRunner().invoke(app, ["submit", str(file), "--idempotency-key", "k", "--server", url], env=variables).exit_code
+        )
+    with Client(url, token=token) as client:
+        assert (codes, len(list(client.search()))) == ([0, 0, 1], counts[0])

@@ -502,6 +502,7 @@ MESSAGES: dict[str, str] = {
     "the live task {} cannot be deleted": (
         "task {0} cannot be deleted, because it has not finished. Cancel it first with POST /api/v1/tasks/{0}/cancel."
     ),
+    "a child of {} cannot be deleted": "the task is a part of task {0}, and cannot be deleted alone. Delete that task.",
     "the needed task {} cannot be deleted": (
         "task {0} cannot be deleted while an unfinished task needs its result. Cancel that task, or wait for it."
     ),

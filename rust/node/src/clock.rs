@@ -65,7 +65,7 @@ impl WallJump {
     pub fn alert(&self, node_id: &str) -> Option<String> {
         let seconds = self.ahead_us / 1_000_000;
         (seconds > 0).then(|| {
-            format!("clock of {node_id} has jumped {seconds} s ahead. If that is wrong, correct it within a day, before retention follows it")
+            format!("clock of {node_id} has jumped {seconds} s ahead. If that is wrong, correct it. Retention follows it after a day or a restart")
         })
     }
 }

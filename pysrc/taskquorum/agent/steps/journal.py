@@ -62,6 +62,7 @@ class Journal:
         self.history = History()
         self.older_server: OlderServer | None = None
         """Set if the cluster runs an older release whose journal format needs translation."""
+        self.is_tenant_full = False
         self.announced = 0
         """The number of the newest row, if the cluster has announced it since the last `refresh`."""
         self.has_ceilings = True
@@ -177,7 +178,7 @@ class Journal:
                 await self.forget(checkpoint, {})
                 return self.note(**notes)
             raise for_function(error) from error
-        self.history, self._reads_sent = History(), set()
+        self.history, self._reads_sent, self.is_tenant_full = History(), set(), False
         self.older_server = self.older_server and OlderServer()
         await self._read(is_first=True)
         if notes and not self.history.notes and self.older_server is None:
@@ -276,6 +277,7 @@ class Journal:
         fields = {} if are_children else {**extras, "sequence": self._sequence}
         first_lasts = bool(batch) and batch[0].wire["status"] in _LASTING
         response = await self._post_items(are_children, [write.encoded for write in batch], fields, first_lasts)
+        self.is_tenant_full = response.get("held_back") == "tenant_bytes"
         rows = [write for write in batch if write.wire["status"] != "abandoned"]
         is_predictable = all(write.wire["status"] in _PREDICTABLE and "until" not in write.wire for write in rows)
         # If the task has read new keys, fetch the rows instead of predicting them. The cached history must include the keys'

@@ -214,8 +214,11 @@ class ForkBody(Struct, forbid_unknown_fields=True):
 class StepsChanged(Struct):
     replayed: bool
     """True if a step in the request had already been recorded. Read the stored step to get its outcome."""
-    held_back: Literal["quota", "budget"] | None
-    """Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`."""
+    held_back: Literal["quota", "budget", "tenant_bytes"] | None
+    """Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`.
+
+    After a record, `tenant_bytes` means that the tenant has no room for further steps, so do not start any.
+    """
     wait_ms: int
     calls_ended: int
     cluster_us: int

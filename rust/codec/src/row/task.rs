@@ -495,6 +495,8 @@ pub enum HeldBack {
     Lock = 6,
     /// A revoked attempt with a conflicting claim has not stopped yet. `held_back_by` is the id of that attempt's task.
     Stopping = 7,
+    /// The tenant has no room for further steps. This appears only in the outcome of recording steps, and never in a task.
+    TenantBytes = 8,
 }
 
 impl HeldBack {
@@ -506,6 +508,7 @@ impl HeldBack {
             Self::Budget => "budget",
             Self::Quota => "quota",
             Self::Negotiation => "negotiation",
+            Self::TenantBytes => "tenant_bytes",
             Self::Isolation => "isolation",
             Self::Lock => "lock",
             Self::Stopping => "stopping",

@@ -19,9 +19,11 @@ impl StateContext<'_> {
         refuse(Refusal::TenantLimit, "/tenant", detail)
     }
 
-    pub(crate) fn check_tenant_steps(&self, tenant: &str) -> ApplyResult {
+    /// Rejects `added` bytes of steps if the tenant's steps would then exceed twice its limit by more than `reserve`.
+    pub(crate) fn check_tenant_steps(&self, tenant: &str, added: u64, reserve: u64) -> ApplyResult {
         let Some(most) = self.bytes_max(tenant) else { return Ok(()) };
-        if self.machine.usage.get(tenant).is_none_or(|used| used.step_bytes / 2 <= most) {
+        let used = self.machine.usage.get(tenant).map_or(0, |used| used.step_bytes);
+        if (used + added).saturating_sub(reserve) / 2 <= most {
             return Ok(());
         }
         let detail = format!("the tenant's steps exceed twice {most} bytes");

@@ -231,7 +231,7 @@ impl<'c, 'a> Reader<'c, 'a> {
                 let lock = self.context.state.entity::<LockRow>(&scoped(name)).unwrap_or_default();
                 waits.extend(lock.holders.iter().map(|hold| lock_wait(&scoped(""), &scoped(name), &hold.owner, hold.kept)));
             }
-            HeldBack::Negotiation | HeldBack::Isolation | HeldBack::Stopping => {}
+            HeldBack::Negotiation | HeldBack::Isolation | HeldBack::Stopping | HeldBack::TenantBytes => {}
         }
         waits
     }

@@ -172,7 +172,7 @@ impl ApplyContext<'_> {
 
     /// Handles the task's questions whose deadline has passed without an answer.
     pub(crate) fn expire_questions(&mut self, id: TaskId) -> ApplyResult {
-        let wall_us = self.state.wall_us;
+        let wall_us = self.state.leader_wall_us;
         if self.suspending_question(id)?.is_none_or(|question| !(1..=wall_us).contains(&question.deadline_wall_us)) {
             return self.expire_open_questions(id);
         }

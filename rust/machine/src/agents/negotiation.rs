@@ -279,7 +279,7 @@ impl ApplyContext<'_> {
                 self.hold_back(id, HeldBack::Negotiation, id.to_string())?;
             }
         }
-        let (wall_us, cluster_us) = (self.state.wall_us, self.state.cluster_us);
+        let (wall_us, cluster_us) = (self.state.leader_wall_us, self.state.cluster_us);
         let deadline = self.task(id)?.deadline_wall_us;
         let left_ms = (deadline > 0).then(|| deadline.saturating_sub(wall_us) / 1_000);
         let matter = Matter::try_from(terms(&row).matter).unwrap_or(Matter::Deadline);
@@ -319,7 +319,7 @@ impl ApplyContext<'_> {
 
     /// If the winning bid is still valid and no other bidder could start the task in time now, returns when to check again.
     fn extended_award(&mut self, id: TaskId, row: &NegotiationRow) -> ApplyResult<Option<u64>> {
-        let (now_us, wall_us) = (self.state.cluster_us, self.state.wall_us);
+        let (now_us, wall_us) = (self.state.cluster_us, self.state.leader_wall_us);
         let stands = |bid: &&BidRow| bid.forfeited.is_empty() && bid.valid_until_cluster_us > now_us;
         let Some(winner) = awarded(row).filter(stands).filter(|_| self.state.keeps_constraints()) else { return Ok(None) };
         let task = self.task(id)?;
@@ -379,7 +379,7 @@ impl ApplyContext<'_> {
                 if row.awarded > 0 { "the task is awarded".into() } else { format!("there are at most {ROUNDS_MAX} rounds") };
             return self.refuse_task(id, Refusal::NegotiationOver, detail);
         }
-        if command.deadline_wall_us <= self.state.wall_us {
+        if command.deadline_wall_us <= self.state.leader_wall_us {
             return refuse(Refusal::Invalid, "/deadline", "must be in the future");
         }
         let revision = self.state.revision;

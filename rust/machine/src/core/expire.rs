@@ -64,7 +64,7 @@ impl ApplyContext<'_> {
         if !self.machine.tasks.contains_key(&id) {
             return Ok(false);
         }
-        let (cluster_us, wall_us) = (self.state.cluster_us, self.state.wall_us);
+        let (cluster_us, wall_us) = (self.state.cluster_us, self.state.leader_wall_us);
         let row = self.task(id)?;
         if row.epoch != item.epoch || !Timers::of(row).is_due(reason, cluster_us, wall_us) {
             return Ok(false);

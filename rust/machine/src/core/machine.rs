@@ -41,6 +41,8 @@ const USUAL_SIGNALS: usize = 4;
 #[derive(Debug)]
 pub struct Machine {
     pub(crate) meta: MetaRow,
+    /// The wall time of the entry that is being applied, if that of `meta` is far ahead of it.
+    pub(super) corrected_wall_us: Option<u64>,
     pub(super) hash: HashSum,
     pub(crate) tasks: BTreeMap<TaskId, LiveTask>,
     pub(super) decoded: Decoded,
@@ -137,6 +139,7 @@ impl Machine {
             documents: Documents::default(),
             usage: BTreeMap::new(),
             key_bytes: BTreeMap::new(),
+            corrected_wall_us: None,
             tally: Tally::default(),
             live_ranges: BTreeSet::new(),
             timers: TimerQueue::default(),
@@ -183,6 +186,9 @@ impl Machine {
         // A task that ends at wall time 0 is stored with time 1, so index groups for time 1 may exist before the clock reaches it.
         let is_time_new = payload.wall_us > self.meta.wall_us.max(1);
         self.meta.wall_us = self.meta.wall_us.max(payload.wall_us);
+        let is_corrected = self.meta.wall_us - payload.wall_us > crate::CLOCK_JUMP_US;
+        self.corrected_wall_us =
+            (is_corrected && self.meta.machine_version >= super::version::CONSTRAINTS_VERSION).then_some(payload.wall_us);
         self.meta.applied_term = term;
         batch.entry_effort = 0;
         batch.signals.reserve(USUAL_SIGNALS * payload.commands.len());

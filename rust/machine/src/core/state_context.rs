@@ -48,7 +48,10 @@ pub(crate) struct StateContext<'a> {
     pub(crate) view: View<'a>,
     pub(crate) revision: u64,
     pub(crate) cluster_us: u64,
+    /// The time that is recorded. It never moves back, because indexes rely on that.
     pub(crate) wall_us: u64,
+    /// The time with which deadlines and start times are compared. It is earlier after a wrong clock has been corrected.
+    pub(crate) leader_wall_us: u64,
     /// The log entry's random seed, which is the only source of randomness.
     pub(crate) seed: u64,
     pub(super) values: ValueEdits,
@@ -96,6 +99,7 @@ impl<'a> StateContext<'a> {
             revision: machine.revision(),
             cluster_us: machine.cluster_us(),
             wall_us: machine.wall_us(),
+            leader_wall_us: machine.corrected_wall_us.unwrap_or(machine.wall_us()),
             seed,
             values: ValueEdits::new(),
             changes,

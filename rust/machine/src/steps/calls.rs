@@ -85,6 +85,7 @@ impl ApplyContext<'_> {
             // Check the limits on the number and size of live tasks. `check_room` already counts the children created above, so
             // pass 0 for the additional tasks and bytes.
             self.check_room(&tenant, 0, 0)?;
+            self.state.check_tenant_steps(&tenant, 0, 0)?;
             self.forget_losses(id)?;
         }
         added.iter().try_for_each(|child| self.place(*child))?;
@@ -127,6 +128,10 @@ impl ApplyContext<'_> {
     /// `None` unless that child has ended and can be reused.
     fn earlier_child(&mut self, id: TaskId, step: &StepRow, body_hash: &[u8]) -> ApplyResult<Option<TaskId>> {
         let Ok(child) = TaskId::from_slice(&step.child_id) else { return Ok(None) };
+        if self.state.keeps_constraints() && self.find_task(child)?.is_none() && self.task(id)?.forked_from.is_empty() {
+            let message = "A child task starts from the beginning, because retention has deleted it. Its effects run again too.";
+            self.warn(id, "effects_may_repeat", message)?;
+        }
         // Also compare the parent id. A forked task has copies of the original task's steps, which refer to children that belong
         // to the original.
         let same = |row: &TaskRow| status_of(row).ended() && row.body_hash == body_hash && row.parent_id == id.0;

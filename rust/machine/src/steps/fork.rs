@@ -76,7 +76,7 @@ impl ApplyContext<'_> {
         let original_payload = self.state.payload_of(original_id, &original)?.unwrap_or_default();
         let new_payload = command.payload.clone().filter(|payload| *payload != original_payload);
         let has_new_data = new_payload.is_some();
-        let mut spec = spec_of(&original, new_payload.unwrap_or(original_payload), self.state.wall_us);
+        let mut spec = spec_of(&original, new_payload.unwrap_or(original_payload), self.state.leader_wall_us);
         if !self.state.keeps_constraints() {
             (spec.name, spec.optional, spec.not_before_wall_us, spec.deadline_wall_us) = Default::default();
         }
@@ -111,6 +111,8 @@ impl ApplyContext<'_> {
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
         self.check_own_results(id)?;
+        let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(self.task(id)?);
+        self.state.check_tenant_bytes(&original.tenant, bytes)?;
         self.queue_replacement(id, command.replacement.as_ref())?;
         self.place(id)?;
         self.cascade()?;
@@ -139,7 +141,6 @@ impl ApplyContext<'_> {
         }
         let specs = std::slice::from_ref(spec);
         self.check_room(&original.tenant, 1, spec.payload.len() as u64)?;
-        self.state.check_tenant_bytes(&original.tenant, spec.payload.len() as u64 + crate::tasks::task::step_bytes(original))?;
         self.state.check_budgets(Shape::Single, specs, &original.tenant, funding)?;
         self.state.check_quotas(Shape::Single, specs, &original.tenant)?;
         Ok(id)

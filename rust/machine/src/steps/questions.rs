@@ -178,7 +178,7 @@ impl ApplyContext<'_> {
     /// Handles questions whose deadline has passed, earliest first. Each gets its default answer, or fails the task if it has
     /// none.
     pub(crate) fn expire_open_questions(&mut self, id: TaskId) -> ApplyResult {
-        let passed = 1..=self.state.wall_us;
+        let passed = 1..=self.state.leader_wall_us;
         let open = self.dialogue_of(id)?.open.iter().filter(|open| passed.contains(&open.deadline_wall_us));
         let mut due: Vec<(u64, u32)> = open.map(|open| (open.deadline_wall_us, open.number)).collect();
         due.sort_unstable();

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use codec::command::{Cancel, Entry, ForgetSteps, KeyRead, RecordSteps, StepId, StepKind, StepRecord, StepState};
-use codec::row::{Cf, EventKind, JOURNAL_LABEL, STEPS_LABEL, Status, StepIndexRow, StepRow, TaskError, ValueKind, key};
+use codec::row::{Cf, EventKind, HeldBack, JOURNAL_LABEL, STEPS_LABEL, Status, StepIndexRow, StepRow, TaskError, ValueKind, key};
 use codec::{Outcome, Refusal, StepOutcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
@@ -215,7 +215,9 @@ impl ApplyContext<'_> {
                 self.cancel(&Cancel { task_id: child.to_vec(), kill: false, grace_ms: CHILD_GRACE_MS })?;
             }
         }
-        self.answer_steps(id, replayed, StepOutcome::default())
+        let (row, state) = self.task_and_state(id)?;
+        let held_back = if state.check_tenant_steps(&row.tenant, 0, 0).is_ok() { HeldBack::Not } else { HeldBack::TenantBytes };
+        self.answer_steps(id, replayed, StepOutcome { held_back: held_back.into(), ..StepOutcome::default() })
     }
 
     /// Returns whether this request is newer than all earlier requests to record steps, and if so remembers its sequence number.
@@ -300,7 +302,7 @@ impl ApplyContext<'_> {
     fn end_of_sleep(&self, record: &StepRecord) -> u64 {
         let sleep_us = match record.until_wall_us {
             0 => record.sleep_ms.saturating_mul(1_000),
-            until_wall_us => until_wall_us.saturating_sub(self.state.wall_us),
+            until_wall_us => until_wall_us.saturating_sub(self.state.leader_wall_us),
         };
         self.state.cluster_us + sleep_us.min(DURATION_MS_MAX * 1_000)
     }
@@ -308,8 +310,9 @@ impl ApplyContext<'_> {
     /// Rejects a step whose values, of total size `bytes`, would exceed the task's limits.
     pub(super) fn check_room_for_row(&mut self, id: TaskId, before: Option<StepIndexRow>, bytes: usize) -> ApplyResult {
         if has_room(self.steps_of(id)?, u32::from(before.is_none()), bytes) {
-            let tenant = self.task(id)?.tenant.clone();
-            return if bytes == 0 { Ok(()) } else { self.state.check_tenant_steps(&tenant) };
+            // A result has been paid for, so there is a reserve for it. Agents are told to start no more steps long before.
+            let (row, state) = self.task_and_state(id)?;
+            return if bytes == 0 { Ok(()) } else { state.check_tenant_steps(&row.tenant, 0, crate::limits::STEP_BYTES_MAX) };
         }
         self.refuse_task(id, Refusal::TooManySteps, too_many_steps())
     }

@@ -22,7 +22,7 @@ impl ApplyContext<'_> {
         if self.machine.meta().machine_version < RECORDS_VERSION {
             return Ok(());
         }
-        let wall_us = self.state.wall_us;
+        let wall_us = self.state.leader_wall_us;
         let row = self.task(id)?;
         let late = row.deadline_wall_us > 0 && row.deadline_wall_us <= wall_us;
         let ms = |until: u64| until.saturating_sub(row.created_wall_us) / 1_000;
@@ -79,7 +79,7 @@ impl ApplyContext<'_> {
     /// Handles a new task that is predicted to miss its deadline. It is rejected if its policy says so, and otherwise queued
     /// normally.
     pub(super) fn check_window(&mut self, id: TaskId, spec: &TaskSpec, at: &str) -> ApplyResult {
-        let left_ms = left_ms(spec.deadline_wall_us, self.state.wall_us);
+        let left_ms = left_ms(spec.deadline_wall_us, self.state.leader_wall_us);
         if spec.deadline_wall_us == 0 || spec.predicted_ms <= left_ms {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl ApplyContext<'_> {
     /// Records a predicted deadline miss. A task that has never started fails immediately if its policy says so. Graphs and tasks
     /// that have started keep running.
     fn forecast_end(&mut self, id: TaskId, ends_in_ms: u64, found: String) -> ApplyResult {
-        let wall_us = self.state.wall_us;
+        let wall_us = self.state.leader_wall_us;
         let row = self.task(id)?;
         let left_ms = left_ms(row.deadline_wall_us, wall_us);
         if row.deadline_wall_us == 0 || row.expected_late || ends_in_ms <= left_ms || status_of(row).ended() {

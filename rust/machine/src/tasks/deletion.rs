@@ -27,6 +27,12 @@ impl ApplyContext<'_> {
         };
         let Some(root) = self.visit(id)? else { return refuse(Refusal::NotFound, "", format!("no task {id}")) };
         self.check_deletable(&root)?;
+        // The parent's result and cost are assembled from its children, and its retry relies on their effects being recorded.
+        if let Ok(parent) = TaskId::from_slice(&root.row.parent_id)
+            && self.visit(parent)?.is_some_and(|parent| parent.row.submit_revision <= root.row.submit_revision)
+        {
+            return refuse(Refusal::WrongState, "", format!("a child of {parent} cannot be deleted"));
+        }
         let (mut path, mut ids, mut steps, mut effort) = (vec![root], Vec::new(), 0, 0);
         while ids.len() < RETENTION_ITEMS_MAX && steps < STEPS_MAX && effort < EFFORT_PORTION / 2 {
             let Some(mut last) = path.pop() else { break };

@@ -45,7 +45,7 @@ impl ApplyContext<'_> {
 
     fn next_status<'r>(&mut self, id: TaskId, reason: &'r str) -> ApplyResult<(Status, EventKind, &'r str)> {
         let (row, state) = self.task_and_state(id)?;
-        let (open, run, is_early) = (row.open_dependencies, row.run.clone(), row.not_before_wall_us > state.wall_us);
+        let (open, run, is_early) = (row.open_dependencies, row.run.clone(), row.not_before_wall_us > state.leader_wall_us);
         Ok(if open > 0 {
             (Status::Blocked, EventKind::TaskBlocked, reason)
         } else if self.waits_for_turn(run) {

@@ -19,6 +19,7 @@ use crate::core::limits::{CALL_DEPTH_MAX, EFFORT_PORTION, NESTING_MAX, RETENTION
 use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 use crate::core::task_edits::TaskEdit;
+use crate::core::version::CONSTRAINTS_VERSION;
 use crate::core::version::STEPS_VERSION;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
@@ -284,7 +285,7 @@ impl Machine {
         Ok((!self.is_part_of_result(&|cf, key| rows.get(cf, key), id, &row)?).then_some(row))
     }
 
-    /// Returns whether an ended task must be kept because the result of a live ancestor is assembled from it. This is usually not
+    /// Returns whether an ended task must be kept because the result of a live or needed ancestor is assembled from it. This is not
     /// the case for a child that its parent awaited as a step, because the child's result is copied into that step. The exception
     /// is a child that is itself a graph, which is needed for as long as the step exists.
     pub(super) fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
@@ -296,7 +297,8 @@ impl Machine {
             {
                 break;
             }
-            let is_live = self.tasks.contains_key(&parent);
+            let is_live = self.tasks.contains_key(&parent)
+                || (self.meta().machine_version >= CONSTRAINTS_VERSION && self.is_needed(parent));
             if is_live || self.meta().machine_version < STEPS_VERSION {
                 return Ok(is_live);
             }

@@ -121,6 +121,9 @@ impl ApplyContext<'_> {
             self.reopen_ended(graph)?;
             let tenant = self.task(graph)?.tenant.clone();
             self.check_room(&tenant, 0, 0)?;
+            let reopened =
+                self.tasks.iter().map(|(_, edit)| edit).filter(|edit| edit.was_ended() && !status_of(&edit.row).ended());
+            self.state.check_tenant_steps(&tenant, reopened.map(|edit| crate::tasks::task::step_bytes(&edit.row)).sum(), 0)?;
             self.cascade()?;
             return self.answer(id);
         }
@@ -141,7 +144,7 @@ impl ApplyContext<'_> {
     /// Rejects the retry of a task that would fail again at once, and would lose its original error.
     pub(super) fn check_deadline_for_retry(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
-        if !state.keeps_constraints() || !(1..=state.wall_us).contains(&row.deadline_wall_us) {
+        if !state.keeps_constraints() || !(1..=state.leader_wall_us).contains(&row.deadline_wall_us) {
             return Ok(());
         }
         let detail =

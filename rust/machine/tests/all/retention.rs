@@ -167,3 +167,31 @@ fn a_task_can_be_deleted_and_submitted_again_within_one_entry() {
     assert!(cluster.rows.tasks().map(|(_, row)| row.status().ended()).eq([false]));
     cluster.check();
 }
+
+#[test]
+fn the_children_of_a_graph_are_kept_while_a_task_needs_its_result() {
+    let mut cluster = Cluster::new();
+    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
+    let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
+    graph.tasks.push(TaskSpec { name: "part".into(), parent_id: id(1).to_vec(), ..spec(id(2)) });
+    let mut dependent = TaskSpec { dependencies: vec![id(1).to_vec()], ..spec(id(3)) };
+    dependent.set_on_dependency_failure(codec::command::DependencyFailure::Run);
+    let cancel = |number| Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() });
+    let retain = || Body::Retention(codec::command::Retention { task_ids: vec![id(2).to_vec()], ..Default::default() });
+    for (bodies, left) in [(vec![Body::Submit(graph), submit(dependent), cancel(1), retain()], 3), (vec![cancel(3), retain()], 2)]
+    {
+        cluster.run(bodies);
+        assert_eq!(cluster.rows.tasks().count(), left);
+    }
+}
+
+#[test]
+fn a_start_time_is_kept_after_a_wrong_clock_has_been_corrected() {
+    let mut cluster = Cluster::new();
+    let (now_us, hour_us) = (cluster.wall_us, 3_600_000_000);
+    cluster.wall_us += 100 * hour_us;
+    cluster.run(vec![]);
+    cluster.wall_us = now_us;
+    cluster.run(vec![submit(TaskSpec { not_before_wall_us: now_us + hour_us, ..spec(id(1)) })]);
+    assert!(cluster.rows.tasks().map(|(_, row)| row.status()).eq([codec::row::Status::Delayed]));
+}
