@@ -14,18 +14,20 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest import mock
 
-from taskquorum.agent import lineage, persistence
-from taskquorum.agent.attempt_state import AttemptState
-from taskquorum.agent.steps import call as calls
-from taskquorum.agent.steps import entries, execution, failures, reopening
-from taskquorum.agent.steps.cancellations import Cancellations
-from taskquorum.agent.steps.delivery import Delivery, Event
-from taskquorum.agent.steps.input_changes import InputChanges
-from taskquorum.agent.steps.journal import Journal
-from taskquorum.agent.steps.matching import Matcher
-from taskquorum.agent.steps.repeated_effects import RepeatedEffects
-from taskquorum.agent.steps.replay import Replay
-from taskquorum.agent.steps.waits import Waits
+from taskquorum.agent.attempt.state import AttemptState
+from taskquorum.agent.replay import call as calls
+from taskquorum.agent.replay import execution, reopening
+from taskquorum.agent.replay.cancellations import Cancellations
+from taskquorum.agent.replay.delivery import Delivery, Event
+from taskquorum.agent.replay.engine import Replay
+from taskquorum.agent.replay.input_changes import InputChanges
+from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.repeated_effects import RepeatedEffects
+from taskquorum.agent.replay.waits import Waits
+from taskquorum.agent.runtime import lineage, persistence
+from taskquorum.agent.step_errors import failures
+from taskquorum.agent.steps import entries
 from taskquorum.client.lock_hold import Hold
 from tests.replay.campaign import Setup, prepare, runs_of
 from tests.replay.driver import Plan

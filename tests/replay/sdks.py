@@ -36,8 +36,24 @@ def _lock_link(call: Callable[..., Any], loop: asyncio.AbstractEventLoop) -> tup
     return link, lambda work: asyncio.run_coroutine_threadsafe(work, loop).result()
 
 
-def _modules(*names: str) -> SimpleNamespace:
-    return SimpleNamespace(**{name.rpartition(".")[2]: importlib.import_module(f"taskquorum.{name}") for name in names})
+_MOVED = {
+    "agent.attempt": "agent.runner.outcome",
+    "agent.exit_guard": "agent.runner.task_factory",
+    "agent.invocation": "agent.runner.invocation",
+    "agent.callers": "agent.runtime.callers",
+    "agent.locks": "agent.attempt.locks",
+    "agent.steps.history": "agent.replay.history",
+    "agent.steps.failures": "agent.step_errors.failures",
+    "agent.steps.replay": "agent.replay.engine",
+    "agent.steps.waits": "agent.replay.waits",
+}
+"""The modules of earlier releases that have another path now."""
+
+
+def _modules(*names: str, moved: Mapping[str, str] = {}) -> SimpleNamespace:
+    return SimpleNamespace(
+        **{one.rpartition(".")[2]: importlib.import_module(f"taskquorum.{moved.get(one, one)}") for one in names}
+    )
 
 
 _SHARED = (
@@ -108,9 +124,9 @@ class Sdk:
 
 
 class CurrentSdk(Sdk):
-    def __init__(self, mode: str) -> None:
+    def __init__(self, mode: str, moved: Mapping[str, str] = _MOVED) -> None:
         steps = ("agent.steps.failures", "agent.steps.replay", "agent.steps.waits")
-        super().__init__(_modules(*_SHARED, "agent.invocation", "agent.callers", "agent.locks", *steps))
+        super().__init__(_modules(*_SHARED, "agent.invocation", "agent.callers", "agent.locks", *steps, moved=moved))
         self._mode = mode
 
     @property
@@ -163,7 +179,7 @@ class ReleasedSdk(CurrentSdk):
 
     def __init__(self, folder: Path, mode: str) -> None:
         with _importing_from(folder):
-            super().__init__(mode)
+            super().__init__(mode, {})
 
     def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
         request, call = (functools.partial(self._with_own_errors, send) for send in (link.request, link.call))

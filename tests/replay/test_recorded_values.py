@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskquorum import Context, step
-from taskquorum.agent.steps.recorded_inputs import INPUT_BYTES_MAX, of_values
+from taskquorum.agent.step_inputs.recorded_inputs import INPUT_BYTES_MAX, of_values
 from taskquorum.testing import InputRequired, TaskEnvironment, TaskHistory, replay
 
 KEY = "sk-proj-" + "a1" * 20

@@ -19,8 +19,8 @@ from taskquorum import (
     Task,
     TaskFailed,
 )
-from taskquorum.agent import executor
 from taskquorum.agent.config import Counts
+from taskquorum.agent.runner import executor
 from taskquorum.common.lease import lease_clock
 from taskquorum.errors import UnauthorizedError
 

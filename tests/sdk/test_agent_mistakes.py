@@ -19,7 +19,8 @@ import pytest
 
 import taskquorum
 from taskquorum import Agent, Client, Task
-from taskquorum.agent import branches, mistakes
+from taskquorum.agent import mistakes
+from taskquorum.agent.runtime import branches
 from taskquorum.testing import TaskEnvironment
 
 from .fake import fake_servers

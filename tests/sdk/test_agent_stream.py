@@ -16,9 +16,9 @@ from taskquorum import (
     Context,
     Task,
 )
-from taskquorum.agent import channel, dispatcher, registration
 from taskquorum.agent.config import Counts
-from taskquorum.agent.reporter import Reporter
+from taskquorum.agent.worker import channel, dispatcher, registration
+from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.common.blob import MEMBER_BYTES, Blob
 
 from .fake import FakeServer, fake_servers

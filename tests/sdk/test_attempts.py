@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, AsyncClient, Cancelled, Context, LeaseLost, ProblemError, Task, TaskFailed
-from taskquorum.agent import loop as agent_loop
+from taskquorum.agent.worker import loop as agent_loop
 
 from .fake import fake_servers
 from .fake_cluster import REFUSED

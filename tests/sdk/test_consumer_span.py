@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from taskquorum.agent.context import Context
-from taskquorum.agent.tracing import running
+from taskquorum.agent.runner.tracing import running
 from taskquorum.common.lease import Lease
 
 TASK_ID = "00000000-0000-4000-8000-000000000001"

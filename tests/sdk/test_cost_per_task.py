@@ -18,7 +18,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Agent, AsyncClient, Context, Task
-from taskquorum.agent import collector, dispatcher, reporter
+from taskquorum.agent.worker import collector, dispatcher, reporter
 from taskquorum.client import async_client
 from taskquorum.common.ids import uuid7, uuid7s
 

@@ -3,8 +3,8 @@
 import asyncio
 
 from taskquorum.agent.config import AgentConfig, Counts
-from taskquorum.agent.executor import TaskType
-from taskquorum.agent.loop import AgentLoop
+from taskquorum.agent.runner.executor import TaskType
+from taskquorum.agent.worker.loop import AgentLoop
 from taskquorum.common.lease import lease_clock
 
 

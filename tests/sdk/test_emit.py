@@ -9,8 +9,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from taskquorum.agent import output
-from taskquorum.agent.output import OutputSender
+from taskquorum.agent.attempt import output
+from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.client.transport import Link
 
 KEY = ("task", 1)
@@ -109,7 +109,7 @@ async def test_a_reassigned_attempt_continues_after_its_earlier_output() -> None
 
 async def test_first_and_last_text_do_not_wait_for_a_batch(monkeypatch):
     for name in ("BATCH_S", "BATCH_MAX_S"):
-        monkeypatch.setattr(f"taskquorum.agent.output.{name}", 3_600)
+        monkeypatch.setattr(f"taskquorum.agent.attempt.output.{name}", 3_600)
     received = asyncio.Queue()
 
     async def answer(writes):

@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 
 from taskquorum import Dag, Retry, Task
-from taskquorum.agent.steps.fingerprint import Inputs
+from taskquorum.agent.step_inputs.fingerprint import Inputs
 from taskquorum.common.json_values import encode
 
 

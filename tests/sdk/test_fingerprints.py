@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from taskquorum.agent.steps.fingerprint import Inputs
+from taskquorum.agent.step_inputs.fingerprint import Inputs
 
 
 @dataclass

@@ -17,7 +17,7 @@ import pydantic
 import pytest
 from typing_extensions import TypedDict
 
-from taskquorum.agent.steps.values import decode_result, encode_result, result_converter
+from taskquorum.agent.replay.values import decode_result, encode_result, result_converter
 from taskquorum.common.json_values import NotJsonError, decode, encode
 from taskquorum.common.typed_values import WrongTypeError, convert
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from taskquorum.agent import interpreter
+from taskquorum.agent.runtime import interpreter
 
 
 @pytest.fixture

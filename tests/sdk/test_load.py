@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskquorum.agent import machine_load
+from taskquorum.agent.worker import machine_load
 
 
 def test_network_load_is_the_load_of_the_busiest_direction(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,7 @@
 import random
 from hashlib import sha256
 
-from taskquorum.agent.steps import fingerprint, prefix_hash
+from taskquorum.agent.step_inputs import fingerprint, prefix_hash
 
 
 def test_texts_that_grow_shrink_and_change_get_their_plain_digests(monkeypatch):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from taskquorum.agent.journal import Journal
-from taskquorum.agent.outbox import Batch, Entry, Outbox
+from taskquorum.agent.attempt.progress import Journal
+from taskquorum.agent.worker.outbox import Batch, Entry, Outbox
 from taskquorum.common.lease import Lease
 
 

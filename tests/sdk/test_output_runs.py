@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from taskquorum.agent.child_output import ChildOutput
-from taskquorum.agent.output import Emitted
+from taskquorum.agent.attempt.output import Emitted
+from taskquorum.agent.isolation.output import ChildOutput
 from taskquorum.cli.task_output import print_output
 from taskquorum.client.output import OutputChunk
 from taskquorum.common.output import NO_STEP, OUTPUT_BYTES_MAX, STEP_CHARACTERS_MAX, Run, Tail

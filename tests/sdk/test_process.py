@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from taskquorum import Agent, AsyncClient, Task
-from taskquorum.agent import process_isolation
+from taskquorum.agent.isolation import parent as process_isolation
 
 from . import isolated
 from .fake import fake_servers

@@ -3,7 +3,7 @@
 import pytest
 from botocore.exceptions import ClientError
 
-from taskquorum.agent.steps import provider_errors
+from taskquorum.agent.step_errors import provider_errors
 
 
 def error_of(module, text="", **attributes):

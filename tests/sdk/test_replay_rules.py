@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from taskquorum import TaskFailed
-from taskquorum.agent.steps.value_walk import Walk
+from taskquorum.agent.step_inputs.value_walk import Walk
 from taskquorum.testing import TaskEnvironment
 
 

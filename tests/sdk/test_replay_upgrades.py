@@ -11,7 +11,7 @@ import pydantic
 import pytest
 
 from taskquorum import TaskFailed
-from taskquorum.agent.steps.stable_values import with_plain_exponents
+from taskquorum.agent.step_inputs.stable_values import with_plain_exponents
 from taskquorum.testing import InputRequired, TaskEnvironment
 
 MAKERS = {

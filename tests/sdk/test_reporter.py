@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import NoReturn
 
+from taskquorum.agent.attempt.progress import Journal
 from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
-from taskquorum.agent.journal import Journal
-from taskquorum.agent.outbox import Answers, Batch, Outbox
-from taskquorum.agent.reporter import Reporter
+from taskquorum.agent.worker.outbox import Answers, Batch, Outbox
+from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.common.lease import Lease, lease_clock
 
 

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from taskquorum import AsyncClient, Client, ServerUnreachableError
-from taskquorum.agent.heartbeat import HeartbeatThread
+from taskquorum.agent.worker.heartbeat import HeartbeatThread
 from taskquorum.client.transport import Credentials
 from taskquorum.common.lease import Lease
 from taskquorum_server.tools.certificates import init

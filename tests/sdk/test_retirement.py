@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from taskquorum import Agent, AsyncClient, Task
-from taskquorum.agent import departure, loop
 from taskquorum.agent.config import AgentConfig
-from taskquorum.agent.environment import agent_environment, apply_environment
-from taskquorum.agent.retirement import Retirement
+from taskquorum.agent.worker import departure, loop
+from taskquorum.agent.worker.environment import agent_environment, apply_environment
+from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.errors import ServerUnreachableError
 
 from .fake import fake_servers

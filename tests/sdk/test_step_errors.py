@@ -24,8 +24,8 @@ import pydantic
 import pytest
 
 from taskquorum import BudgetExhausted, StepFailed, TaskFailed
-from taskquorum.agent.steps.failures import decode_error, encode_error
-from taskquorum.agent.steps.provider_errors import rate_limited_ms
+from taskquorum.agent.step_errors.failures import decode_error, encode_error
+from taskquorum.agent.step_errors.provider_errors import rate_limited_ms
 from taskquorum.errors import InvalidError
 
 SECRET = "s3cr3t"

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from taskquorum.agent.attempt_calls import Calls
+from taskquorum.agent.attempt.requests import Calls
 from taskquorum.client.transport import Credentials, Link
 
 

@@ -21,7 +21,7 @@ import pydantic
 import pytest
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, HttpUrl, Json
 
-from taskquorum.agent.steps.values import decode_result, encode_result, result_converter
+from taskquorum.agent.replay.values import decode_result, encode_result, result_converter
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import NotJsonError, decode, encode
 from taskquorum.common.offloading import load, offload

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from queue import SimpleQueue
 
-from taskquorum.agent.threads import Threads
+from taskquorum.agent.runtime.threads import Threads
 
 
 def test_threads_are_reused_and_a_hanging_thread_blocks_no_other_call() -> None:

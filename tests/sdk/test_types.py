@@ -21,8 +21,8 @@ import pytest
 
 import taskquorum
 from taskquorum import Agent, Dag, StepFailed, Task, TaskFailed, TaskState
-from taskquorum.agent.callers import is_async
-from taskquorum.agent.typed_function import with_types
+from taskquorum.agent.runner.typed_function import with_types
+from taskquorum.agent.runtime.callers import is_async
 from taskquorum.common.json_values import NotJsonError, decode, encode
 from taskquorum.common.typed_values import WrongTypeError, convert, converter
 from taskquorum.testing import Crashed, TaskEnvironment

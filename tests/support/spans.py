@@ -9,7 +9,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from taskquorum.agent.attempt_state import AttemptState
+from taskquorum.agent.attempt.state import AttemptState
 
 
 def collect_spans(monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:

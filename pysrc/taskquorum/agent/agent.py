@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
-from taskquorum.agent import child_process, collector, forks, mistakes
+from taskquorum.agent import mistakes
 from taskquorum.agent.bidding import BidFunction
 from taskquorum.agent.config import (
     TASK_TYPE_MAX,
@@ -36,9 +36,11 @@ from taskquorum.agent.config import (
     check_isolation,
     switch,
 )
-from taskquorum.agent.environment import apply_environment, apply_pool_environment
-from taskquorum.agent.publishing import Publication
-from taskquorum.agent.retirement import Retirement
+from taskquorum.agent.isolation import child as child_process
+from taskquorum.agent.worker import collector, forks
+from taskquorum.agent.worker.environment import apply_environment, apply_pool_environment
+from taskquorum.agent.worker.publishing import Publication
+from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -324,7 +326,7 @@ class Agent:
             publication = self._publication(name)
             has_typed_schema = publication is not None and publication.input_schema is None
             if self.typed.get(name, self.config.typed or has_typed_schema):
-                from taskquorum.agent.typed_function import data_type, with_types
+                from taskquorum.agent.runner.typed_function import data_type, with_types
 
                 is_asked_for = self.typed.get(name, self.config.typed)
                 try:
@@ -473,8 +475,8 @@ class Agent:
             self._stop = None
 
     async def _serve(self, stop: asyncio.Event, retirement: Retirement) -> Counts:
-        from taskquorum.agent.executor import TaskType
-        from taskquorum.agent.loop import AgentLoop
+        from taskquorum.agent.runner.executor import TaskType
+        from taskquorum.agent.worker.loop import AgentLoop
 
         self.config.validate()
         if not self.functions:

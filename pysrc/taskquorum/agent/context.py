@@ -18,19 +18,20 @@ from hashlib import blake2b
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
-from taskquorum.agent.attempt_calls import for_attempt
-from taskquorum.agent.attempt_state import AttemptState, enforces_budget
-from taskquorum.agent.callers import Reply, await_from, await_or_block, running_loop
-from taskquorum.agent.emitting import custom_event
+from taskquorum.agent.attempt.emitting import custom_event
+from taskquorum.agent.attempt.requests import for_attempt
+from taskquorum.agent.attempt.state import AttemptState, enforces_budget
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.interpreter import callers_collections, discards_result
 from taskquorum.agent.mistakes import warn_once
-from taskquorum.agent.steps import entries, key_reads, recorded_inputs
-from taskquorum.agent.steps.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
+from taskquorum.agent.replay.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
+from taskquorum.agent.replay.watching import watched
+from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
+from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
+from taskquorum.agent.step_inputs import recorded_inputs
+from taskquorum.agent.steps import entries, key_reads
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.state_log import StateLog, open_log
-from taskquorum.agent.steps.watching import watched
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
@@ -44,7 +45,7 @@ from taskquorum.common.protocol import CLOSE_SIGNAL, CONSTRAINTS_VERSION, OFFLOA
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt_calls import Calls
+    from taskquorum.agent.attempt.requests import Calls
 
 T = TypeVar("T")
 P = ParamSpec("P")

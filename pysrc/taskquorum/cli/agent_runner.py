@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import Isolation
-from taskquorum.agent.environment import apply_environment, parse_pairs
+from taskquorum.agent.worker.environment import apply_environment, parse_pairs
 from taskquorum.cli.plain_output import print_json
 from taskquorum.common import logs
 from taskquorum.common.urls import DEFAULT_SERVER, default_servers

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from taskquorum.agent.registration import cordoned
+from taskquorum.agent.worker.registration import cordoned
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_rows, say
 from taskquorum.client.sync_client import Client
 from taskquorum.common.urls import SERVER_VARIABLE

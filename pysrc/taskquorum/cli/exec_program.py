@@ -15,9 +15,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final, NoReturn
 
-from taskquorum.agent import environment
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.worker import environment
 from taskquorum.cli.exec_result import OutputTail, result_in_file, result_in_output
 from taskquorum.cli.process_group import BackgroundJob
 from taskquorum.common.blob import MEMBER_BYTES

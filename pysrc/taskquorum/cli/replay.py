@@ -118,8 +118,8 @@ def replay(
 
 
 def _load(target: str) -> Any:
-    from taskquorum.agent import child_process
     from taskquorum.agent.agent import Agent
+    from taskquorum.agent.isolation import child as child_process
     from taskquorum.cli.agent_runner import load_target
 
     if "" not in sys.path:
@@ -166,7 +166,7 @@ def _of_type(client: Client, task_type: str, statuses: list[str] | None) -> Iter
 
 
 def _as_json(report: ReplayReport) -> dict[str, Any]:
-    from taskquorum.agent.tracebacks import traceback_of
+    from taskquorum.agent.runtime.tracebacks import traceback_of
 
     shown = {name: getattr(report, name) for name in ("task_id", "verdict", "ending", "summary", "replayed", "notes", "result")}
     difference = report.difference and dataclasses.asdict(report.difference)
@@ -174,7 +174,7 @@ def _as_json(report: ReplayReport) -> dict[str, Any]:
 
 
 def _print(report: ReplayReport, is_single: bool) -> None:
-    from taskquorum.agent.tracebacks import traceback_of
+    from taskquorum.agent.runtime.tracebacks import traceback_of
 
     if report.error is not None and is_single:
         for line in traceback_of(report.error).splitlines():

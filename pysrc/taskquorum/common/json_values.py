@@ -6,7 +6,7 @@ The same conversions apply to all of them:
 |---|---|
 | str, int, float, bool, None, list, tuple, dict | The same as with the standard `json` module |
 | Keys that are numbers, bool or None | Strings, as with `json`: `{1: "a"}` becomes `{"1": "a"}` |
-| NaN and infinities | Rejected, unless the caller supplies a replacement (`wrapped_floats.py`, `agent/results.py`) |
+| NaN and infinities | Rejected, unless the caller supplies a replacement (`wrapped_floats.py`, `agent/runner/results.py`) |
 | Decimal, integers beyond 64 bits | Strings, because most JSON parsers would round the number |
 | Dates, UUIDs, paths | Strings |
 | Enums | The member's value |

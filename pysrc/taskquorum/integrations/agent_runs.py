@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed, current
-from taskquorum.agent.model_costs import replay_of
+from taskquorum.agent.steps.model_costs import replay_of
 
 
 def begin_run(ctx: Context, agent_name: str, *inputs: Any, is_unique: bool = False) -> Awaitable[str]:

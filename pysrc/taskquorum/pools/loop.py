@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from taskquorum.agent.environment import agent_environment
+from taskquorum.agent.worker.environment import agent_environment
 from taskquorum.client.sync_client import Client
 from taskquorum.common.logs import redacted
 from taskquorum.common.protocol import VERSION_LABEL

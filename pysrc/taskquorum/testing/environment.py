@@ -15,12 +15,12 @@ from datetime import timedelta
 from itertools import islice, tee
 from typing import Any, Final, NamedTuple, get_args
 
-from taskquorum.agent import exit_guard
 from taskquorum.agent.agent import Agent
-from taskquorum.agent.callers import running_loop, spawn
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.context import Context
-from taskquorum.agent.typed_function import with_types
+from taskquorum.agent.runner import task_factory as exit_guard
+from taskquorum.agent.runner.typed_function import with_types
+from taskquorum.agent.runtime.callers import running_loop, spawn
 from taskquorum.client.task import Dag, MaxCost, max_cost_to_wire
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.money import DEFAULT_CURRENCY, MONEY, parse_amounts

@@ -15,20 +15,20 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Final, Literal
 
-from taskquorum.agent import exit_guard
 from taskquorum.agent.agent import Agent
-from taskquorum.agent.attempt import ended_by
-from taskquorum.agent.attempt_state import AttemptState
-from taskquorum.agent.callers import is_async, running_loop
+from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended
-from taskquorum.agent.invocation import invoke
-from taskquorum.agent.results import completed
-from taskquorum.agent.steps.checked_replay import CheckedReplay, Found, title
-from taskquorum.agent.steps.history import StepId
-from taskquorum.agent.tracebacks import users_frames
-from taskquorum.agent.typed_function import with_types
+from taskquorum.agent.replay.history import StepId
+from taskquorum.agent.runner import task_factory as exit_guard
+from taskquorum.agent.runner.checked_replay import CheckedReplay, Found, title
+from taskquorum.agent.runner.invocation import invoke
+from taskquorum.agent.runner.outcome import ended_by
+from taskquorum.agent.runner.results import completed
+from taskquorum.agent.runner.typed_function import with_types
+from taskquorum.agent.runtime.callers import is_async, running_loop
+from taskquorum.agent.runtime.tracebacks import users_frames
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.rewind import entry_id
 from taskquorum.common.task_history import TaskHistory

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from taskquorum.agent.steps.failures import RAISED
+from taskquorum.agent.step_errors.failures import RAISED
 from taskquorum.testing.exceptions import Crashed
 from taskquorum.testing.step_store import WAITING, EntryId
 

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from taskquorum.agent import exit_guard
+from taskquorum.agent.runner import task_factory as exit_guard
 
 T = TypeVar("T")
 

@@ -10,11 +10,11 @@ from collections.abc import Coroutine, Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from taskquorum.agent.callers import call_on, running_loop
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import BudgetExhausted, Suspended
-from taskquorum.agent.steps.call import THREAD
-from taskquorum.agent.steps.history import HistoryCache, StepId
+from taskquorum.agent.replay.call import THREAD
+from taskquorum.agent.replay.history import HistoryCache, StepId
+from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Submitted
 from taskquorum.common.ids import uuid7
@@ -29,8 +29,8 @@ from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing.step_store import WAITING, EntryId, entry_id
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt_calls import Calls
-    from taskquorum.agent.attempt_state import AttemptState
+    from taskquorum.agent.attempt.requests import Calls
+    from taskquorum.agent.attempt.state import AttemptState
     from taskquorum.client.transport import Link
     from taskquorum.testing.simulated_task import SimulatedTask
 

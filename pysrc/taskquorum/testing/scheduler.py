@@ -11,8 +11,8 @@ import contextvars
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from taskquorum.agent.attempt import ended_by
 from taskquorum.agent.exceptions import Suspended
+from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.common.json_values import decode
 from taskquorum.testing.exceptions import InputRequired, MissingChild
 from taskquorum.testing.memory_task import SUSPENDED

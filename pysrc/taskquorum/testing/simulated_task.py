@@ -8,14 +8,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from taskquorum.agent.attempt import ended_by
-from taskquorum.agent.callers import call_on
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.invocation import invoke
-from taskquorum.agent.replay_check import invoke_and_check
-from taskquorum.agent.results import completed
-from taskquorum.agent.steps.history import HistoryCache
+from taskquorum.agent.replay.history import HistoryCache
+from taskquorum.agent.runner.invocation import invoke
+from taskquorum.agent.runner.outcome import ended_by
+from taskquorum.agent.runner.replay_check import invoke_and_check
+from taskquorum.agent.runner.results import completed
+from taskquorum.agent.runtime.callers import call_on
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode
 from taskquorum.common.wrapped_floats import encode_wrapped

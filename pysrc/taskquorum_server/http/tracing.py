@@ -2,7 +2,7 @@
 
 A submit continues the trace in its `traceparent` header, or starts a new trace. The context must follow the task to any node, so
 it is stored in the task's `traceparent` label (W3C Trace Context) unless the task already has that label. The node that sends the
-assignment passes the context to the agent, whose spans are created in taskquorum/agent/tracing.py.
+assignment passes the context to the agent, whose spans are created in taskquorum/agent/runner/tracing.py.
 
 No request ever waits for a span: an OpenTelemetry thread exports spans and drops them when its queue is full. A node without
 `--otlp-endpoint` neither loads OpenTelemetry nor creates spans.

@@ -1,1 +1,1 @@
-"""Durable calls inside a task: steps, effects, sleeps and awaited child tasks (see docs/guides/steps.md)."""
+"""The entry points of durable calls, which describe a call and hand it to the replay engine. Start with `entries.py`."""

@@ -11,11 +11,12 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast, overload
 
-from taskquorum.agent import context, invocation
-from taskquorum.agent.callers import is_async, running_loop
+from taskquorum.agent import context
 from taskquorum.agent.context import Context
-from taskquorum.agent.steps import recorded_inputs
-from taskquorum.agent.steps.call import Default
+from taskquorum.agent.replay.call import Default
+from taskquorum.agent.runner import invocation
+from taskquorum.agent.runtime.callers import is_async, running_loop
+from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.steps.entries import make_work
 from taskquorum.agent.steps.retry import Retry
 
@@ -102,7 +103,7 @@ def step(
         @functools.cache
         def returns() -> Any:
             """Resolves the return annotation at the first call, because it may refer to a class defined below the function."""
-            from taskquorum.agent.typed_function import return_type
+            from taskquorum.agent.runner.typed_function import return_type
 
             return return_type(function)
 

@@ -11,13 +11,13 @@ from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from taskquorum.agent.persistence import persist
-from taskquorum.agent.steps.history import Entry, History, StepId
+from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import load
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt_state import AttemptState
+    from taskquorum.agent.attempt.state import AttemptState
 
 _NAME: Final = "ctx.read"
 _IN_LOG_BYTES_MAX: Final = 64 << 10

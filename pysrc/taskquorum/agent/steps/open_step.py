@@ -9,14 +9,14 @@ from collections.abc import Coroutine, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from taskquorum.agent.branches import running_step
-from taskquorum.agent.callers import Caller, EngineFuture
+from taskquorum.agent.replay.call import Call, Outcome, Waiter, scope
+from taskquorum.agent.replay.spans import inside_step
+from taskquorum.agent.runtime.branches import running_step
+from taskquorum.agent.runtime.callers import Caller, EngineFuture
 from taskquorum.agent.steps import entries
-from taskquorum.agent.steps.call import Call, Outcome, Waiter, scope
-from taskquorum.agent.steps.spans import inside_step
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt_state import AttemptState
+    from taskquorum.agent.attempt.state import AttemptState
     from taskquorum.common.typed_values import Converter
 
 T = TypeVar("T")

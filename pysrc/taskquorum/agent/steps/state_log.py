@@ -9,18 +9,19 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from taskquorum.agent.callers import EngineFuture, ThreadCaller, running_loop
-from taskquorum.agent.persistence import persist
-from taskquorum.agent.steps import entries, values
-from taskquorum.agent.steps.call import Call, skippable
-from taskquorum.agent.steps.history import StepId
-from taskquorum.agent.steps.journal import ProxyLimitError, for_function
+from taskquorum.agent.replay import values
+from taskquorum.agent.replay.call import Call, skippable
+from taskquorum.agent.replay.history import StepId
+from taskquorum.agent.replay.journal import ProxyLimitError, for_function
+from taskquorum.agent.runtime.callers import EngineFuture, ThreadCaller, running_loop
+from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.steps import entries
 from taskquorum.common.json_values import decode
 from taskquorum.common.offloading import load
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt_state import AttemptState
+    from taskquorum.agent.attempt.state import AttemptState
 
 KEY: Final = "state-log"
 

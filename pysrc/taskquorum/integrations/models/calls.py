@@ -13,10 +13,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Context, Retry, TaskFailed, current, step
-from taskquorum.agent.callers import run_in_thread
-from taskquorum.agent.model_costs import replay_of
-from taskquorum.agent.steps import provider_errors
-from taskquorum.agent.steps.call import Default, ModelWork, Preview
+from taskquorum.agent.replay.call import Default, ModelWork, Preview
+from taskquorum.agent.runtime.callers import run_in_thread
+from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.json_values import decode
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter

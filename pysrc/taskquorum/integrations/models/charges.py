@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from taskquorum import Context
-from taskquorum.agent import model_costs
+from taskquorum.agent.steps import model_costs
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest

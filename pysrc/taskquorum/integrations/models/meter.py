@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from taskquorum import BudgetExhausted, Context
-from taskquorum.agent import model_costs
-from taskquorum.agent.steps.call import ElasticEstimate
+from taskquorum.agent.replay.call import ElasticEstimate
+from taskquorum.agent.steps import model_costs
 from taskquorum.integrations.models import estimates
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count

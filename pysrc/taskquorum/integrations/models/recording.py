@@ -11,9 +11,9 @@ from datetime import timedelta
 from typing import Any, Unpack
 
 from taskquorum import Context, TaskFailed, current_or_none
-from taskquorum.agent.callers import call_on
-from taskquorum.agent.model_costs import expect_report, replay_of
-from taskquorum.agent.steps.error_keys import KeyMask
+from taskquorum.agent.runtime.callers import call_on
+from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.agent.steps.model_costs import expect_report, replay_of
 from taskquorum.integrations.models import estimates, requests
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
 from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions

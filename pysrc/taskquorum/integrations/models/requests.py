@@ -12,7 +12,7 @@ from typing import Any, Final
 import aiohttp
 
 from taskquorum import Context, current_or_none
-from taskquorum.agent import model_costs
+from taskquorum.agent.steps import model_costs
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
 from taskquorum.integrations.models.exchanges import Exchange, api_of, parsed

@@ -1,0 +1,103 @@
+"""Produces the output stream of an attempt, and labels each item with the step that emitted it.
+
+Besides text and custom events, the stream reports when a step is waiting and when earlier output should be discarded. output.py
+sends the stream to the cluster (see docs/guides/streaming.md).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+import orjson
+
+from taskquorum.agent.attempt.output import REPLAYING
+from taskquorum.common.blob import MEMBER_BYTES
+from taskquorum.common.json_values import encode_bounded, printable
+from taskquorum.common.output import EVENT_BYTES_MAX, Event
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt.state import AttemptState
+    from taskquorum.agent.replay.call import Call
+
+KIND_CHARACTERS_MAX: Final = 100
+WAIT_SHOWN_AFTER_S: Final = 0.5
+"""A step's wait is reported once it has lasted this long, so that short waits cost no requests."""
+_DISCARD: Final = Event("discard")
+
+
+def custom_event(kind: str, value: Any) -> Event:
+    """Returns the event for `ctx.emit(value, kind=kind)`. Raises ValueError or TypeError if either is not acceptable."""
+    if not isinstance(kind, str) or not 0 < len(kind) <= KIND_CHARACTERS_MAX:
+        raise ValueError(f'kind must be a string of 1 to {KIND_CHARACTERS_MAX} characters, such as "tool", got {kind!r:.120}')
+    data = encode_bounded({"kind": kind, "value": value}, "the event", EVENT_BYTES_MAX)
+    return Event("custom", data.replace(MEMBER_BYTES, b"$blob"))
+
+
+class Emitter:
+    """Labels a task function's output with the step that emitted it. `emit` is thread-safe."""
+
+    def __init__(self, state: AttemptState, assignment: Mapping[str, Any]) -> None:
+        """`assignment` is that of the attempt in which the task function was called."""
+        self._state = state
+        self._is_rerun = int(assignment.get("attempt") or 1) > 1
+        # Without steps or a checkpoint the function starts from the beginning, and its output replaces that of earlier attempts.
+        self._starts_over = self._is_rerun and not assignment.get("has_steps") and assignment.get("checkpoint") is None
+        self._waits: dict[Call, Event] = {}
+
+    def emit(self, item: str | Event) -> None:
+        state, step = self._state, self._state.step
+        if step is None or step.id is None:
+            self._emit_outside_steps(item)
+        elif item:
+            begins, step.has_emitted = not step.has_emitted, True
+            state.calls.emit(state.key, item, self._label(step), begins)
+        elif self._is_rerun and not step.has_emitted:
+            state.calls.emit(state.key, _DISCARD, self._label(step))
+
+    def _emit_outside_steps(self, item: str | Event) -> None:
+        state = self._state
+        if self._starts_over:
+            self._starts_over = False
+            state.calls.emit(state.key, _DISCARD)
+        if state.replay is None or not (state.replay.is_loaded and state.is_replaying):
+            state.calls.emit(state.key, item)
+        elif isinstance(item, str):
+            state.calls.emit(state.key, item, REPLAYING)
+
+    def discard(self, step: Call) -> None:
+        """Sends a `discard` event, so that clients drop the output that this step emitted before it failed."""
+        if step.has_emitted:
+            step.has_emitted = False
+            self._state.calls.emit(self._state.key, _DISCARD, self._label(step))
+
+    @contextmanager
+    def waiting(self, step: Call, reason: str, name: str | None = None) -> Iterator[None]:
+        """Shows in the task's output that a step is waiting, until the block exits. If several steps wait, only the first is
+        shown.
+        """
+        timer = asyncio.get_running_loop().call_later(WAIT_SHOWN_AFTER_S, self._begin_wait, step, reason, name)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            was_reported = next(iter(self._waits), None) is step
+            self._waits.pop(step, None)
+            if was_reported:
+                self._report_wait()
+
+    def _begin_wait(self, step: Call, reason: str, name: str | None) -> None:
+        fields = {"reason": reason, "name": name, "step": printable(self._label(step), 600)}
+        self._waits[step] = Event("wait", orjson.dumps(fields))
+        if len(self._waits) == 1:
+            self._report_wait()
+
+    def _report_wait(self) -> None:
+        self._state.calls.emit(self._state.key, next(iter(self._waits.values()), Event("wait")))
+
+    def _label(self, step: Call) -> str:
+        assert step.id is not None
+        step.label = step.label or step.id.label(self._state.ensure_replay().history.generation)
+        return step.label

@@ -1,0 +1,255 @@
+"""Runs task functions in child processes (`isolation="process"`). The child's side is in child.py.
+
+With isolation, a crash in C code, running out of memory or holding the GIL affects one attempt instead of the whole agent. A
+child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
+agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
+
+No child outlives the agent. The agent kills its children when it exits. If it cannot, they exit when the socket closes, and on
+Linux the kernel also kills them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import mmap
+import os
+import pickle
+import signal
+import socket
+import struct
+import sys
+import tempfile
+from collections.abc import Mapping
+from multiprocessing import spawn
+from typing import Any
+
+import orjson
+
+from taskquorum.agent.attempt.output import OutputSender
+from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.runner.executor import TaskType
+from taskquorum.agent.runner.outcome import Ended, Stop, failure
+from taskquorum.agent.runner.running_attempt import Attempt
+from taskquorum.common.blob import MEMBER_BYTES
+from taskquorum.common.lease import Lease
+from taskquorum.common.output import Event
+
+KILL_AFTER_S = 5.0
+"""Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
+FRAME = struct.Struct("!I")
+UNTIL = struct.Struct("d")
+_CHILD = "import sys; sys.path[:] = sys.argv[2:]; from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
+
+log = logging.getLogger("taskquorum.agent")
+
+
+class Processes:
+    """The child processes of one agent."""
+
+    def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender) -> None:
+        """Raises ValueError if an isolated function cannot be imported by a child process."""
+        self._config = config
+        self._lease = lease
+        self._output = output
+        self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
+        self._children: set[Child] = set()
+        self._idle: list[Child] = []
+
+    async def run(self, attempt: Attempt) -> Ended:
+        """Runs the attempt in an idle child process, or in a new one if none is idle."""
+        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or Child(self._lease, self._output)
+        self._children.add(child)
+        try:
+            if not child.is_alive:
+                await child.start(self._config, any(b"__main__" in function for function in self._functions.values()))
+            ended = await child.run(attempt, self._functions[attempt.context.task_type])
+        except BaseException:
+            await self._end(child)
+            raise
+        if child.is_alive:
+            self._idle.append(child)
+        else:
+            await self._end(child)
+        return ended
+
+    def _take_idle(self) -> Child | None:
+        return self._idle.pop() if self._idle else None
+
+    async def _end(self, child: Child) -> None:
+        self._children.discard(child)
+        await child.close()
+
+    async def close(self) -> None:
+        """Kills all remaining child processes."""
+        self._idle.clear()
+        await asyncio.gather(*(self._end(child) for child in list(self._children)))
+
+
+def _pickled(task_type: str, kind: TaskType) -> bytes:
+    try:
+        return pickle.dumps(kind.function)
+    except Exception as error:
+        why = "a child process must be able to import its function by name"
+        raise ValueError(
+            f"the task type {task_type!r} uses isolation='process', so {why} ({error}). Define the function at the top "
+            "level of a module."
+        ) from error
+
+
+class Child:
+    """The agent's handle for one child process."""
+
+    def __init__(self, lease: Lease, output: OutputSender) -> None:
+        self._lease = lease
+        self._output = output
+        self._loop = asyncio.get_running_loop()
+        self._process: asyncio.subprocess.Process | None = None
+        self._reader: asyncio.StreamReader | None = None
+        self._writer: asyncio.StreamWriter | None = None
+        self._clock: mmap.mmap | None = None
+        """Shared memory that holds the expiry time of the attempt's lease. The child can read it even while the agent is busy."""
+        self._blob_member = MEMBER_BYTES
+        """The marker with which this child process flags blob references in its JSON. The agent replaces it with its own marker.
+        """
+        self._killing: asyncio.TimerHandle | None = None
+
+    @property
+    def is_alive(self) -> bool:
+        return self._process is not None and self._process.returncode is None and self._killing is None
+
+    async def start(self, config: AgentConfig, needs_main: bool) -> None:
+        """Starts the process. `needs_main` is true if the child must import the main module, because a task function is defined
+        there.
+        """
+        ours, theirs = socket.socketpair()
+        with theirs, tempfile.TemporaryFile() as shared:
+            shared.truncate(mmap.PAGESIZE)
+            self._clock = mmap.mmap(shared.fileno(), mmap.PAGESIZE)
+            self._process = await asyncio.create_subprocess_exec(
+                sys.executable,
+                "-c",
+                _CHILD,
+                str(theirs.fileno()),
+                *(path or os.getcwd() for path in sys.path),
+                stdin=asyncio.subprocess.DEVNULL,
+                pass_fds=(theirs.fileno(), shared.fileno()),
+                start_new_session=True,  # Ctrl-C must reach only the agent, not its children.
+            )
+            self._reader, self._writer = await asyncio.open_connection(sock=ours)
+            preparation = spawn.get_preparation_data("taskquorum-task")
+            if not needs_main:
+                preparation = {name: value for name, value in preparation.items() if not name.startswith("init_main")}
+            preparation.pop("authkey", None)
+            log_level = logging.getLogger().getEffectiveLevel()
+            self._send("start", config=config, preparation=preparation, clock=shared.fileno(), log_level=log_level)
+            # The child sends this marker once it has opened the file descriptors that it inherited.
+            self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
+
+    def _send(self, kind: str, **more: Any) -> None:
+        if self._writer is not None and not self._writer.is_closing():
+            frame = pickle.dumps((kind, more))
+            self._writer.write(FRAME.pack(len(frame)) + frame)
+
+    async def run(self, attempt: Attempt, function: bytes) -> Ended:
+        """Runs an attempt in the child, and returns when the function finishes or the process dies."""
+        assert self._reader is not None and self._clock is not None
+        clock = self._clock
+        attempt.interrupt = self._interrupt
+        attempt.announce = lambda last_number: self._send("announce", last_number=last_number)
+        self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
+        try:
+            assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
+            inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.calls.has_free_slot()
+            self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
+            if attempt.stop is not None:
+                self._interrupt(attempt.stop)
+            while True:
+                (size,) = FRAME.unpack(await self._reader.readexactly(FRAME.size))
+                head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
+                if (ended := self._take(attempt, orjson.loads(head), value)) is not None:
+                    return ended
+        except (asyncio.IncompleteReadError, ConnectionError):
+            return await self._died(attempt)
+        finally:
+            attempt.interrupt = attempt.announce = None
+            self._lease.follow(attempt.key, None)
+
+    def _take(self, attempt: Attempt, message: dict[str, Any], value: bytes) -> Ended | None:
+        state = attempt.context._state
+        if "report" in message:
+            if message["progress"] is not None or message["message"] is not None:
+                state.journal.progress(message["progress"], message["message"])
+            if message["log"] or message["dropped"]:
+                state.journal.extend(message["log"], message["dropped"])
+            if message["saves"]:
+                state.rest_on(message["reads"])
+                state.save_checkpoint(value).add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
+            elif message["waits"]:
+                state.journal.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
+        elif "output_dropped" in message:
+            item = Event(message["event"], value) if "event" in message else value
+            self._output.append(
+                attempt.key, item, message["output_dropped"], message.get("step", ""), message.get("begins", False)
+            )
+        elif "ended" in message:
+            state.cost, state.reads = dict(message["cost"]), dict(message["reads"])
+            if message["checkpoint_is_saved"]:
+                state.saved_checkpoint = None
+            result = value if message["ended"].get("status") == "completed" else None
+            return Ended(message["ended"], result, message["is_lost"], message["question"], message["trace"])
+        return None
+
+    def _saved(self, number: int, error: BaseException | None) -> None:
+        why = None if error is None else str(error)
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(lambda: self._send("saved", number=number, error=why))
+
+    def _interrupt(self, stop: Stop | None) -> None:
+        if stop is None:
+            self._send("note_over_budget")
+            return
+        self._send("stop", stop=stop.value)
+        if stop is not Stop.CANCEL and self._killing is None:
+            self._killing = self._loop.call_later(KILL_AFTER_S, self._kill)
+
+    def _kill(self) -> None:
+        """Kills the child and every process that the task function has started."""
+        if self._process is not None and self._process.returncode is None:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+
+    async def _died(self, attempt: Attempt) -> Ended:
+        assert self._process is not None
+        code = await self._process.wait()
+        if attempt.stop is Stop.TIMEOUT:
+            return Ended(
+                failure("timeout", "the attempt took longer than run_ms. Raise the task's run_ms timeout if it needs more time.")
+            )
+        if code >= 0:
+            return Ended(
+                failure(
+                    "process_died",
+                    f"the task function's process exited with code {code}. Check the agent's stderr for the cause, and return "
+                    "or raise instead of exiting.",
+                )
+            )
+        name = {number.value: number.name for number in signal.Signals}.get(-code, f"signal {-code}")
+        memory = ", which usually means that it ran out of memory" if name == "SIGKILL" else ""
+        return Ended(
+            failure(
+                "process_died",
+                f"the task function's process was killed by {name}{memory}. Check the agent's stderr and the system log for "
+                "the cause.",
+            )
+        )
+
+    async def close(self) -> None:
+        if self._killing is not None:
+            self._killing.cancel()
+        self._kill()
+        if self._writer is not None:
+            self._writer.close()
+        if self._process is not None:
+            await self._process.wait()

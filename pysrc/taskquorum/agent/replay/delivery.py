@@ -1,0 +1,193 @@
+"""Delivers the outcomes of steps and waits to the task function one at a time, in journal order.
+
+The first attempt and every replay use the same order, so a race between steps always has the same winner. The queue also lists
+when earlier attempts made or cancelled each call. A replay delays later outcomes until the function has made or cancelled the
+same call again.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from enum import IntEnum
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from taskquorum.agent.replay.call import Call, Preview
+from taskquorum.agent.replay.history import Entry, Group
+from taskquorum.agent.step_inputs.digests import BRANCH
+
+if TYPE_CHECKING:
+    from taskquorum.agent.replay.engine import Replay
+
+CALL_SLACK_S: Final = 10.0
+"""Seconds that a replay waits for the function to repeat a recorded call, in addition to the time that it originally took."""
+CANCEL_SLACK_S: Final = 1.0
+"""Seconds that a replay waits for a timeout to cancel a call again, in addition to the time that it originally took."""
+
+
+class Event(IntEnum):
+    """The kinds of events in the replay's queue. Events at the same journal position are processed in this order."""
+
+    OUTCOME = 0
+    PREVIEW = 1
+    CANCEL = 2
+    CALL = 3
+
+
+class Delivery:
+    """The delivery queue of one run of a task function, and the calls that have not been matched with a record yet."""
+
+    def __init__(self, replay: Replay) -> None:
+        self.is_holding = False
+        """True while the replay delays outcomes, because it is waiting for the function to repeat a call or a cancellation.
+
+        The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
+        """
+        self.unmatched: dict[Call, None] = {}
+        self._replay = replay
+        self._queue: list[tuple[int, Event, int, int, Entry]] = []
+        self._unmatched_by_group: defaultdict[Group, dict[Call, None]] = defaultdict(dict)
+        self._skipped: set[Entry] = set()
+        self._overdue: set[Entry] = set()
+        self._queued: set[Entry] = set()
+        self._serial = count()
+        self._previews: dict[int, Callable[[], None]] = {}
+
+    def expect(self, entry: Entry) -> None:
+        """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
+        if entry.cancelled_after is not None:
+            self._push(entry.cancelled_after, Event.CANCEL, entry)
+        if entry.kind and self._replay.history.is_ordered(entry):
+            self._push(entry.called_after, Event.CALL, entry)
+
+    def offer(self, entry: Entry) -> None:
+        """Queues a recorded outcome for delivery to the call that it was matched with."""
+        self._push(entry.order, Event.OUTCOME, entry)
+
+    def preview(self, entry: Entry, previews: Iterable[Preview], *, in_order: bool) -> None:
+        """Queues actions that run before the entry's outcome or cancellation. For an entry without an order, they run at once."""
+        last = entry.order - 1 if entry.cancelled_after is None else entry.cancelled_after
+        for position, action in previews:
+            if in_order:
+                self._previews[serial := next(self._serial)] = action
+                heapq.heappush(self._queue, (min(position, last), Event.PREVIEW, entry.number, serial, entry))
+            else:
+                action()
+
+    def _push(self, order: int, event: Event, entry: Entry) -> None:
+        heapq.heappush(self._queue, (order, event, entry.number, next(self._serial), entry))
+
+    def add_unmatched(self, call: Call) -> None:
+        if self._skipped and self._replay.match_loosely([call], self._skipped.__contains__):
+            return
+        self.unmatched[call] = self._unmatched_by_group[call.group][call] = None
+
+    def on_claimed(self, call: Call, entry: Entry | None) -> None:
+        self.discard(call)
+        if entry is None:
+            return
+        if entry in self._skipped and entry.cancelled_after is not None:
+            self._push(entry.cancelled_after, Event.CANCEL, entry)
+        if entry in self._queued and 0 < entry.order < self._replay.delivered:
+            self._replay.state.warn(
+                "order_changed",
+                "a semaphore has held back a recorded call, so the replay gets its outcome later than the first attempt did. If "
+                "the order matters, acquire the semaphore inside the step, or use a quota.",
+            )
+        if entry in self._overdue:
+            reason = "was called much later than in the recorded attempt, so outcomes may have arrived in a different order"
+            self._replay.state.doubt("replay_diverged", f"{call.title} {reason}. Move the I/O that precedes it into a step.")
+
+    def discard(self, call: Call) -> None:
+        if call in self.unmatched:
+            del self.unmatched[call], self._unmatched_by_group[call.group][call]
+
+    def advance(self, now: float) -> float | None:
+        """Processes queued events until the function has to react or wait.
+
+        Returns 0 if the function has something to react to, the number of seconds for which outcomes are held back, or None if
+        the queue is empty.
+        """
+        replay, self.is_holding = self._replay, False
+        while self._queue and replay.ending is None:
+            order, event, _, serial, entry = self._queue[0]
+            if event is Event.PREVIEW:
+                heapq.heappop(self._queue)
+                self._previews.pop(serial)()
+                return 0
+            call = replay.matcher.claims.get(entry.id)
+            if call is None:
+                if (hold_s := self._await_call(entry, now)) is not None:
+                    return hold_s
+            elif not call.is_over and event is Event.CANCEL and entry.cancelled_after == order:
+                if (hold_s := self._await_cancel(call, entry, now)) is not None:
+                    return hold_s
+            elif not call.is_over and event is Event.OUTCOME and entry.order == order and replay.is_deliverable(call, entry):
+                if entry.arrived_cluster_us and replay.waits.is_late(entry):
+                    waiting = {one for _, kind, _, _, one in self._queue if kind is Event.OUTCOME and one.arrived_cluster_us}
+                    replay.waits.put_timers_first(waiting)
+                    return float("inf")
+                heapq.heappop(self._queue)
+                if replay.deliver(call, entry):
+                    return 0
+                continue
+            heapq.heappop(self._queue)
+        return None
+
+    def _await_call(self, entry: Entry, now: float) -> float | None:
+        """Handles a recorded call that the replaying function has not made yet.
+
+        Returns None to skip the record, 0 if a waiting call was matched with it, or the number of seconds to wait for the call.
+        """
+        replay = self._replay
+        if entry in self._skipped or replay.history.entries.get(entry.id) is not entry:
+            return None
+        calls = self._unmatched_by_group.get(entry.group, {})
+        is_expected, branch = replay.matcher.is_expected(entry), entry.notes.get("branch", "")
+        # Keep the record for the coroutine that originally made the call, as long as that coroutine may still make it again.
+        is_reserved = bool(calls) and is_expected and replay.pace.has_branch(branch)
+        first_choice = (
+            (one for one in calls if one.branch == branch or one.inputs.get(BRANCH) == entry.origin) if is_reserved else calls
+        )
+        if replay.match_loosely(first_choice, lambda one: one is entry, only_one=True):
+            return 0
+        if is_expected and (hold_s := self._hold_s(entry, now, CALL_SLACK_S)) is not None:
+            return hold_s
+        if is_expected and (queued := replay.queueing()).paths:
+            if queued.is_shared and not queued.holds_one:
+                self.is_holding = True
+                return CANCEL_SLACK_S
+            self._queued.add(entry)  # To wait for this call could be a deadlock.
+        if is_reserved and replay.match_loosely(calls, lambda one: one is entry, only_one=True):
+            return 0
+        self._skipped.add(entry)
+        return None
+
+    def _await_cancel(self, call: Call, entry: Entry, now: float) -> float | None:
+        """Returns the seconds to wait for the function to cancel a call that an earlier attempt cancelled at this point.
+
+        If the function does not cancel it in time, the recorded cancellation is removed and None is returned.
+        """
+        if (hold_s := self._hold_s(entry, now, CANCEL_SLACK_S)) is not None:
+            return hold_s
+        self._replay.cancellations.reopen(call)
+        return None
+
+    def _hold_s(self, entry: Entry, now: float, slack_s: float) -> float | None:
+        replay = self._replay
+        outer = None if entry.parent is None else replay.matcher.claims.get(entry.parent)
+        if not replay.pending or (outer is not None and outer in replay.running and not outer.inner):
+            # Wait without a timeout. Either the function is not waiting for any outcome yet, or the enclosing step is still
+            # running and has not reached this call.
+            return float("inf")
+        if "woken" not in entry.notes and not replay.pace.may_move_by_itself():
+            return None
+        left_s: float = replay.moved_at + entry.notes.get("at_ms", 0) / 1000 + slack_s - now
+        if left_s <= 0:
+            replay.pace.ignore_background_branches()
+            self._overdue.add(entry)
+            return None
+        self.is_holding = True
+        return left_s

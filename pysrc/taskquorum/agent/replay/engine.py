@@ -1,0 +1,620 @@
+"""The replay engine, which matches a task function's durable calls with its journal.
+
+A call either claims a recorded entry or starts new work. After each outcome, the function runs until it is idle. New work starts
+only when no recorded outcome is left to deliver. Once the engine has decided to stop an attempt, nothing new starts, and the
+attempt finishes for that reason even if the function catches the exception. Everything here runs on the agent's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.replay.call import THREAD, Call, ModelWork, Outcome, Positions, Preview, Waiter, ambiguity, title_of
+from taskquorum.agent.replay.cancellations import Cancellations
+from taskquorum.agent.replay.delivery import Delivery
+from taskquorum.agent.replay.execution import Execution
+from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.replay.input_changes import InputChanges
+from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
+from taskquorum.agent.replay.pace import Pace
+from taskquorum.agent.replay.repeated_effects import RepeatedEffects
+from taskquorum.agent.replay.waits import Waits
+from taskquorum.agent.replay.watching import Watching
+from taskquorum.agent.runtime.branches import Turn
+from taskquorum.agent.runtime.callers import EngineFuture
+from taskquorum.agent.runtime.semaphores import Queueing, queueing
+from taskquorum.agent.step_errors.error_details import CUT
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt.state import AttemptState
+    from taskquorum.agent.steps.state_log import StateLog
+
+UNWINDING_S: Final = 1.0
+"""Maximum seconds for which the rest of the task function is paused while a cancelled step cleans up."""
+EXACT_NAMES_MAX: Final = 8
+_SEQUENCE: Final = attrgetter("sequence")
+
+
+class Replay:
+    """Coordinates the durable calls of one run of a task function."""
+
+    is_local = False
+    """True if the replay only checks a journal. It has no next attempt, and cannot read the cluster's keys."""
+    written_by: str | None = None
+    """The agent version that had recorded the last step when this run began."""
+    has_old_model_calls = False
+    """True once the function has received a model response that a release with fewer kinds of tool steps has recorded."""
+    loaded_bytes = 0
+    """The size of the results that the function has received from blobs."""
+    notes_lines = False
+    """Whether each call notes the line that has made it."""
+
+    def __init__(self, state: AttemptState) -> None:
+        self.state, self.loop = state, state.calls.loop
+        self.journal = Journal(state, self._on_entries)
+        self.journal.on_error = self._on_journal_error
+        self.ending: BaseException | None = None
+        """The reason why the attempt is stopping, or None while it continues."""
+        self.is_closed = False
+        """True once the task function has returned or raised."""
+        self.pending: dict[Call, None] = {}
+        self.running: dict[Call, None] = {}
+        """The steps and effects that have started and are not recorded yet."""
+        self.replayed_count = 0
+        self.began_at = self.moved_at = self.loop.time()
+        self.is_loaded = not state.assignment.get("has_steps")
+        self.dropped_call = ""
+        """The error message for a call that the function has discarded without awaiting it."""
+        self.call_dropped_after_error = ""
+        """The error message for a call that was never awaited, if an error in between may explain why. It is reported more
+        leniently.
+        """
+        self.execution, self.cancellations, self.pace = Execution(self), Cancellations(self), Pace(self, self._advance)
+        self.wake = self.pace.wake
+        self._loading: asyncio.Future[None] | None = None
+        self._sequence = self._holds = self._barriers = 0
+        self._follows_error = False
+        self._lossy_errors: list[str] = []
+        self.changes = InputChanges(state.branches, lambda code, message: state.caution(code, message))
+        self.watching = Watching(state.branches, lambda code, message: state.caution(code, message))
+        self.calls: list[Call] = []
+        self.begin()
+        state.branches.on_run = self.pace.on_branch_run
+
+    def begin(self) -> None:
+        """Resets the replay to start from the entries that are now in `history`."""
+        self.positions, self.delivery, self.waits = Positions(), Delivery(self), Waits(self)
+        self.matcher = Matcher(self.history, lambda: self.state.resumed_from, self.state.branches.origins, self.pace.has_branch)
+        self.repeats = RepeatedEffects(self.history, self.matcher)
+        for call in self.calls:
+            if call.is_over and call not in self.running:
+                call.release()
+        self.calls = []
+        self.logs: dict[str, StateLog] = {}
+        self.outcomes: list[Outcome] = []
+        self.delivered = 0
+        """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
+        self.recorded_until = self.history.last_number
+        self.is_caught_up = not self.history.entries
+        self._startable: dict[Call, None] = {}
+        entries = list(self.history.entries.values())
+        for entry in entries:
+            self.delivery.expect(entry)
+            self.waits.observe(entry)
+        self.state.branches.inlines_wait_for = not self.matcher.has_old_branches
+        visible = [one for one in entries if one.parent is None and not one.is_reopened]
+        newest = max((one.called_after for one in visible), default=0)
+        self._last_called = [one for one in visible if one.called_after == newest]
+        self._last_recorded = max((one.order for one in visible if one.kind in ("step", "effect", "sleep")), default=0)
+
+    @property
+    def history(self) -> History:
+        return self.journal.history
+
+    async def load(self) -> None:
+        """Reads the journal of earlier attempts, once."""
+        if self._loading is None:
+            self._loading = self.execution.spawn(self._load())
+        await asyncio.shield(self._loading)
+
+    async def _load(self) -> None:
+        await self.journal.load()
+        history, self.written_by = self.history, self.history.version
+        self.state.rest_on(history.reads)
+        self.begin()
+        self.is_loaded, self.began_at, self.moved_at = True, self.loop.time(), self.loop.time()
+        if "ordered_after" not in history.notes and any(not one.kind and not one.has_outcome for one in history.entries.values()):
+            self.journal.note(ordered_after=history.last_number)
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether an earlier attempt is known to have got further than the function is now. Thread-safe."""
+        if self.is_caught_up or not self.is_loaded:
+            return not self.is_loaded
+        matcher = self.matcher
+        if any(one.id in matcher.unclaimed and (not one.kind or matcher.is_expected(one)) for one in self._last_called):
+            return True
+        return self.delivered < self._last_recorded and bool(self.pending) and self.state.resumed_from is None
+
+    # ---- calls ----------------------------------------------------------------------------------
+
+    def register(self, calls: list[Call]) -> Waiter:
+        """Registers calls that the function has started to wait for, and matches them with their records."""
+        if self.dropped_call and sys.exc_info()[0] is None:
+            self.refuse("not_awaited", self.dropped_call)
+        if self.ending is None and not self.is_closed:
+            self.warn_about_lossy_errors()
+            if (owner := next(filter(self.matcher.was_given_away, calls), None)) is not None and self.require_equal_inputs(owner):
+                self.state.restart()
+        if self.ending is not None or self.is_closed:
+            calls[0].cut_off_outer_steps()
+            raise self.interruption()
+        waiter, self.moved_at = Waiter(calls, EngineFuture(loop=self.loop)), self.loop.time()
+        now_ms = self.wall_ms()
+        for call in calls:
+            call.waiter, call.called_after, call.sequence = waiter, self.delivered, self.next_sequence()
+            if call.is_resumed:
+                call.called_after = max(call.called_after, self.matcher.checkpoint_order)
+            call.follows_error = self._follows_error
+            call.extra_notes |= {"data_version": self.history.data_version, "start_ms": now_ms, **self.timing(call)}
+            self.pending[call] = None
+            self.calls.append(call)
+            if call.outer is not None:
+                call.outer.inner.add(call)
+            if (match := self.matcher.at_own_place(call)) is not None:
+                self._claim(call, match)
+        for call in calls:
+            if call.id is None and not self.waits.answer_from_old(call) and call.is_ordered:
+                self.delivery.add_unmatched(call)
+        if unordered := [call for call in calls if call.id is None and not call.is_ordered]:
+            self.match_loosely(unordered, lambda entry: True)
+            for call in unordered:
+                if call.id is None:
+                    self.delivery.add_unmatched(call)
+        self.wake()
+        return waiter
+
+    def require_equal_inputs(self, call: Call) -> bool:
+        """Notes that calls with this name may take only records whose digests are equal. Returns whether the note is new."""
+        names = self.history.notes.get("equal_inputs", ())
+        is_new = call.name not in names and len(names) < EXACT_NAMES_MAX
+        if is_new:
+            self.journal.note(equal_inputs=[*names, call.name])
+        return is_new
+
+    def warn_about_lossy_errors(self) -> None:
+        """Called when the function continues, which shows that it has handled the errors that it has received."""
+        while self._lossy_errors:
+            self.state.caution("error_not_recorded", self._lossy_errors.pop(0))
+
+    def next_sequence(self) -> int:
+        self._sequence += 1
+        return self._sequence
+
+    def wall_ms(self) -> int:
+        """Returns the time that is recorded for people to read. A replay does not depend on it."""
+        return time.time_ns() // 1_000_000
+
+    def timing(self, call: Call) -> dict[str, int]:
+        """Returns the timing data that is recorded with a call: the elapsed time, and whether a timer or I/O triggered the call.
+
+        A replay uses it to decide how long to wait for the same call.
+        """
+        return {"at_ms": round((self.loop.time() - self.began_at) * 1000), "woken": self.pace.is_woken and call.outer is None}
+
+    async def wait(self, waiter: Waiter) -> None:
+        """Waits until the waiter's future completes. If the function cancels the wait, the cancellation is recorded."""
+        while True:
+            try:
+                return await waiter.future
+            except asyncio.CancelledError:
+                waiter.future = EngineFuture(loop=self.loop)
+                if not self.cancellations.is_ignored(waiter) and await self.cancellations.cancel(waiter):
+                    raise
+
+    def match_loosely(self, calls: Iterable[Call], allowed: Callable[[Entry], bool], *, only_one: bool = False) -> bool:
+        """Finds records for calls that had no exact match, first by inputs alone and then by position alone.
+
+        Returns whether any call was matched.
+        """
+        found, left = False, []
+        for call in calls:
+            if (match := self.matcher.by_inputs(call, allowed)) is None:
+                left.append(call)
+                continue
+            self._claim(call, match)
+            if only_one:
+                return True
+            found = True
+        for call in left:
+            if (not self.state.strict_replay or "gist" in call.extra_notes) and self.matcher.misplaced(call):
+                # An earlier call was wrongly given this call's record. Restart the function, and match calls with this name only
+                # by their inputs. The restart is safe, because no new work has started yet.
+                self.journal.note(exact=[*self.history.notes.get("exact", ()), list(call.group)][-EXACT_NAMES_MAX:])
+                self.state.restart()
+                return True
+            if (match := self.matcher.by_position(call, allowed)) is not None:
+                self._claim(call, match)
+                if only_one:
+                    return True
+                found = True
+        return found
+
+    def _claim(self, call: Call, match: Match) -> None:
+        entry = match.entry
+        self.matcher.claim(call, entry)
+        self.delivery.on_claimed(call, entry)
+        if "start_ms" in entry.notes and not entry.is_reopened:
+            call.extra_notes["start_ms"] = entry.notes["start_ms"]
+        if entry.kind and (entry.has_outcome or entry.status != "open" or entry.id in self.matcher.enclosing):
+            call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
+        if match.doubt and call.has_match and call.kind == "effect":
+            self.refuse(
+                "step_changed",
+                f"{call.title} was already started with a different match= value, so it is not run again. Keep match= the "
+                "same in every attempt, or submit a new task.",
+            )
+        elif match.doubt:
+            self.state.doubt("step_changed", match.doubt)
+        elif match.is_by_gist:
+            if entry.has_outcome and not self.matcher.is_edited_by_deploy(call, entry):
+                self.state.caution(
+                    "input_changed",
+                    f"{call.title} got its recorded response, although its system prompt, model or settings are different now. "
+                    "If you have edited them, give each deploy its own agent version. If they identify the call, use ctx.scope.",
+                )
+        elif (entry.status != "open" or entry.id in self.matcher.enclosing) and (how := self.matcher.difference(call, entry)):
+            self.state.caution(
+                "input_changed",
+                f"{call.title} was matched with its record, although {how}. If the result depends on that, pass the value as "
+                "an argument of plain data. Otherwise pass match=.",
+            )
+        elif call.kind != "sleep" and self.matcher.has_other_site(call, entry):
+            self.state.caution("step_ambiguous", repeated_across_checkpoints(call))
+        if entry.has_outcome and self.matcher.is_guess(call):
+            self.state.caution("step_ambiguous", ambiguity(call))
+        if not self.waits.fits(call, entry):
+            self.refuse(
+                "step_changed",
+                f"an earlier attempt used the name of {call.title} for a different kind of call. Give this call another name.",
+            )
+        if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
+            self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
+        self._follow(call, entry)
+
+    def _previews(self, call: Call, entry: Entry) -> Iterator[Preview]:
+        function: object = call.work and call.work.function
+        if isinstance(function, ModelWork):
+            yield from function.previews(self.history.details.get(entry.notes.get("stream_key", ""), entry.result))
+        if "patch" in entry.notes and entry.cancelled_after is None:
+            yield entry.notes["patch"][1], lambda: self.watching.restore(call, entry, self.history)
+
+    def _follow(self, call: Call, entry: Entry) -> None:
+        """Advances a call according to the current state of its entry."""
+        if call.is_over or self.ending is not None or entry.cancelled_after is not None:
+            return
+        if entry.has_outcome or self.waits.is_old_and_over(entry):
+            self.waits.discard(call)
+            if call.is_ordered and self.history.is_ordered(entry) and not self.cancellations.is_inside_unwinding(call):
+                self.delivery.offer(entry)
+            elif "old_answer" in entry.notes:
+                self.deliver(call, entry)
+            else:
+                # Earlier releases took three event loop iterations to replay a step. Keep that delay, so that races have the same
+                # winner.
+                self._holds += 1
+                self.loop.call_soon(self.loop.call_soon, self._deliver_unordered, call, entry)
+        elif entry.status in ("sleeping", "called", "asked"):
+            call.is_started = True
+            self.waits.add(call)
+        elif not call.is_started and entry.id in self.matcher.enclosing:
+            self._start(call)  # Start the step now, because later outcomes may depend on the entries nested in it.
+        elif not call.is_started:
+            self._startable[call] = None
+
+    def _on_entries(self, entries: Sequence[Entry]) -> None:
+        if not self.is_loaded:
+            return
+        for entry in entries:
+            self.waits.observe(entry)
+            if (call := self.matcher.claims.get(entry.id)) is not None:
+                self._follow(call, entry)
+        self.wake()
+
+    def _on_journal_error(self, error: Exception) -> None:
+        if isinstance(error, TaskFailed) and error.code == "too_many_steps":
+            # The journal is full. Do not fail the attempt here, because the next step raises the same error where the task
+            # function can catch it.
+            return
+        self.end(error)
+
+    # ---- outcomes -------------------------------------------------------------------------------
+
+    def is_deliverable(self, call: Call, entry: Entry) -> bool:
+        if not entry.has_outcome or entry.cancelled_after is not None:
+            return False
+        # Cancelling a task also cancels its children. Hold back a child's "cancelled" error until the function has been notified
+        # of its own cancellation.
+        is_cancelled_child = call.kind == "child" and entry.error is not None and entry.error["code"] == "cancelled"
+        return not (is_cancelled_child and self.state.is_cancel_pending and entry.order > self._last_recorded)
+
+    def deliver(self, call: Call, entry: Entry) -> bool:
+        """Delivers the entry's outcome to the call. Returns whether this wakes the caller."""
+        if not call.task and ("patch" in entry.notes or "changed" in entry.notes):
+            if "patch" in entry.notes:
+                self.watching.restore(call, entry, self.history)
+            if "changed" in entry.notes:
+                self.changes.on_replayed(call, entry.notes, self.delivered)
+            if self.ending is not None:
+                return True
+        if not self.cancellations.is_inside_unwinding(call):
+            self.delivered = max(self.delivered, entry.order)
+        self.waits.on_delivered(call, entry)
+        self.replayed_count += entry.number <= self.recorded_until and not call.task
+        outcome = Outcome(call, self.next_sequence(), entry.order, entry.result, entry.error, entry.child_id)
+        if entry.error is not None:
+            self.outcomes.append(outcome)
+            self._complete_error(outcome, entry)
+        self._follows_error, self.pace.is_woken, self.state.has_done_io = entry.error is not None, False, False
+        return self._complete(call, outcome)
+
+    def _complete_error(self, outcome: Outcome, entry: Entry) -> None:
+        """Adds the details of a large error to the outcome, and prepares a warning if parts of the error were not stored."""
+        call, lost = outcome.call, entry.notes.get("lost")
+        if "error_key" in entry.notes and call.raised is None:
+            outcome.result = self.history.details.get(entry.notes["error_key"])
+            lost = lost or (CUT if outcome.result is None else None)
+        if lost:
+            self._lossy_errors.append(
+                f"a replay gets the error of {call.title} without {lost}. If the function depends on that, catch the error "
+                "inside the step and return the values that it needs."
+            )
+
+    def _deliver_unordered(self, call: Call, entry: Entry) -> None:
+        self._holds -= 1
+        if not call.is_over and self.ending is None:
+            self.deliver(call, entry)
+        self.wake()
+
+    def deliver_unrecorded(self, call: Call, error: BaseException) -> None:
+        """Raises an error in the caller without recording it. Used for errors that cannot be stored or must not be replayed."""
+        if isinstance(error, LeaseLost):
+            self.end(error)
+        elif not call.is_over:
+            self._complete(call, Outcome(call, self._sequence, 0, exception=error))
+            self.wake()
+
+    def _complete(self, call: Call, outcome: Outcome) -> bool:
+        waiter = call.waiter
+        assert waiter is not None
+        self.retire(call)
+        waiter.outcomes[call] = outcome
+        waiter.left -= 1
+        if waiter.left == 0 and not waiter.future.done():
+            turn = Turn(self.state.branches, self.loop) if self.state.branches.spawned else None
+            waiter.future.set_result(None)
+            if turn is not None:
+                turn.close()
+        return waiter.left == 0
+
+    def retire(self, call: Call) -> None:
+        call.is_over, call.values, self.moved_at = True, [], self.loop.time()
+        self.pace.activity += 1
+        self.pending.pop(call, None)
+        self._startable.pop(call, None)
+        self.delivery.discard(call)
+        self.waits.discard(call)
+        if call.outer is not None:
+            call.outer.inner.discard(call)
+
+    @contextlib.contextmanager
+    def holding_outcomes(self) -> Iterator[None]:
+        """Holds back further outcomes while the SDK does I/O to deliver the current one."""
+        self._holds += 1
+        try:
+            yield
+        finally:
+            self._holds -= 1
+            self.wake()
+
+    def write_first(self, wire: dict[str, object], result: bytes | None = None) -> None:
+        """Writes a record that must be durable before any new work starts."""
+        self._barriers += 1
+        self.journal.write(wire, result).add_done_callback(self._on_written_first)
+
+    def write_before_outcomes(self, wire: dict[str, object]) -> None:
+        """Writes a record that must be durable before the next outcome is delivered."""
+
+        def on_written(done: asyncio.Future[None]) -> None:
+            self._holds -= 1
+            if (error := done.exception()) is not None:
+                self.end(error)
+            self.wake()
+
+        self._holds += 1
+        self.journal.write(wire).add_done_callback(on_written)
+
+    def _on_written_first(self, done: asyncio.Future[None]) -> None:
+        self._barriers -= 1
+        if isinstance(error := done.exception(), Exception):
+            self._on_journal_error(error)
+        self.wake()
+
+    # ---- the next step --------------------------------------------------------------------------
+
+    def _advance(self) -> float | None:
+        """Delivers the next outcome, starts new work or suspends the task.
+
+        Returns 0 if the task function was woken, the seconds until this should be called again, or None if no timer is needed.
+        """
+        now = self.loop.time()
+        if self._holds:
+            return None
+        if self.cancellations.unwinding:
+            for call in [
+                one for one in (*self.delivery.unmatched, *self._startable) if self.cancellations.is_inside_unwinding(one)
+            ]:
+                self._start(call)
+            if any(step.inner for step in self.cancellations.unwinding):
+                return self.waits.rest(now)
+            if now < self.moved_at + UNWINDING_S:
+                return self.moved_at + UNWINDING_S - now
+        if (hold_s := self.delivery.advance(now)) is not None or self.ending is not None:
+            return hold_s
+        self.matcher.is_last_chance = True
+        has_matched = bool(self.matcher.unclaimed) and self.match_loosely(list(self.delivery.unmatched), lambda entry: True)
+        self.matcher.is_last_chance = False
+        if has_matched:
+            return 0
+        if self.state.is_cancel_pending and (self.pending or not self.is_replaying):
+            self.state.deliver_cancel()
+            return 0
+        if self._barriers:
+            return None
+        if self.delivery.unmatched or self._startable:
+            new = sorted((*self.delivery.unmatched, *self._startable), key=_SEQUENCE)
+            for call in () if self.is_caught_up else new:
+                self.matcher.note_superseded(call)
+            self.catch_up(new[0])
+            for call in new:
+                self._start(call)
+            self.moved_at = now
+        return None if self.ending is not None else self.waits.rest(now)
+
+    def queueing(self) -> Queueing:
+        return queueing(self.state.branches)
+
+    @property
+    def is_working(self) -> bool:
+        """Whether any step is running that is not just waiting for a nested call."""
+        return any(not call.inner for call in self.running)
+
+    # ---- new work -------------------------------------------------------------------------------
+
+    def catch_up(self, first: Call | None = None) -> None:
+        """Marks the replay as finished. `first` is the new call that is about to start, if there is one."""
+        if not self.is_caught_up:
+            left = self.matcher.unreached() if first is not None and self.state.saved_checkpoint is None else []
+            if left and all(map(self.matcher.is_ahead_of_resumption, left)):
+                return
+            if left and ((queued := self.queueing()).is_shared or left[0].notes.get("branch") in queued.paths):
+                return  # The recorded calls follow when their branches get the semaphore.
+            self.is_caught_up = True
+            if not self.state.is_interrupted and (first is None or first.branch != THREAD):
+                self.check_reached(first, with_threads=False)
+        self.state.note_caught_up()
+
+    def check_reached(self, first: Call | None, *, with_threads: bool) -> None:
+        left = self.matcher.unreached()
+        if not with_threads:
+            left = [entry for entry in left if entry.notes.get("branch") != THREAD and "in_thread" not in entry.notes]
+        if not left:
+            return
+        missed = title_of(left[0].kind, left[0].id.name, left[0].id.key)
+        entry = self.history.entries.get(first.id) if first and first.id else None
+        if first is not None and entry is not None and entry.is_reopened and entry.number <= self.recorded_until:
+            reason = f"{first.title} is about to run again after an error, but {missed} may have depended on that error"
+            self.state.doubt("replay_diverged", f"{reason}. Give the failing step retry=, or retry the task from that step.")
+            return
+        instead = "" if first is None else f" before starting {first.title}"
+        remedy = (
+            "Base decisions only on the task's data and on the results of steps, use ctx.timeout for timeouts, or retry "
+            "the task from that step."
+        )
+        self.state.doubt("replay_diverged", f"the replay did not reach the record of {missed}{instead}. {remedy}")
+
+    def create(self, call: Call) -> None:
+        doubt = self.matcher.create(call)
+        self.delivery.on_claimed(call, None)
+        if doubt:
+            self.state.doubt("step_changed", doubt)
+
+    def _start(self, call: Call) -> None:
+        self._startable.pop(call, None)
+        if call.id is None:
+            self.create(call)
+            call.may_repeat_effect |= self.repeats.may_repeat(call)
+            if call.may_repeat_effect and call.kind in ("effect", "child") and not self.repeats.can_verify(call):
+                self.state.caution(
+                    "effect_repeated",
+                    f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen "
+                    "only once, skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
+                )
+        if self.ending is None and not call.is_over:
+            call.is_started = True
+            if call.work is None:
+                self.waits.start(call)
+            else:
+                self.execution.start(call)
+
+    def on_step_ended(self, call: Call) -> None:
+        self.running.pop(call, None)
+        self.moved_at = self.loop.time()
+        if self.ending is not None or self.is_closed:
+            self.interrupt_callers()
+        self.wake()
+
+    # ---- the end of the attempt -----------------------------------------------------------------
+
+    def refuse(self, code: str, message: str) -> None:
+        self.end(TaskFailed(code, message, retryable=False))
+
+    def end(self, cause: BaseException) -> None:
+        """Stops the attempt with this cause. Running steps are allowed to finish and are recorded first, unless the attempt is
+        lost.
+        """
+        if self.ending is None:
+            self.ending = cause
+            for branch in self.state.branches.live:
+                branch.interrupt_gather(self.interruption())
+            self.interrupt_callers()
+
+    def interruption(self) -> BaseException:
+        """Returns the exception that unwinds the function. It does not derive from `Exception` unless the attempt is lost."""
+        if isinstance(self.ending, LeaseLost):
+            return self.ending
+        return Suspended(self.ending.question if isinstance(self.ending, Suspended) else {"await": {}})
+
+    def check_not_ending(self) -> None:
+        """Raises the exception that stops the attempt again, if the task function has caught it and carried on.
+
+        Such a function is missing the results of its interrupted calls, so it must not save a checkpoint or add child tasks.
+        Cleanup code that runs while the exception is still propagating is allowed to do both.
+        """
+        error = sys.exc_info()[1]
+        if self.ending is not None and (error is None or isinstance(error, Exception)):
+            raise self.interruption()
+
+    def interrupt_callers(self) -> None:
+        """Interrupts the code that is waiting for steps or other durable calls, because the attempt is stopping.
+
+        Top-level calls are interrupted only after the running steps have finished, because those steps may use connections that
+        the task function would close.
+        """
+        for call in list(self.running):
+            if call.task is not None and (call.work and call.work.is_block) == call.is_executing and not call.inner:
+                self.execution.stop_waiting(call)
+        waits_for_steps = bool(self.running) and not isinstance(self.ending, LeaseLost)
+        for call in list(self.pending):
+            if waits_for_steps and (call in self.running or call.outer is None):
+                continue
+            self.retire(call)
+            call.cut_off_outer_steps()
+            if call.waiter is not None and not call.waiter.future.done():
+                call.waiter.future.set_exception(self.interruption())
+
+    def cancel_waits(self) -> None:
+        """Raises Cancelled in the pending calls that would otherwise suspend a task that is being cancelled."""
+        for call in [one for one in self.pending if one.work is None or not one.is_started or one.is_held_back]:
+            if not call.is_time_limit:
+                self.deliver_unrecorded(call, Cancelled(f"task {self.state.key[0]} was cancelled"))
+                if call.is_held_back:
+                    self.execution.stop_waiting(call)

@@ -1,0 +1,516 @@
+"""Decides which recorded entry belongs to a call. Records are matched by arguments first, and by position as a fallback.
+
+This module does no I/O. If it cannot decide whether a difference is harmless, it returns the record that earlier releases would
+have used, together with a warning message (a "doubt").
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Callable, Container, Iterator, Mapping
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from taskquorum.agent.replay.call import THREAD, Call
+from taskquorum.agent.replay.history import Entry, Group, History, StepId
+from taskquorum.agent.step_inputs.digests import ANY, BRANCH, differing, shown
+from taskquorum.agent.step_inputs.fingerprint import Stable
+
+
+class Match(NamedTuple):
+    entry: Entry
+    doubt: str = ""
+    """A message that explains why the record may be the wrong one and how to fix that. Empty if the match is certain."""
+    is_by_gist: bool = False
+
+
+class Matcher:
+    """Holds the entries of earlier attempts, and tracks which calls of this attempt have claimed them."""
+
+    def __init__(
+        self, history: History, checkpoint: Callable[[], str | None], origins: Container[str], is_live: Callable[[str], bool]
+    ) -> None:
+        """`checkpoint` returns the digest of the checkpoint from which the function has resumed, or None. `origins` holds the
+        `Lineage.origin` of every branch that has started, and `is_live` returns whether the branch with a name is running.
+        """
+        self._origins, self._is_live = origins, is_live
+        self.has_old_branches = False
+        """True if branch names come from a release in which `asyncio.wait_for` on Python 3.11 started a branch."""
+        self._by_stable: dict[tuple[Group, str], dict[str, Stable]] = {}
+        """The recorded fingerprints that have each stable digest."""
+        self._by_gist: defaultdict[tuple[Group, str], set[str | None]] = defaultdict(set)
+        self.is_last_chance = False
+        """True when the replay has stopped waiting for calls. A record is then no longer kept for another branch."""
+        self.claims: dict[StepId, Call] = {}
+        self.unclaimed: dict[StepId, Entry] = {}
+        self.enclosing: set[StepId | None] = set()
+        """The ids of the steps that contain nested entries."""
+        self._history, self._resumed_from = history, checkpoint
+        self._index: defaultdict[tuple[Any, ...], list[Entry]] = defaultdict(list)
+        self._branches: defaultdict[Group, set[str]] = defaultdict(set)
+        self._checkpoints: defaultdict[tuple[Any, ...], set[str | None]] = defaultdict(set)
+        self._first_call_after: dict[str | None, int] = {}
+        self._skipping: set[str] = set()
+        """The coroutines that have resumed from the checkpoint, and so will not repeat the calls that were recorded before it."""
+        self._taken_from_before: set[tuple[Group, str | None]] = set()
+        self._spoken_for: set[Any] = set()
+        """The records at the places of waiting calls, and the inputs of waiting calls that go by their digests."""
+        self._taken_despite: dict[tuple[Any, ...], bool] = {}
+        """The inputs of the records that were given to calls with other inputs, and whether they had an outcome."""
+        self._has_joined = self._repeats_rounds = False
+        self._superseded_from: int | None = None
+        self._next_n: dict[Group, int] = {}
+        for entry in sorted(history.entries.values(), key=lambda one: one.id.n):
+            self.add(entry)
+
+    def add(self, entry: Entry) -> None:
+        self.unclaimed[entry.id] = entry
+        if not entry.kind:
+            return
+        self.enclosing.add(entry.parent)
+        group, notes = entry.group, entry.notes
+        branch, fingerprint, checkpoint = notes.get("branch", ""), notes.get("fingerprint"), notes.get("checkpoint")
+        for key in (
+            ("turn", group, branch, notes.get("turn", 0)),
+            ("position", group, notes.get("position", 0)),
+            ("offset", group, checkpoint, notes.get("offset", 0)),
+            ("fingerprint", group, fingerprint),
+            _by_inputs(group, fingerprint, notes.get("inputs", {})),
+            *([("site", group, notes["site"])] if "site" in notes else ()),
+            *((flag, group, fingerprint) for flag in ("timed", "ambiguous", "woken") if flag in notes),
+        ):
+            if entry not in self._index[key][-1:]:
+                self._index[key].append(entry)
+        if fingerprint is not None:
+            stable = Stable(*notes.get("stable", [fingerprint]))
+            self._by_stable.setdefault((group, stable.digest), {})[fingerprint] = stable
+        if "gist" in notes:
+            self._by_gist[group, notes["gist"]].add(fingerprint)
+        self._branches[group].add(branch)
+        self.has_old_branches |= branch not in ("", THREAD) and "inline" not in notes
+        self._checkpoints[group,].add(checkpoint)
+        self._checkpoints[group, fingerprint].add(checkpoint)
+        self._first_call_after[checkpoint] = min(entry.called_after, self._first_call_after.get(checkpoint, entry.called_after))
+
+    # ---- finding a call's record ----------------------------------------------------------------
+
+    def recorded_fingerprint(self, group: Group, fingerprint: str, stable: Stable | None) -> str:
+        """Returns the fingerprint that the same inputs had before an upgrade, or else `fingerprint` itself."""
+        if not self._by_stable or self._index.get(("fingerprint", group, fingerprint)):
+            return fingerprint
+        stable = stable or Stable(fingerprint)
+        found = list(self._by_stable.get((group, stable.digest), {}).items())
+        return next((recorded for recorded, other in found if stable.fits(other)), fingerprint)
+
+    def at_own_place(self, call: Call) -> Match | None:
+        """Returns the record that has both the same inputs and the same position as the call, or None if there is none."""
+        self._branches[call.group].add(call.branch)
+        if not self.unclaimed and call.outer is None:
+            return None
+        old = self.unclaimed.get(StepId(call.name, call.key, call.position))
+        if old is not None and not old.kind:
+            return Match(old)
+        own, may_move = self._own(call), self._goes_by_digests(call)
+        if (entry := next((one for one in own if not (may_move and differing(call.inputs, one.notes))), None)) is not None:
+            return self._equal(call, entry)
+        # A record with other digests is taken later, when the other branches have had the chance to claim it.
+        self._spoken_for.update(own[:1], [_key_of(call)] if may_move else ())
+        return None
+
+    def _own(self, call: Call) -> list[Entry]:
+        by_turn = self._free(call, "turn", call.group, call.branch, call.turn)
+        by_position = self._free(call, "position", call.group, call.position) if self.has_old_branches else []
+        candidates = [*(one for one in by_position if one not in by_turn and self._is_in_journal_order(one, call)), *by_turn]
+        if call.is_resumed:
+            by_offset = [one for one in self._free(call, "offset", call.group, call.checkpoint, call.offset) if _in(one, call)]
+            earlier = [one for one in by_turn if self.is_before_checkpoint(one)]
+            candidates = [*by_offset, *earlier] if call.kind == "sleep" else [*earlier, *by_offset]
+        return [entry for entry in candidates if self._has_inputs(entry, call)]
+
+    def _is_in_journal_order(self, entry: Entry, call: Call) -> bool:
+        """Returns whether a record from an earlier release belongs to the call, although their branches or turns differ.
+
+        In such records, the branch of a call inside `asyncio.wait_for` depends on the Python version.
+        """
+        if (
+            call.is_timed
+            or call.is_resumed
+            or "unordered" in entry.notes
+            or ("woken", call.group, call.fingerprint) in self._index
+        ):
+            return False
+        return entry.called_after == call.called_after and (_in(entry, call) or not self._is_live(entry.notes.get("branch", "")))
+
+    def by_inputs(self, call: Call, allowed: Callable[[Entry], bool]) -> Match | None:
+        """Returns a record with the call's inputs at a different position, for example after a deploy has reordered a list."""
+        exact = self._goes_by_digests(call) and bool(self._free(call, *_key_of(call)))
+        found = self._free(call, "fingerprint", call.group, call.fingerprint) if call.fingerprint is not None or exact else []
+        if exact:
+            found = [entry for entry in found if not differing(call.inputs, entry.notes)]
+        elif self._spoken_for:
+            own = [entry for entry in self._own(call) if entry in self._spoken_for][:1]
+            found = own or [entry for entry in found if entry not in self._spoken_for]
+        found = [entry for entry in found if allowed(entry)]
+        if call.kind == "sleep":
+            found = [entry for entry in found if not self._is_stale(entry)]
+        if not found:
+            return None
+        entry = next((one for one in found if _in(one, call)), found[0])
+        twins = self._index["fingerprint", call.group, call.fingerprint]
+        if call.kind == "question" and not exact and not _in(entry, call) and len({one.notes.get("branch") for one in twins}) > 1:
+            if entry.notes.get("position", 0) != call.position:
+                return None
+            return Match(
+                entry,
+                f"{call.title} is asked with the same prompt in several branches, so a replay may mix up the answers. Give "
+                "each branch its own key=.",
+            )
+        return self._equal(call, entry)
+
+    def by_position(self, call: Call, allowed: Callable[[Entry], bool]) -> Match | None:
+        """Returns the record at the call's position even if its inputs differ, because they may differ only in a timestamp or
+        UUID.
+        """
+        if (
+            call.fingerprint is not None
+            and call.kind != "sleep"
+            and self._free(call, "fingerprint", call.group, call.fingerprint)
+        ):
+            return None
+        if list(call.group) in self._history.notes.get("exact", ()) or (
+            BRANCH in call.inputs and self._free(call, *_key_of(call))
+        ):
+            return None
+        for entry in self._at_place(call):
+            if allowed(entry) and not self._is_stale(entry) and (match := self._changed(call, entry)) is not None:
+                return match
+        return None
+
+    def misplaced(self, call: Call) -> bool:
+        """Returns whether this call's record was wrongly given to an earlier call that only had the same position.
+
+        That happens when a new version of the code inserts a call.
+        """
+        if call.fingerprint is None or call.kind == "sleep" or list(call.group) in self._history.notes.get("exact", ()):
+            return False
+        for entry in self._index.get(("fingerprint", call.group, call.fingerprint), ()):
+            claimant = self.claims.get(entry.id)
+            if claimant is not None and claimant.fingerprint not in (None, call.fingerprint) and entry.has_outcome:
+                return True
+        return False
+
+    def _goes_by_digests(self, call: Call) -> bool:
+        """Returns whether a record with equal digests is a better choice than the record at the call's place.
+
+        A step whose order is reproducible keeps its place, because its inputs may differ harmlessly, as with servers that are
+        used in turn. An effect does not, because it would otherwise happen twice.
+        """
+        has_no_order = call.is_timed or BRANCH in call.inputs or ("timed", call.group, call.fingerprint) in self._index
+        return bool(call.inputs) and (has_no_order or call.kind == "effect" or self._needs_equal_inputs(call))
+
+    def _needs_equal_inputs(self, call: Call) -> bool:
+        return call.name in self._history.notes.get("equal_inputs", ())
+
+    def was_given_away(self, call: Call) -> bool:
+        """Returns whether the only record with this call's digests was given to an earlier call whose digests differ."""
+        had_outcome = self._taken_despite.get(_key_of(call)) if self._taken_despite else None
+        call.may_repeat_effect |= had_outcome is False
+        return bool(had_outcome) and self._goes_by_digests(call) and not self._free(call, *_key_of(call))
+
+    def difference(self, call: Call, entry: Entry) -> str:
+        """Describes how a call differs from a record with its fingerprint. Returns an empty string if no warning is needed."""
+        twins, function = self._index.get(("fingerprint", call.group, call.fingerprint), ()), call.work and call.work.function
+        names = differing(call.inputs, entry.notes)
+        # A coroutine's arguments matter only if a sibling has made the same call.
+        if names := [name for name in names if name != BRANCH or any(not _in(one, call) and one is not entry for one in twins)]:
+            return f"{shown(names, function)} is different now"
+        has_other_data, before = self._has_other_data(entry), entry.notes.get("traits", {})
+        if has_other_data and (partial := call.traits.get("partial") or before.get("partial")):
+            return f"the task's data has changed and {shown([partial], function)} cannot be compared"
+        changed = {name for name, mark in call.traits.items() if before.get(name, mark) != mark}
+        # A deploy may rename a function, so its name counts only if the data or the code chooses among several.
+        if "function" in changed and (has_other_data or len({one.notes.get("traits", {}).get("function") for one in twins}) > 1):
+            return "it calls another function now"
+        if "order" in changed and entry.result.startswith(b"["):
+            return "a set or dictionary among its inputs has another order now"
+        own, recorded = (set(traits.get("defaults", "").split()) for traits in (call.traits, before))
+        return "" if own <= recorded or recorded <= own else "a default value in one of its inputs is different now"
+
+    def is_edited_by_deploy(self, call: Call, entry: Entry) -> bool:
+        """Returns whether another version recorded a model call, and no call with other settings had the same conversation."""
+        is_unique = len(self._by_gist[entry.group, entry.notes["gist"]]) == 1
+        return is_unique and entry.notes.get("version", "") != call.extra_notes["version"]
+
+    def has_other_site(self, call: Call, entry: Entry) -> bool:
+        """Returns whether a record from before the checkpoint was made by another line, which the function may now skip."""
+        return call.site is not None and entry.notes.get("site", call.site) != call.site and self.is_before_checkpoint(entry)
+
+    def has_checkpoint(self, digest: str) -> bool:
+        return digest in self._first_call_after
+
+    def spans_checkpoints(self, group: Group) -> bool:
+        return len(self._checkpoints[group,]) > 1
+
+    def is_guess(self, call: Call) -> bool:
+        """Returns whether an earlier attempt made this call from several branches without a fixed order."""
+        return ("ambiguous", call.group, call.fingerprint) in self._index
+
+    def _free(self, call: Call, *key: Any) -> list[Entry]:
+        return [entry for entry in self._index.get(key, ()) if entry.id in self.unclaimed and not self._is_skipped(entry, call)]
+
+    def _is_skipped(self, entry: Entry, call: Call) -> bool:
+        """Returns whether the entry belongs to another call, or to a loop iteration that the resumed function has skipped."""
+        if (
+            BRANCH in call.inputs
+            and entry.origin != call.inputs[BRANCH]
+            and entry.origin in self._origins
+            and not self.is_last_chance
+        ):
+            return True  # The record belongs to a sibling that has started in another order.
+        is_exact = self._needs_equal_inputs(call) or (call.kind == "step" and self._has_other_data(entry))
+        if self._spoken_for and not is_exact:
+            is_exact = _by_inputs(entry.group, call.fingerprint, entry.notes.get("inputs", {})) in self._spoken_for
+        if is_exact and entry.notes.get("fingerprint") == call.fingerprint and differing(call.inputs, entry.notes):
+            return True
+        if not self.is_before_checkpoint(entry) or _is_same_effect(entry, call):
+            return False
+        if "in_loop" in entry.notes and not call.is_in_loop:
+            return True
+        if call.kind == "sleep":  # Sleeping again is less harmful than skipping a sleep.
+            return bool(self._skipping) or ("in_loop" in entry.notes and not self._repeats_rounds)
+        return call.branch in self._skipping and call.outer is None
+
+    def _has_inputs(self, entry: Entry, call: Call) -> bool:
+        recorded = entry.notes.get("fingerprint")
+        # Match a sleep regardless of its duration, which is often computed from the current time or with jitter. A sleep has no
+        # result that could be wrong.
+        if call.kind == "sleep":
+            return not self._is_stale(entry)
+        return recorded == call.fingerprint or call.fingerprint is None or (recorded is None and not call.has_match)
+
+    def _at_place(self, call: Call) -> Iterator[Entry]:
+        if call.branch == THREAD and not call.is_keyed and len(self._index.get(("position", call.group, 1), ())) > 0:
+            return  # Do not match by position, because calls from several threads get their positions in arbitrary order.
+        is_shared = len(self._branches[call.group]) > 1 and len(self._index.get(("position", call.group, 1), ())) > 0
+        by_turn = self._free(call, "turn", call.group, call.branch, call.turn)
+        if call.is_resumed:
+            by_offset = self._free(call, "offset", call.group, call.checkpoint, call.offset)
+            yield from (one for one in by_offset if call.kind != "question" or not is_shared or _in(one, call))
+            yield from (one for one in by_turn if self.is_before_checkpoint(one))
+            yield from (one for one in self._free(call, "site", call.group, call.site) if _is_same_effect(one, call))
+            return
+        yield from (entry for entry in by_turn if "resumed" not in entry.notes)
+        # Do not match a question by position alone if several coroutines ask it, or one could get another's answer.
+        if call.kind != "question" or not is_shared:
+            yield from (one for one in self._free(call, "position", call.group, call.position) if "resumed" not in one.notes)
+
+    def _equal(self, call: Call, entry: Entry) -> Match:
+        """Matches a call with a record that has the same inputs.
+
+        The match carries a warning if the task's data has changed since, or if a loop that resumed from a checkpoint makes the
+        same call in every iteration.
+        """
+        if call.kind == "sleep" or not entry.has_outcome:
+            return Match(entry)
+        if self.is_before_checkpoint(entry):
+            is_only_round = (
+                call.is_in_loop and call.checkpoint == self._resumed_from() and len(self._checkpoints[call.group,]) == 1
+            )
+            if is_only_round or len(self._checkpoints[call.group, entry.notes.get("fingerprint")]) > 1:
+                return Match(entry, repeated_across_checkpoints(call))
+        has_data = any(map(_is_data, call.left_out))
+        if self._has_other_data(entry) and not call.has_match and (call.kind == "question" or has_data):
+            doubt = f"{call.title} was recorded before the task's data changed, and may depend on that data"
+            return Match(
+                entry, f"{doubt}. Pass the values that it depends on as arguments or as match=, or retry the task from that step."
+            )
+        return Match(entry)
+
+    def _changed(self, call: Call, entry: Entry) -> Match | None:
+        """Decides whether a call uses a record whose inputs differ. Returns None if the call should run again instead."""
+        has_nothing = entry.status == "open" and entry.id not in self.enclosing
+        if call.kind == "sleep" or has_nothing or self._has_inputs(entry, call):
+            return Match(entry)
+        if self.is_before_checkpoint(entry) and not _is_same_effect(entry, call):
+            # A record from before the checkpoint usually belongs to a loop iteration that is now skipped, so the call must run.
+            # The exception is a call outside the loop whose inputs differ only in timestamps or UUIDs. It reuses the record.
+            is_loop = call.is_in_loop or self.spans_checkpoints(call.group)
+            if is_loop or call.shape is None or call.shape != entry.notes.get("shape"):
+                return None
+        if call.kind != "effect" and (call.has_match or self._has_other_data(entry)):
+            return None
+        if "gist" in entry.notes and entry.notes["gist"] == call.extra_notes.get("gist"):
+            return Match(entry, is_by_gist=True)
+        if call.kind == "question":
+            return Match(
+                entry,
+                f"the prompt of {call.title} has changed since it was asked. Keep the prompt the same in every attempt, or "
+                "pass match=.",
+            )
+        return Match(entry, _other_arguments(call, entry))
+
+    # ---- claims ---------------------------------------------------------------------------------
+
+    def claim(self, call: Call, entry: Entry) -> None:
+        call.id, self.claims[entry.id] = entry.id, call
+        self.unclaimed.pop(entry.id, None)
+        if entry.status != "open" and entry.notes.get("fingerprint") == call.fingerprint and differing(call.inputs, entry.notes):
+            self._taken_despite[_by_inputs(entry.group, call.fingerprint, entry.notes["inputs"])] = entry.has_outcome
+        self._has_joined |= "saved" in entry.notes and not self.is_before_checkpoint(entry)
+        if self.is_before_checkpoint(entry):
+            self._taken_from_before.add((call.group, call.fingerprint))
+            self._repeats_rounds |= "in_loop" in entry.notes
+        elif call.is_resumed and call.kind != "sleep" and call.outer is None:
+            self._skipping.add(call.branch)
+        self.note_superseded(call)
+
+    def create(self, call: Call) -> str:
+        """Assigns a new id to a call that has no record. Returns a warning message if the replay may be wrong, or an empty
+        string.
+        """
+        step = StepId(call.name, call.key, n := call.position)
+        if self._is_used(step):
+            n = max(n, self._next_n.get(call.group, 0))
+            while self._is_used(step := StepId(call.name, call.key, n)):
+                n += 1
+            self._next_n[call.group] = n
+        call.id = step
+        self.claims[call.id] = call
+        self.note_superseded(call)
+        if not call.is_resumed or call.outer is not None or call.kind == "sleep":
+            return ""
+        self._skipping.add(call.branch)
+        return repeated_across_checkpoints(call) if (call.group, call.fingerprint) in self._taken_from_before else ""
+
+    def release_inside(self, step: Call) -> list[Entry]:
+        """Releases the claims on the entries nested in a step that is about to be retried, and returns those entries."""
+        released = []
+        for identity, call in list(self.claims.items()):
+            if call.is_inside(step):
+                del self.claims[identity]
+                if (entry := self._history.entries.get(identity)) is not None:
+                    self.add(entry)
+                    released.append(entry)
+        return released
+
+    def identity_of(self, step: Call) -> str:
+        """Returns `Context.step_identity`. A step that continues an entry with nested records keeps the inputs of that entry."""
+        entry = self._history.entries.get(step.id) if step.id is not None and step.id in self.enclosing else None
+        fingerprint = step.fingerprint if entry is None else entry.notes.get("fingerprint")
+        return blake2b(ascii((step.group, fingerprint, step.twins)).encode(), digest_size=16).hexdigest()
+
+    def _is_used(self, identity: StepId) -> bool:
+        return identity in self.claims or identity in self._history.entries
+
+    def note_superseded(self, call: Call) -> None:
+        """If the call's `match=` value has changed, stops expecting the replay to repeat its old record or any later record."""
+        if call.has_match or list(call.group) in self._history.notes.get("exact", ()):
+            for entry in self._index.get(("turn", call.group, call.branch, call.turn), ()):
+                if entry.id in self.unclaimed and not self._has_inputs(entry, call):
+                    earlier = self._superseded_from
+                    self._superseded_from = entry.called_after if earlier is None else min(earlier, entry.called_after)
+
+    # ---- records that no call has claimed -------------------------------------------------------
+
+    def is_before_checkpoint(self, entry: Entry) -> bool:
+        """Whether the entry was recorded before the checkpoint from which the function resumed, and so may be skipped."""
+        resumed_from = self._resumed_from()
+        if resumed_from is None or not entry.kind or entry.parent is not None or entry.notes.get("checkpoint") == resumed_from:
+            return False
+        return entry.called_after <= self._first_call_after.get(resumed_from, entry.called_after)
+
+    @functools.cached_property
+    def checkpoint_order(self) -> int:
+        """The journal position of the last outcome before the checkpoint that the function has resumed from.
+
+        New calls are ordered after this position, even though the resumed function never received that outcome.
+        """
+        earlier = [entry for entry in self._history.entries.values() if self.is_before_checkpoint(entry)]
+        return max((entry.called_after for entry in earlier), default=0)
+
+    def is_hidden(self, entry: Entry) -> bool:
+        """Whether the entry lies inside a step whose function may not run again."""
+        while entry.parent is not None and (outer := self._history.entries.get(entry.parent)) is not None:
+            if outer.has_outcome or outer.cancelled_after is not None:
+                return True
+            if outer.id in self.claims and self.claims[outer.id].is_in_doubt:
+                return True
+            if outer.id in self.unclaimed and not self.is_expected(outer):
+                return True
+            entry = outer
+        return False
+
+    def is_expected(self, entry: Entry) -> bool:
+        """Returns whether a function that takes the same path as before must make the call for this entry."""
+        if "optional" in entry.notes:
+            return False
+        if not entry.kind or entry.is_reopened or self._has_other_data(entry) or self._is_stale(entry):
+            return False
+        if self._superseded_from is not None and entry.called_after >= self._superseded_from:
+            return False
+        return not (self.is_before_checkpoint(entry) or self.is_hidden(entry))
+
+    def unreached(self) -> list[Entry]:
+        """Returns the recorded entries that this attempt should have reached but has not."""
+        left = [entry for entry in self.unclaimed.values() if entry.kind != "sleep" and self.is_expected(entry)]
+        return sorted(left, key=lambda entry: (entry.called_after, entry.number))
+
+    def is_ahead_of_resumption(self, entry: Entry) -> bool:
+        """Returns whether the entry was recorded after a checkpoint was saved, and the replay has not reached that point yet.
+
+        Until it does, the function may make calls that have no record, such as a setup step that `forget_steps` has deleted. Such
+        calls do not mean that the replay has diverged.
+        """
+        return "saved" in entry.notes and not self._has_joined
+
+    def _has_other_data(self, entry: Entry) -> bool:
+        return bool(entry.notes.get("data_version", 0) != self._history.data_version)
+
+    def _is_stale(self, entry: Entry) -> bool:
+        """Returns whether the entry is outdated, because it followed from the error of a step that now runs again."""
+        stale = self._history.notes.get("stale")
+        return stale is not None and entry.number <= stale["until_number"] and entry.called_after in stale["called_after"]
+
+
+def _is_same_effect(entry: Entry, call: Call) -> bool:
+    return call.kind == "effect" and call.site is not None and call.site == entry.notes.get("site")
+
+
+def _other_arguments(call: Call, entry: Entry) -> str:
+    names = [name for name in differing(call.inputs, {"inputs": entry.notes.get("inputs")}) if name != BRANCH]
+    unknown = [name for name, digest in call.inputs.items() if digest == ANY]
+    function, which = call.work and call.work.function, ""
+    if names or unknown:
+        which = f": {shown(names, function)}" if names else f": probably {shown(unknown, function)}"
+    return (
+        f"{call.title} was called with different arguments than in the recorded attempt{which}. Take values that vary from "
+        "ctx.now(), ctx.uuid() or a step's result, sort values that come from a set, or pass a value that identifies the call "
+        "as match=. If a deploy has changed the call, give your agents a version."
+    )
+
+
+def _by_inputs(group: Group, fingerprint: str | None, inputs: Mapping[str, str]) -> tuple[Any, ...]:
+    return "inputs", group, fingerprint, frozenset(inputs.items())
+
+
+def _key_of(call: Call) -> tuple[Any, ...]:
+    return _by_inputs(call.group, call.fingerprint, call.inputs)
+
+
+def _in(entry: Entry, call: Call) -> bool:
+    """Whether the entry was recorded in the call's branch."""
+    return bool(entry.notes.get("branch", "") == call.branch)
+
+
+def _is_data(value: Any) -> bool:
+    kind = type(value)
+    return kind is dict or hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_fields")
+
+
+def repeated_across_checkpoints(call: Call) -> str:
+    return (
+        f"{call.title} is called with the same inputs before and after a checkpoint, so a replay cannot tell which "
+        "iteration a record belongs to. Pass the iteration number as key= or to ctx.scope, or save the checkpoint with "
+        "forget_steps=True."
+    )

@@ -1,0 +1,122 @@
+"""Reserves quota and budget for the steps of one attempt, and waits until there is room."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from taskquorum.agent.replay.call import Call, ElasticEstimate, Work
+from taskquorum.agent.replay.journal import Journal
+
+ROOM_WAIT_MS, LOAN_WAIT_MS = 5_000, 200
+"""How long one request waits on the server for quota capacity, in milliseconds.
+
+A nested step uses the shorter time, so that it notices soon when it can borrow the capacity that its enclosing step holds.
+"""
+SIBLING_CHECK_S: Final = 0.1
+"""Seconds between checks of whether the steps that hold the budget have begun to wait for steps of their own."""
+PATIENCE_S = 2.0
+"""Seconds for which a model call waits for reservations whose holders may be waiting for it. It then takes what is free."""
+EVERYTHING: Final = 1 << 52
+POLL_S, POLLS_MAX = 0.2, 600
+"""How often a step asks for budget before it suspends the task, if the suspension would do harm."""
+
+
+class Reservations:
+    """Tracks which steps hold a part of the budget, so that a step can wait for them without suspending the task."""
+
+    def __init__(self, journal: Journal, check_held: Callable[[], None]) -> None:
+        self._journal, self._check_held = journal, check_held
+        self._holders: dict[Call, Mapping[str, int]] = {}
+        """The steps that hold a reservation or are requesting one."""
+        self._released = asyncio.Event()
+        self._queue = asyncio.Lock()
+
+    @property
+    def has_elastic_holder(self) -> bool:
+        """Whether a model call holds a reservation, most of which it will probably release."""
+        calls = list(self._holders)
+        return any(one.work and isinstance(one.work.estimate, ElasticEstimate) and not one.inner for one in calls)
+
+    def release(self, call: Call) -> None:
+        if self._holders.pop(call, None) is not None:
+            released, self._released = self._released, asyncio.Event()
+            released.set()
+
+    async def take(
+        self, call: Call, work: Work, round_: int, loan: contextlib.AsyncExitStack, *, polls: bool
+    ) -> Mapping[str, Any]:
+        """Waits until the step may run, or until only other tasks can make room in the budget. Returns the last response.
+
+        If an enclosing step holds capacity in the same quota, one nested step at a time can borrow that capacity.
+        """
+        assert call.id is not None
+        lender, polls_left, is_queued = call.outer, POLLS_MAX * polls, False
+        while lender is not None and not (work.quota and lender.work and lender.work.quota == work.quota):
+            lender = lender.outer
+        body = {**call.id.to_wire(), "round": round_} | ({} if work.quota is None else {"quota": work.quota})
+        clock = asyncio.get_running_loop().time
+        patient_until = clock() + PATIENCE_S
+        async with contextlib.AsyncExitStack() as place_in_queue:
+            while True:
+                released = self._released
+                await self._journal.flush_abandoned()
+                self._check_held()
+                if lender is not None and not lender.lends_place:
+                    lender.lends_place, body["borrows"] = True, True
+                    loan.callback(setattr, lender, "lends_place", False)
+                    lender = None
+                working = self._working(call)
+                takes_rest = (polls or working) and clock() > patient_until and not self.has_elastic_holder
+                response = await self._request(call, work, body, takes_rest, ROOM_WAIT_MS if lender is None else LOAN_WAIT_MS)
+                if response["held_back"] is None:
+                    return response
+                if response["held_back"] != "budget":
+                    await place_in_queue.aclose()
+                    is_queued = False
+                    await asyncio.sleep(response["wait_ms"] / 1000)
+                    continue
+                self._holders.pop(call, None)
+                if not is_queued:  # Only the first of the waiting steps asks again.
+                    await place_in_queue.enter_async_context(self._queue)
+                    is_queued = True
+                if working or released.is_set() or self._working(call):
+                    await self._wait_for_siblings(call, released)
+                elif (polls_left := polls_left - 1) >= 0:
+                    await asyncio.sleep(POLL_S)
+                else:
+                    return response
+
+    async def _request(self, call: Call, work: Work, body: dict[str, Any], takes_rest: bool, wait_ms: int) -> Mapping[str, Any]:
+        estimate = work.estimate or {}
+        fields = {**body, "estimate": dict(estimate)}
+        if isinstance(estimate, ElasticEstimate) and estimate.ceiling:
+            held = [Counter(amounts) for one, amounts in self._holders.items() if one is not call and _may_wait_for_steps(one)]
+            held = [Counter(dict.fromkeys(estimate, EVERYTHING))] if takes_rest else held
+            fields |= {"ceiling": estimate.ceiling, "enclosing": dict(sum(held, Counter()))}
+        if estimate:
+            self._holders[call] = estimate
+        response = await self._journal.begin(fields, wait_ms)
+        if isinstance(estimate, ElasticEstimate):
+            estimate.reserved = response.get("reserved")
+            self._holders[call] = estimate.reserved or estimate
+        return response
+
+    def _working(self, call: Call) -> bool:
+        """Returns whether another step holds a reservation, and will release it without waiting for this one."""
+        return any(one is not call and not _may_wait_for_steps(one) for one in self._holders)
+
+    async def _wait_for_siblings(self, call: Call, released: asyncio.Event) -> None:
+        for _ in range(round(PATIENCE_S / SIBLING_CHECK_S) + 1):
+            if released.is_set() or not self._working(call):
+                return
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SIBLING_CHECK_S):
+                    await released.wait()
+
+
+def _may_wait_for_steps(call: Call) -> bool:
+    return bool(call.inner) or (call.work is not None and call.work.is_block)

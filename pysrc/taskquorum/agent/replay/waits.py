@@ -1,0 +1,366 @@
+"""Handles sleeps, child tasks, questions and signals, and decides when they suspend the task.
+
+A task is suspended only while none of its steps is running, so work that is being paid for is never cut off. Branches that await
+something other than a durable call delay the suspension for a limited time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.replay.call import THREAD, Call, Outcome
+from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.journal import for_function
+from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
+from taskquorum.agent.runtime.interpreter import broken_probes
+from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.step_errors import failures
+from taskquorum.common.json_values import encode
+from taskquorum.common.offloading import offload_member
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from taskquorum.agent.replay.engine import Replay
+
+POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
+"""Shortest and longest interval for polling for child results and answers while other branches prevent suspension."""
+POLL_BESIDE_STREAM_S = 5.0
+"""The interval while the agent's stream announces them. It matters only if the stream's node hangs or falls behind."""
+KEEP_FROM_ENTRIES = 16
+"""With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
+
+_STATUS: Final = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
+
+
+class Waits:
+    """Tracks the calls of a task function that are waiting for a time, a child task or an answer."""
+
+    def __init__(self, replay: Replay) -> None:
+        self._replay, self._state = replay, replay.state
+        self._sleeps: dict[Call, None] = {}
+        self._others: dict[Call, None] = {}
+        self._asked: set[Entry] = set()
+        self._used_old_answers: set[int] = set()
+        self._polled_at = 0.0
+        self._answers: dict[Entry, None] = {}
+        self._received: Entry | None = None
+        self._has_looked_ahead = False
+        self.late: set[Entry] = set()
+        """The outcomes that have arrived after a timer was due."""
+
+    def observe(self, entry: Entry) -> None:
+        """Keeps track of the journal's questions, whether or not the function has reached them."""
+        if entry.kind not in ("question", "signal"):
+            return
+        (self._asked.add if entry.status == "asked" else self._asked.discard)(entry)
+        if "old_answer" in entry.notes:
+            self._used_old_answers.add(entry.notes["old_answer"] - 1)
+        elif entry.status == "completed" and "closes" not in entry.notes:
+            self._answers[entry] = None
+
+    def newest_answer(self) -> Entry | None:
+        """Returns the last answer that the function has received at this point of the replay. Thread-safe.
+
+        Before the first one, it is the journal's last answer, because a function may ask only if it has no answer yet.
+        """
+        answers = [one for one in list(self._answers) if one.status == "completed" and one.cancelled_after is None]
+        inside_steps = [one for one in answers if one.parent is not None and one.order <= self._replay.delivered]
+        received = [*inside_steps, *([self._received] if self._received else [])]
+        self._has_looked_ahead |= bool(answers) and not received
+        return max(received or answers, key=lambda one: one.order, default=None)
+
+    def on_delivered(self, call: Call, entry: Entry) -> None:
+        if call.kind in ("question", "signal") and entry.status == "completed" and "closes" not in entry.notes:
+            self._received = entry
+            if self._has_looked_ahead:
+                reason = "ctx.input was read before the task's first question, so a replay gets a later answer from it"
+                self._state.caution("input_changed", f"{reason}. Use the value that ctx.ask returns.")
+
+    def add(self, call: Call) -> None:
+        (self._sleeps if call.kind == "sleep" else self._others)[call] = None
+
+    def discard(self, call: Call) -> None:
+        self._sleeps.pop(call, None)
+        self._others.pop(call, None)
+
+    def fits(self, call: Call, entry: Entry) -> bool:
+        """Returns whether a recorded entry can belong to this kind of call. A completed entry fits any kind, as in earlier
+        releases.
+        """
+        if entry.status == "begun":
+            return call.kind == "effect"
+        return entry.status not in _STATUS.values() or entry.status == _STATUS.get(call.kind)
+
+    def is_old_and_over(self, entry: Entry) -> bool:
+        """Returns whether the entry is an expired sleep from an earlier release, which did not record when sleeps finished."""
+        return not entry.kind and entry.status == "sleeping" and entry.until_cluster_us <= self._replay.journal.cluster_us()
+
+    # ---- starting -------------------------------------------------------------------------------
+
+    def start(self, call: Call) -> None:
+        wire = {**self._replay.execution.record_of(call, _STATUS[call.kind]), **call.request}
+        if call.kind == "child" and len(encode(wire["task"], "task")) > PAYLOAD_BYTES_MAX:
+            self._replay.execution.start_work(call, self._offload_and_write(call, wire))
+        else:
+            self._write(call, wire)
+
+    async def _offload_and_write(self, call: Call, wire: dict[str, Any]) -> None:
+        blobs = self._state.blobs
+        try:
+            task = await persist(self._state, lambda: offload_member(blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX))
+        except Exception as error:  # noqa: BLE001 — the caller receives it.
+            self._replay.deliver_unrecorded(call, for_function(error))
+        else:
+            self._write(call, wire | {"task": task})
+
+    def _write(self, call: Call, wire: dict[str, Any]) -> None:
+        self._replay.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
+
+    def _on_written(self, call: Call, status: str, done: asyncio.Future[None]) -> None:
+        """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
+        if (error := done.exception()) is None or call.is_over:
+            return
+        if isinstance(error, Cancelled) and not self._state.is_cancelled:
+            # The cluster rejected the write because the task is cancelled, and the cancel command has not arrived yet. Interrupt
+            # the function now. Otherwise the late command would interrupt its cleanup code.
+            self._state.deliver_cancel()
+            if not self._state.watches_cancel:
+                return
+        is_recordable = status != "failed" and self._replay.journal.older_server is None
+        if is_recordable and isinstance(error, TaskFailed) and error.code not in ("too_many_steps", "steps_unsupported"):
+            call.raised = error
+            self._write(call, self._replay.execution.record_of(call, "failed") | {"error": failures.encode_error(error)})
+        else:
+            self._replay.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
+
+    def answer_from_old(self, call: Call) -> bool:
+        """Answers a question with the next unused answer of the same name that an earlier release stored outside the journal.
+
+        Returns whether there was such an answer.
+        """
+        replay = self._replay
+        if call.kind not in ("question", "signal") or not self._state.old_answers:
+            return False
+        given = [index for index, answer in enumerate(self._state.old_answers) if answer["name"] == call.name]
+        if given and replay.match_loosely([call], lambda entry: "old_answer" in entry.notes):
+            return True
+        unused = [index for index in given if index not in self._used_old_answers]
+        if not unused or (len(unused) > 1 and self._may_belong_to_other_steps(call)):
+            return False
+        self._used_old_answers.add(unused[0])
+        call.fingerprint, call.is_ordered, call.is_started = None, False, True
+        call.extra_notes["old_answer"] = unused[0] + 1
+        replay.create(call)
+        result = encode(self._state.old_answers[unused[0]]["value"], "answer")
+        replay.write_first(replay.execution.record_of(call, "completed"), result)
+        assert call.id is not None
+        replay.deliver(call, Entry(call.id, number=replay.recorded_until + 1, status="completed", result=result))
+        return True
+
+    def _may_belong_to_other_steps(self, call: Call) -> bool:
+        """Returns whether an answer from an earlier release may already have been used by another step with the same name.
+
+        Such answers do not record which step asked for them, so it is safer to ask again.
+        """
+        if call.outer is None or self._replay.journal.older_server is not None:
+            return False
+        entries = self._replay.history.entries.values()
+        return any(not one.kind and one.has_outcome and one.id.name == call.outer.name for one in entries)
+
+    # ---- suspending -----------------------------------------------------------------------------
+
+    def rest(self, now: float) -> float | None:
+        """Called when nothing can be delivered or started. Suspends the task, or returns the seconds until the next check."""
+        replay, journal = self._replay, self._replay.journal
+        if not self._sleeps and not self._others:
+            return None
+        left_s = self._end_due_sleeps()
+        if journal.is_busy:
+            return None
+        if replay.is_working or (left_s is not None and left_s < self._state.in_memory_s) or replay.queueing().is_shared:
+            return self._stay_awake(now, left_s)
+        if not self._others and all(call.is_time_limit for call in self._sleeps):
+            return left_s  # Do not suspend the task if the only thing it waits for is a `ctx.timeout` around running work.
+        if (awake_s := self._awake_s(now)) > 0:
+            return self._stay_awake(now, min(awake_s, left_s or awake_s))
+        if self._state.is_cancelled:
+            replay.cancel_waits()
+            return 0
+        replay.catch_up()
+        if not self._withdraw_unreached_questions() and not journal.is_busy and replay.ending is None:
+            self._suspend()
+        return None
+
+    def _end_due_sleeps(self) -> float | None:
+        """Records the completion of the sleeps that are due. Returns the seconds until the next sleep is due."""
+        replay, cluster_us = self._replay, self._replay.journal.cluster_us()
+        for call in sorted(self._sleeps, key=self._until_us):
+            if (left_us := self._until_us(call) - cluster_us) > 0:
+                return left_us / 1e6
+            replay.catch_up()
+            del self._sleeps[call]
+            if replay.ending is not None:
+                return None
+            self._write(call, self._end_of(call))
+        return None
+
+    def _end_of(self, sleep: Call) -> dict[str, Any]:
+        if not sleep.is_time_limit:
+            return self._replay.execution.record_of(sleep, "completed")
+        sleep.raised = TimeoutError(
+            f"the block of ctx.timeout(name={sleep.name!r}) did not finish in time. Catch TimeoutError, or allow more time."
+        )
+        return self._replay.execution.record_of(sleep, "failed") | {"error": failures.encode_error(sleep.raised)}
+
+    def is_late(self, entry: Entry) -> bool:
+        """Returns whether an outcome has arrived after a timer was due, and no attempt has acted on it yet."""
+        if not any(self._until_us(call) < entry.arrived_cluster_us for call in self._sleeps) or entry.is_reopened:
+            return False
+        return all(max(one.called_after, one.cancelled_after or 0) < entry.order for one in self._replay.history.entries.values())
+
+    def put_timers_first(self, outcomes: set[Entry]) -> None:
+        """Records the end of the earliest timer, and moves the outcomes that have arrived since behind it."""
+        replay, sleep = self._replay, min(self._sleeps, key=self._until_us)
+        replay.catch_up()
+        if replay.ending is None:
+            del self._sleeps[sleep]
+            self.late |= outcomes
+            replay.write_before_outcomes(self._end_of(sleep))
+            for entry in sorted(outcomes, key=lambda one: one.order):
+                replay.write_before_outcomes({**entry.id.to_wire(), "status": "defer"})
+
+    def _until_us(self, call: Call) -> int:
+        assert call.id is not None
+        return self._replay.history.entries[call.id].until_cluster_us
+
+    def _stay_awake(self, now: float, seconds: float | None) -> float | None:
+        if not self._others or self._replay.history.last_number == 0:
+            return seconds
+        interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._replay.moved_at) / 10))
+        if self._state.calls.has_stream and self._state.calls.machine_version >= CONSTRAINTS_VERSION:
+            interval_s = POLL_BESIDE_STREAM_S
+        self._polled_at = max(self._polled_at, self._replay.moved_at)
+        if now >= self._polled_at + interval_s or self._replay.journal.announced > self._replay.history.last_number:
+            self._polled_at = now
+            self._replay.journal.refresh()
+        return min(seconds or interval_s, self._polled_at + interval_s - now)
+
+    def _awake_s(self, now: float) -> float:
+        """Returns the seconds for which suspension is delayed by branches that await something other than a durable call."""
+        replay = self._replay
+        # Suspend sooner in two cases. A child task may need this task's slot. Or a thread is in a durable wait, and the coroutine
+        # that looks busy is probably just waiting for that thread.
+        needs_slot = any(call.kind == "child" for call in self._others) and not self._state.calls.has_free_slot()
+        has_threads = self._has_threads()
+        latest = replay.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
+        until = latest if has_threads else now
+        for _, blocked in replay.pace.blocked_branches():
+            if blocked.patience_s and (blocked.wakes_at is None or blocked.wakes_at <= latest):
+                until = max(until, min(latest, replay.moved_at + blocked.patience_s))
+            if blocked.patience_s == WORKING_S and blocked.wakes_at is not None and blocked.wakes_at <= latest:
+                until = max(until, blocked.wakes_at + 0.001)
+            if blocked.expires_at is not None and blocked.expires_at <= latest and not needs_slot:
+                is_imminent = blocked.expires_at < now + UNCLEAR_S
+                until = max(until, blocked.expires_at + 0.001) if is_imminent or self._question_to_show() is None else until
+        return until - now
+
+    def _has_threads(self) -> bool:
+        return any(call.branch == THREAD for call in (*self._sleeps, *self._others))
+
+    def _question_to_show(self) -> Entry | None:
+        """Returns the newest open question if the task still has to be suspended to make it visible, or None.
+
+        People find questions by listing tasks with the status `input_required`, which only a suspended task has. However, an
+        asyncio timeout stops counting during a suspension. If a question is inside a short asyncio timeout, the task is therefore
+        first suspended for that long, and then resumed and kept running until the timeout expires.
+        """
+        history = self._replay.history
+        asked = [history.entries[call.id] for call in self._others if call.kind != "child" and call.id is not None]
+        newest = max(asked, key=lambda entry: entry.number, default=None)
+        number, until_us = history.notes.get("shown_question", (0, 0))
+        is_over = newest is not None and newest.number == number and until_us <= self._replay.journal.cluster_us()
+        return None if is_over else newest
+
+    def _withdraw_unreached_questions(self) -> bool:
+        """Withdraws the open questions that the function no longer waits for. Returns whether there were any."""
+        waited_for = {call.id for call in self._others}
+        unreached = [entry for entry in self._asked if entry.id not in waited_for]
+        for entry in sorted(unreached, key=lambda one: one.number):
+            self._asked.discard(entry)
+            self._replay.write_first({**entry.id.to_wire(), "status": "reopen"})
+        return bool(unreached)
+
+    def _suspend(self) -> None:
+        replay, blocked = self._replay, [one for _, one in self._replay.pace.blocked_branches()]
+        name = next(call for call in (*self._others, *self._sleeps) if not call.is_time_limit).title
+        limit_s = min((one.expires_at - replay.loop.time() for one in blocked if one.expires_at is not None), default=None)
+        ends_us = [self._until_us(call) for call in self._sleeps]
+        if limit_s is not None and limit_s <= WORKING_S and (question := self._question_to_show()) is not None:
+            if replay.history.notes.get("shown_question", (0, 0))[0] != question.number:
+                replay.history.notes["shown_question"] = question.number, replay.journal.cluster_us() + int(limit_s * 1e6)
+            ends_us.append(replay.history.notes["shown_question"][1])
+            reason = f"an asyncio timeout around {name} starts again after the suspension, so it can take twice as long"
+            self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
+        elif limit_s is not None:
+            reason = f"an asyncio timeout stops counting while the task is suspended to wait for {name}"
+            self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
+        if not self._has_threads() and any(one.patience_s == WORKING_S and one.wakes_at is None for one in blocked):
+            reason = f"the wait for {name} has interrupted a branch that was waiting for I/O or a thread outside a step"
+            self._state.warn("work_interrupted", f"{reason}, so that work will run again. Put it in a step")
+        if unseen := broken_probes():
+            self._state.warn(
+                "python_unsupported",
+                f"on {sys.implementation.name} {sys.version.split()[0]}, the SDK cannot see {', '.join(unseen)}, so it may "
+                "suspend the task at the wrong time. Upgrade taskquorum, or run the agent on a Python that it supports",
+            )
+        if replay.journal.is_busy:
+            return
+        conditions: dict[str, Any] = {}
+        if ends_us:
+            conditions["until_cluster_us"] = min(ends_us)
+        if waiters := {call.waiter for call in self._others if call.kind == "child" and call.waiter is not None}:
+            # Wake the task only when enough child tasks have finished to complete at least one `ctx.call` or `ctx.gather`.
+            conditions["calls_ended"] = replay.history.calls_ended + min(waiter.left for waiter in waiters)
+        suspension = self.suspension(conditions)
+        has_timers = any(one.patience_s > UNCLEAR_S or one.wakes_at or one.expires_at for one in blocked)
+        is_worth_keeping = len(replay.history.entries) >= KEEP_FROM_ENTRIES and replay.journal.older_server is None
+        if not (is_worth_keeping and not has_timers and not replay.running and self._state.try_to_keep(suspension)):
+            replay.end(suspension)
+
+    def suspension(self, conditions: dict[str, Any]) -> Suspended:
+        """Returns the exception that suspends the task until one of the conditions is met or a question is answered."""
+        replay = self._replay
+        older_server = replay.journal.older_server
+        if older_server is None:
+            notes = {**replay.history.notes, "cost_counted_until": self._state.cost_counted_until()}
+            return Suspended({"await": {**conditions, "seen_number": replay.history.last_number, "notes": notes}})
+        if older_server.questions:
+            question = next(iter(older_server.questions.values()))
+            return Suspended({name: value for name, value in question.items() if value is not None or name == "otherwise"})
+        return Suspended({"await": conditions})
+
+    def pass_or_suspend(self, call: Call) -> None:
+        """Handles a question that is used as a bare statement without `await`.
+
+        Such a question acts as a gate: the function continues if it has been answered, and is suspended otherwise.
+        """
+        replay = self._replay
+        call.is_ordered = False
+        waiter = replay.register([call])
+        entry = replay.history.entries.get(call.id) if call.id else None
+        if entry is not None and entry.status == "completed":
+            replay.deliver(call, entry)
+        if call.is_over and isinstance(waiter.outcomes.get(call), Outcome):
+            return
+        if self._state.is_cancelled:
+            raise Cancelled(f"task {self._state.key[0]} was cancelled")
+        if not call.is_started:
+            if call.id is None:
+                replay.create(call)
+            self.start(call)
+        waiter.future.cancel()
+        replay.end(self.suspension({}))
+        raise replay.interruption()

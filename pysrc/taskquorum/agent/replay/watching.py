@@ -1,0 +1,128 @@
+"""Records the changes that a step makes to the values of `ctx.watching`, and repeats them when a replay skips the step.
+
+Steps that run at the same time share one snapshot of a value. Each of them records the changes since the previous one finished,
+whichever step has made them, so a replay warns unless it can skip all of these steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import orjson
+
+from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.runtime.branches import Branch, Branches
+from taskquorum.agent.step_inputs import snapshots
+from taskquorum.agent.step_inputs.object_parts import is_scalar
+from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
+
+PATCH_BYTES_MAX: Final = 512 << 10
+COMPARISONS_MAX: Final = 2_000
+_REMEDY: Final = "Return the new value from the step, or keep it in a blob or a database."
+
+watched: ContextVar[Mapping[str, Any] | None] = ContextVar("taskquorum_watched", default=None)
+"""The values of the enclosing `ctx.watching` block."""
+
+
+@dataclass(slots=True)
+class _Group:
+    """The running steps that watch one value."""
+
+    snapshot: Snapshot
+    running: set[Call] = field(default_factory=set)
+    last_writer: StepId | None = None
+    is_parallel: bool = False
+    is_mixed: bool = False
+    """True if code outside the steps may have changed the value."""
+    comparisons: int = 0
+
+
+class Watching:
+    """The watched values of one run of a task function."""
+
+    def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
+        self._branches, self._caution = branches, caution
+        self._groups: dict[tuple[int, Call | None], _Group] = {}
+
+    def _values(self, call: Call) -> Iterator[tuple[str, Any, tuple[int, Call | None]]]:
+        return ((name, value, (id(value), call.outer)) for name, value in call.watched.items() if not is_scalar(value))
+
+    def _around_timed_run(self, branch: Branch) -> Callable[[], None]:
+        """Notices a change by code outside the steps. A replay makes that change by itself, at a moment that is not recorded."""
+        digest = self._branches.digests.with_state
+        groups = [one for (_, outer), one in self._groups.items() if outer is branch.home is branch.step and not one.is_mixed]
+        before = [digest(one.snapshot.root) for one in groups]
+
+        def compare() -> None:
+            for group, old in zip(groups, before, strict=True):
+                group.comparisons += 1
+                group.is_mixed = group.comparisons > COMPARISONS_MAX or digest(group.snapshot.root) != old
+
+        return compare
+
+    def begin(self, call: Call) -> None:
+        for _, value, key in self._values(call):
+            if key not in self._groups:
+                self._groups[key] = _Group(Snapshot(value, self._branches.digests))
+            self._groups[key].is_parallel |= bool(self._groups[key].running)
+            self._groups[key].running.add(call)
+            self._branches.around_timed_run = self._around_timed_run
+
+    def end(self, call: Call) -> None:
+        for _, _, key in self._values(call):
+            if (group := self._groups.get(key)) is not None:
+                group.running.discard(call)
+                if not group.running:
+                    del self._groups[key]
+        if not self._groups:
+            self._branches.around_timed_run = None
+        call.watched = {}
+
+    def finish(self, call: Call) -> bytes | None:
+        """Returns the changes to store in an extra row, if there are any."""
+        changes: dict[str, str] = {}
+        for name, value, key in self._values(call):
+            group = self._groups[key]
+            try:
+                if not (patch := group.snapshot.patch()) and group.last_writer is None:
+                    continue
+                if self._branches.digests.shared_name(value) is not None:
+                    raise PatchError("the value was created outside the task function")
+                if group.is_mixed:
+                    raise PatchError("code outside the step may have made a part of it")
+                others = [list(one) for one in (group.last_writer, *(one.id for one in group.running if patch)) if one]
+                # The patch is stored as text, because it can be nested more deeply than a result may be.
+                text = orjson.dumps([patch, others, group.is_parallel])
+                if len(orjson.dumps(changes | {name: text.decode()})) > PATCH_BYTES_MAX:
+                    raise PatchError(f"it is larger than {PATCH_BYTES_MAX >> 10} KiB")
+                changes[name], group.last_writer = text.decode(), call.id
+            except Exception as error:  # noqa: BLE001 — the user's objects can raise anything, which must not lose the result.
+                reason = f"{call.title} has changed {name!r}, and a replay cannot repeat that change, because {_reason(error)}"
+                self._caution("step_changes_input", f"{reason}. {_REMEDY}")
+            call.values = [one for one in call.values if one.value is not value]  # The digests must not report it again.
+            if len(group.running) > 1:
+                group.snapshot = Snapshot(value, self._branches.digests)
+        self.end(call)
+        return orjson.dumps(changes) if changes else None
+
+    def restore(self, call: Call, entry: Entry, history: History) -> None:
+        """Repeats the changes of a skipped step, once."""
+        values, call.watched = call.watched, {}
+        try:
+            for name, text in orjson.loads(history.details[entry.notes["patch"][0]]).items() if values else ():
+                patch, others, is_parallel = orjson.loads(text)
+                snapshots.apply(values[name], patch, self._branches.digests, checks=not is_parallel)
+                if not all(history.shows(StepId(*one), "completed") for one in others):
+                    reason = f"{name!r} was changed while {call.title} ran beside a step that now runs again"
+                    self._caution("change_lost", f"{reason}, so a change can be repeated or lost. Run such steps one at a time.")
+        except Exception as error:  # noqa: BLE001 — a deploy may have changed the value's classes in any way.
+            reason = f"the replay cannot repeat a change of {call.title} to a watched value, because {_reason(error)}"
+            self._caution("change_lost", f"{reason}. {_REMEDY}")
+
+
+def _reason(error: Exception) -> str:
+    return str(error) if isinstance(error, PatchError) else f"of {error!r:.100}"

@@ -1,0 +1,151 @@
+"""A variant of the agent's replay engine that starts no new work, and stops at the first difference from the journal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from taskquorum.agent.attempt.state import CAUTIONS, AttemptState
+from taskquorum.agent.exceptions import Suspended
+from taskquorum.agent.replay.call import THREAD, Call, title_of
+from taskquorum.agent.replay.engine import Replay
+from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.matching import Match
+
+THREADS_WAIT_S: Final = 2.0
+"""Seconds for which a replay waits for the function's own threads to repeat their recorded calls."""
+NOTES_MAX: Final = 10
+
+
+class Found(NamedTuple):
+    """A difference between the function and its journal."""
+
+    code: str
+    message: str
+    entry: Entry | None = None
+    line: str | None = None
+    """The file and line of the call that differs."""
+
+
+def title(entry: Entry) -> str:
+    return title_of(entry.kind, entry.id.name, entry.id.key)
+
+
+class CheckedReplay(Replay):
+    """Matches calls with records exactly as an agent does. A call that an agent would start is held instead."""
+
+    is_local = notes_lines = True
+
+    def __init__(self, state: AttemptState, now_us: int) -> None:
+        """Cluster time stands still at `now_us`, so that no sleep or `ctx.timeout` expires at a breakpoint."""
+        super().__init__(state)
+        self.found: Found | None = None
+        self.held: list[Call] = []
+        """The calls that an agent would start now."""
+        self.notes: list[str] = []
+        self.is_setup_missing = False
+        """True if the function has stopped at a call whose record `forget_steps` may have deleted."""
+        self.cautions: list[Found] = []
+        self._claiming: tuple[Entry | None, str | None] = (None, None)
+        state.replay, state.in_memory_s = self, 0
+        state.doubt = state.warn = self._on_doubt  # type: ignore[method-assign]
+        self.journal.cluster_us = lambda: now_us  # type: ignore[method-assign]
+
+    def note(self, message: str) -> None:
+        if len(self.notes) < NOTES_MAX and message not in self.notes:
+            self.notes.append(message)
+
+    def _on_doubt(self, code: str, message: str) -> None:
+        if code in ("step_changed", "replay_diverged"):
+            self.refuse(code, message)
+        else:
+            self.note(message)
+            if code in CAUTIONS:
+                self.cautions.append(Found(code, message, *self._claiming))
+
+    def refuse(self, code: str, message: str) -> None:
+        if code in ("step_changed", "replay_diverged"):
+            self._stop(Found(code, message, *self._claiming))
+        else:
+            super().refuse(code, message)
+
+    def _stop(self, found: Found | None) -> None:
+        if self.ending is None:
+            self.found = found
+            self.end(Suspended({"await": {}}))
+
+    def _claim(self, call: Call, match: Match) -> None:
+        if match.entry in self.delivery._skipped and not match.doubt:
+            self.note(f"{call.title} is now called later than in the recorded run. An agent would still reuse its record.")
+        self._claiming = match.entry, call.line
+        super()._claim(call, match)
+        self._claiming = None, None
+
+    def _start(self, call: Call) -> None:
+        self._startable.pop(call, None)
+        self.delivery.discard(call)
+        self.held.append(call)
+        call.is_started = True
+        if call.id is not None and call.id in self.matcher.enclosing:
+            inside = [one for one in self.matcher.unclaimed.values() if call.id in self._around(one)]
+            for entry in inside:
+                del self.matcher.unclaimed[entry.id]
+            self.note(f"{len(inside)} records inside {call.title} were not checked, because that would run its function.")
+
+    def _around(self, entry: Entry) -> Iterator[object]:
+        for _ in self.history.entries:  # A limit, in case the parents in an edited file form a cycle.
+            if entry.parent is None or entry.parent not in self.history.entries:
+                return
+            yield entry.parent
+            entry = self.history.entries[entry.parent]
+
+    def check_reached(self, first: Call | None, *, with_threads: bool) -> None:
+        """Leaves the check to `first_difference`, which runs when all calls that the function can reach have been made."""
+
+    def _advance(self) -> float | None:
+        pause_s = super()._advance()
+        if pause_s is not None or not self.held or self.ending is not None or self._holds or self.journal.is_busy:
+            return pause_s
+        has_threads = any(call.branch == THREAD for call in self.calls)
+        if has_threads and self.matcher.unreached() and (left_s := self.moved_at + THREADS_WAIT_S - self.loop.time()) > 0:
+            return left_s
+        self._stop(None)
+        return None
+
+    def first_difference(self) -> Found | None:
+        """Returns the first record that the function no longer repeats. Call it after the function has stopped."""
+        if self.found is not None:
+            return self.found
+        matcher, new = self.matcher, [call for call in self.held if call.id is None]
+        for call in new:
+            if (entry := self._with_other_inputs(call)) is not None:
+                return Found(
+                    "step_changed",
+                    f"{call.title} is called with other inputs or another match= value than in the recorded run, so it would "
+                    "run again.",
+                    entry,
+                    call.line,
+                )
+        sleeps = [one for one in matcher.unclaimed.values() if one.status == "sleeping" and one.cancelled_after is None]
+        if self.state.resumed_from is not None:  # A function that resumes may skip the sleep that follows its checkpoint.
+            sleeps = []
+        left = sorted(
+            [*matcher.unreached(), *filter(matcher.is_expected, sleeps)], key=lambda one: (one.called_after, one.number)
+        )
+        has_forgotten = self.history.generation > 0 and all("saved" in one.notes for one in left)
+        has_checkpoint = self.state.assignment.get("checkpoint") is not None or bool(left)
+        if new and has_forgotten and has_checkpoint and self.state.saved_checkpoint is None and not matcher.claims:
+            self.is_setup_missing = True
+            return None
+        if not left:
+            return None
+        instead = f"calls {new[0].title} where the recorded run called" if new else "no longer calls"
+        return Found("replay_diverged", f"the function {instead} {title(left[0])}.", left[0], new[0].line if new else None)
+
+    def _with_other_inputs(self, call: Call) -> Entry | None:
+        matcher = self.matcher
+        for entry in matcher._free(call, "turn", call.group, call.branch, call.turn):
+            is_outdated = entry.is_reopened or matcher._has_other_data(entry) or matcher._is_stale(entry)
+            if not is_outdated and not matcher.is_before_checkpoint(entry) and "optional" not in entry.notes:
+                return entry
+        return None

@@ -1,0 +1,51 @@
+"""Converts a task function's return value into the outcome of its attempt.
+
+A NaN or infinity in the result does not fail the task, because the work has already been done and paid for. Other programs read
+the result as plain JSON, so these numbers become null, and the task gets a warning that lists where they were.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Any, Final
+
+from taskquorum.agent.runner.outcome import Ended
+from taskquorum.client.task import Dag
+from taskquorum.common.json_values import encode_bounded
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt.state import AttemptState
+
+PLACES_NAMED_MAX: Final = 5
+
+
+async def completed(state: AttemptState, result: Any) -> Ended:
+    """Returns the outcome of an attempt whose function has returned `result`.
+
+    Raises:
+        NotJsonError: The result contains a value that cannot be stored as JSON.
+        TooLargeError: The result is too large. A returned `Dag` cannot be offloaded to a blob, because the cluster must read it.
+    """
+    value, bytes_max = (result.to_wire(), PAYLOAD_BYTES_MAX) if isinstance(result, Dag) else (result, OFFLOADED_BYTES_MAX)
+    lost: list[tuple[float, str]] = []
+    raw = encode_bounded(value, "result", bytes_max, lambda number, place: lost.append((number, place)))
+    if lost:
+        await _warn(state, _describe(lost))
+    return Ended({"status": "completed"}, raw)
+
+
+def _describe(lost: list[tuple[float, str]]) -> str:
+    named = ", ".join(f"{number} at {place:.150}" if place else f"{number}" for number, place in lost[:PLACES_NAMED_MAX])
+    more = f" and {len(lost) - PLACES_NAMED_MAX:,} more" if len(lost) > PLACES_NAMED_MAX else ""
+    return f"the result has null in place of {named}{more}, because JSON has no NaN or infinity. Return None or a string instead"
+
+
+async def _warn(state: AttemptState, message: str) -> None:
+    """Attaches a warning to the task and waits until it is sent. The cluster accepts warnings only while the attempt runs."""
+    replay = state.ensure_replay()
+    if not replay.is_loaded:
+        with contextlib.suppress(Exception):  # The result is valid even if the warning cannot be stored.
+            await replay.journal.load()
+    state.warn("result_not_finite", message)
+    await replay.journal.flush()

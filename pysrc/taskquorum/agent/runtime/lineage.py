@@ -1,0 +1,131 @@
+"""Identifies each coroutine of a task function in a way that is the same in every attempt."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import types
+from hashlib import blake2b
+from typing import Any, Final
+
+from taskquorum.agent.step_inputs.digests import ANY, Digests, short_digest
+
+_LABEL_VALUES_MAX: Final = 8
+_LABELS_MAX: Final = 10_000
+
+
+@dataclasses.dataclass(slots=True)
+class _Siblings:
+    """The coroutines with one label that a branch has created."""
+
+    count: int = -1
+    first: dict[str, Any] | None = None
+    """The arguments of the first sibling in a batch. A batch ends when one of its coroutines starts."""
+    varying: set[str] = dataclasses.field(default_factory=set)
+    """The names of the arguments that differ within the batch."""
+
+
+class Lineage:
+    """The name of one branch, and whether its calls have a fixed order."""
+
+    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "is_timed", "origin", "was_queued")
+
+    def __init__(self) -> None:
+        self.is_timed = False
+        """True if a timer, I/O or another task has woken the branch beside others, so that its order depends on timing."""
+        self.was_queued = False
+        """True if the branch was last woken by a semaphore or a lock."""
+        self.origin = ""
+        """A digest of the arguments in which the branch and its parents differ from siblings with the same label."""
+        self._family = [1]
+        """The number of live branches that descend from the same task function or step function. They share this list."""
+        self._children: dict[str, _Siblings] | None = None
+        self._batch: tuple[_Siblings, set[str]] | None = None
+        self._label: tuple[Lineage, str, int] | None = None
+        self._path = ""
+
+    def child(self, coroutine: Any) -> Lineage:
+        """Returns the lineage of a coroutine that this branch is about to start as an asyncio task."""
+        arguments, label, child = dict(_arguments(coroutine)), _describe(coroutine), Lineage()
+        if self._children is None or len(self._children) > _LABELS_MAX:
+            self._children = {}
+        siblings = self._children.setdefault(label, _Siblings())
+        siblings.count += 1
+        if siblings.first is None:
+            siblings.first, siblings.varying = arguments, set()
+        siblings.varying.update(name for name, one in arguments.items() if not _is_same(one, siblings.first.get(name)))
+        child._label, child._batch = (self, label, siblings.count), (siblings, siblings.varying)
+        child.origin, child.is_timed, child._family = self.origin, self.is_timed, self._family
+        child.was_queued = self.was_queued
+        self._family[0] += 1
+        return child
+
+    @property
+    def is_starting(self) -> bool:
+        return self._batch is not None
+
+    def start(self, coroutine: Any, digests: Digests) -> None:
+        """Sets `origin`, so that it does not matter in which order siblings start. That order may come from a set."""
+        assert self._batch is not None
+        (siblings, varying), self._batch = self._batch, None
+        if siblings.varying is varying:
+            siblings.first = None
+        arguments = _arguments(coroutine) if varying else {}
+        found = [digests.digest(arguments[name]) for name in sorted(varying) if name in arguments]
+        if found:
+            self.is_timed |= all(digest in ("", ANY) for digest in found)
+            self.origin = short_digest("".join([self.origin, *found]).encode())
+
+    def wake(self, *, follows_outcome: bool) -> None:
+        self.is_timed = self._family[0] > 1 and (self.is_timed or not follows_outcome)
+
+    def end(self) -> None:
+        self._family[0] -= 1
+
+    @property
+    def path(self) -> str:
+        """The stored name of the branch. It is empty for a root branch.
+
+        The name is derived from the branch's parents, its function name and its string and integer arguments.
+        """
+        unnamed, at = [], self
+        while at._label is not None:
+            unnamed.append((at, at._label))
+            at = at._label[0]
+        for lineage, (parent, label, count) in reversed(unnamed):
+            text = f"{parent._path}/{label}".encode(errors="replace")
+            lineage._path, lineage._label = f"{blake2b(text, digest_size=4).hexdigest()}.{count}", None
+        return self._path
+
+
+def _arguments(coroutine: Any) -> dict[str, Any]:
+    return inspect.getcoroutinelocals(coroutine) if type(coroutine) is types.CoroutineType else {}
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    return one is other or (type(one) is type(other) and type(one) in (str, int, float, bytes) and one == other)
+
+
+def _describe(coroutine: Any) -> str:
+    """Returns a label for a coroutine that has not started yet, made of its name and its simple arguments.
+
+    `asyncio.as_completed` starts coroutines in arbitrary order, so arguments identify them more reliably than start order does.
+    """
+    if type(coroutine) is not types.CoroutineType or coroutine.cr_frame is None:
+        return ""
+    values: list[Any] = []
+    for value in _arguments(coroutine).values():
+        if type(value) is dict:
+            values += [one for one, _ in zip(value.values(), range(_LABEL_VALUES_MAX), strict=False)]
+        elif type(value) is tuple:
+            values += value[:_LABEL_VALUES_MAX]
+        elif dataclasses.is_dataclass(type(value)) or hasattr(type(value), "model_fields"):
+            values += list(getattr(value, "__dict__", {}).values())[:_LABEL_VALUES_MAX]
+        else:
+            values.append(value)
+    simple = [one[:200] if type(one) is str else one for one in values if type(one) is str or _is_small_integer(one)]
+    return f"{coroutine.__qualname__}{simple}"
+
+
+def _is_small_integer(value: Any) -> bool:
+    return type(value) is int and value.bit_length() <= 128

@@ -1,0 +1,246 @@
+"""Computes a short digest of each value that a step can see: its arguments, what its function has captured, and `self`.
+
+The digests are stored beside the fingerprint, in the note `inputs`. They choose among records whose fingerprints are equal, name
+the value that differs, and show whether a step has changed one of its inputs. They cover more than the fingerprint does, so a
+difference alone never fails a task.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import sys
+import types
+from collections.abc import Callable, Mapping
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+from taskquorum.agent.step_inputs.fingerprint import new_hash
+from taskquorum.agent.step_inputs.prefix_hash import PrefixHash
+from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured
+
+ANY: Final = "*"
+"""Stands for a value that is not compared, because a step has changed it or because it is too large."""
+BRANCH: Final = "@"
+"""The name of the digest of the arguments that tell a coroutine apart from its siblings."""
+REST: Final = "+"
+"""The name of the common digest of the inputs that do not fit into the note one by one."""
+INPUTS_MAX: Final = 12
+NAME_BYTES_MAX: Final = 24
+FIRST_BYTES, BYTES_PER_STEP = 48 << 20, 256 << 10
+"""The allowance for digesting in one run of a function, and its growth with each step. Values beyond it are not compared."""
+
+_SMALL_BYTES: Final = 64 << 10
+_HOLDERS_MAX: Final = 1_000
+
+
+Traits = dict[str, str]
+"""Further facts about a call's inputs. They can cause a warning, but never decide which record the call gets.
+
+`function`, `order` and `defaults` are digests of the function's name, the order of sets and dictionaries, and the default values
+of unset fields. `partial` names an input that is not compared completely.
+"""
+
+
+class Value(NamedTuple):
+    """One input of a step. `cell` is the closure variable that holds it, if there is one."""
+
+    name: str
+    value: Any
+    digest: str
+    cell: types.CellType | None
+
+
+def short_digest(text: bytes) -> str:
+    return sha256(text).hexdigest()[:8]
+
+
+class Digests:
+    """Digests the inputs of the steps of one run of a task function."""
+
+    def __init__(self, function: Callable[..., Any] | None) -> None:
+        self.changed: dict[int, tuple[Any, str]] = {}
+        """The objects and closure cells that a step has changed, by id. The text names the step if a replay has skipped it."""
+        self._function = function
+        self._allowance = FIRST_BYTES
+        self._costs: dict[int, int] = {}
+        """The cost of each large value that has been digested, by id."""
+        self._own_modules: set[str] = set()
+        self._hashes, self.fingerprints, self.shapes = PrefixHash(sha256), PrefixHash(new_hash), PrefixHash(new_hash)
+
+    def release(self) -> None:
+        for part in (self.changed, self._hashes, self.fingerprints, self.shapes):
+            part.clear()
+
+    @functools.cached_property
+    def _shared(self) -> dict[int, tuple[Any, str]]:
+        """The variables that exist outside the task function. They outlive the attempt, so only their names count."""
+        found: list[tuple[str, Any, types.CellType | None]] = []
+        left: list[Any] = [self._function]
+        seen, modules = set(), {}
+        while left:
+            if (holder := left.pop()) is None or id(holder) in seen:
+                continue
+            seen.add(id(holder))
+            found += (held := list(captured(holder)))
+            left += (one for _, one, _ in held if type(one) in CALLABLES)
+            left += (getattr(holder, name, None) for name in ("__wrapped__", "untyped_function", "func"))
+            variables = getattr(holder, "__globals__", {})
+            if not variables.get("__name__", "").startswith("taskquorum."):
+                modules[id(variables)] = variables
+                self._own_modules.add(variables.get("__name__", ""))
+            if len(seen) > _HOLDERS_MAX:
+                break
+        found += ((name, one, None) for variables in modules.values() for name, one in list(variables.items()))
+        cells = {id(cell): (cell, name) for name, _, cell in found if cell is not None}
+        return cells | {id(one): (one, name) for name, one, _ in reversed(found) if type(one) not in ATOMS}
+
+    def shared_name(self, value: Any) -> str | None:
+        return self._shared[id(value)][1] if id(value) in self._shared else None
+
+    def shared_values(self, name: str) -> list[Any]:
+        return [one for one, own in self._shared.values() if own == name and type(one) is not types.CellType]
+
+    def digest(self, value: Any) -> str:
+        """Returns the digest of a value, `ANY` if it is not compared, or an empty string if it has no data. Never raises."""
+        self._allowance += _SMALL_BYTES
+        return self._within_allowance(value, None)[0].partition("~")[0]
+
+    def with_state(self, value: Any) -> str:
+        """Returns a digest that shows whether a value has changed within this run. Never raises."""
+        return self._read(value, None, Walk(self.shared_name, self._own_modules, FIRST_BYTES))
+
+    def _within_allowance(self, value: Any, cell: types.CellType | None) -> tuple[str, Walk]:
+        walk = Walk(self.shared_name, self._own_modules, max(self._allowance, _SMALL_BYTES))
+        if type(value) in ATOMS:
+            return self._read(value, cell, walk), walk
+        if self._allowance < self._costs.get(id(value), -FIRST_BYTES):
+            return ANY, walk
+        digest = self._read(value, cell, walk)
+        self._allowance -= walk.cost
+        if walk.cost > BYTES_PER_STEP:
+            self._costs[id(value)] = walk.cost
+        return digest, walk
+
+    def _read(self, value: Any, cell: types.CellType | None, walk: Walk) -> str:
+        """Returns the digest of a value's data, followed by `~` and a digest of `Walk.state` if it has such state."""
+        if id(value) in self.changed or id(cell) in self.changed:
+            return ANY
+        if cell is not None and id(cell) in self._shared:
+            return ""
+        if (name := _name_in_own_module(value)) is not None:
+            return short_digest(name.encode())
+        try:
+            text, state = walk.text(value), b"".join(walk.state)
+        except Exception:  # noqa: BLE001 — the value is too large or too deep, or a method of a foreign object has raised.
+            return ANY
+        return (self._hashes.hexdigest(text)[:8] if text else "") + (f"~{short_digest(state)}" if state else "")
+
+    def of(self, function: Any, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> tuple[list[Value], list[Any], Traits]:
+        """Returns the inputs of a step that have a digest, the objects that no digest covers, and the call's traits."""
+        self._allowance += BYTES_PER_STEP
+        found: list[tuple[str, Any, types.CellType | None]] = [(str(at + 1), one, None) for at, one in enumerate(arguments)]
+        found += [(name, one, None) for name, one in keywords.items()]
+        if function is not None and (held := list(captured(function))) and id(function) not in self._shared:
+            found += held
+        values, opaque, defaults = [], [getattr(function, "__code__", None)], set[str]()
+        traits = {}
+        for name, one, cell in found:
+            digest, walk = self._within_allowance(one, cell)
+            values += [Value(name, one, digest, cell)] if digest else []
+            opaque += [*walk.opaque, one] if digest in ("", ANY) and type(one) not in ATOMS else walk.opaque
+            defaults |= walk.defaults
+            if digest == ANY or any(map(_may_hold_data, walk.opaque)):
+                traits["partial"] = name[:NAME_BYTES_MAX]
+            if type(one) in (set, frozenset, dict) and 1 < len(one) <= walk.cost:
+                traits["order"] = _mark([traits.get("order"), *(key for key in list(one)[:100] if type(key) in ATOMS)])
+        # Unlike bytecode and line numbers, the names and strings in a function survive upgrades and edits around it.
+        passed = [one for one in opaque[1:] if type(one) is types.CodeType]
+        traits["function"] = _function_mark(str(getattr(function, "__name__", "")), *passed)
+        if 0 < len(defaults) <= 2 * INPUTS_MAX:
+            traits["defaults"] = " ".join(sorted(map(_mark, defaults)))
+        return values, opaque, traits
+
+    def again(self, values: list[Value]) -> list[Value]:
+        """Digests the values that can have changed a second time."""
+        fresh = []
+        for name, value, digest, cell in values:
+            now = value
+            with contextlib.suppress(ValueError):
+                now = value if cell is None else cell.cell_contents
+            is_fixed = digest == ANY or (now is value and type(value) in ATOMS)
+            # A replay does not take this second digest, so it must not use up the allowance.
+            walk = Walk(self.shared_name, self._own_modules, FIRST_BYTES)
+            fresh.append(Value(name, now, digest if is_fixed else self._read(now, cell, walk), cell))
+        return fresh
+
+    def mark(self, value: Value, lost_by: str = "") -> None:
+        """Leaves a value out of later comparisons. A number or a string is identified by the variable that holds it."""
+        held = value.cell if type(value.value) in ATOMS else value.value
+        if held is not None:
+            self.changed.setdefault(id(held), (held, lost_by))
+
+    def lost_by(self, value: Value) -> str:
+        return (self.changed.get(id(value.value)) or self.changed.get(id(value.cell)) or (None, ""))[1]
+
+
+@functools.lru_cache(maxsize=1_024)
+def _function_mark(name: str, *passed: types.CodeType) -> str:
+    words = {word for one in passed for word in (*one.co_names, *one.co_consts) if type(word) is str}
+    return _mark(" ".join([name, *sorted(words)]))
+
+
+def _mark(value: object) -> str:
+    return short_digest(ascii(value).encode())[:4]
+
+
+def _may_hold_data(part: Any) -> bool:
+    is_code = isinstance(part, types.CodeType | types.ModuleType | types.MethodDescriptorType | str | type)
+    return not is_code and not type(part).__module__.startswith(("asyncio", "threading", "_thread", "logging"))
+
+
+def _name_in_own_module(value: Any) -> str | None:
+    """Returns the name of an object such as a service, if it is a global variable of the module that defines its class."""
+    module = None if type(value).__module__ == "builtins" else sys.modules.get(type(value).__module__)
+    return None if module is None else next((name for name, one in list(vars(module).items()) if one is value), None)
+
+
+def as_note(values: list[Value]) -> dict[str, str]:
+    """Returns the digests by name, within the size that a note may have."""
+    note: dict[str, str] = {}
+    rest = []
+    for name, _, whole, _ in values:
+        if whole.startswith("~"):
+            continue
+        digest = whole.partition("~")[0]
+        if len(note) < INPUTS_MAX and name.isprintable() and len(name.encode()) <= NAME_BYTES_MAX:
+            note[name] = digest
+        else:
+            rest.append(digest)
+    if rest:
+        note[REST] = ANY if ANY in rest else short_digest("".join(rest).encode())
+    return note
+
+
+def differing(inputs: Mapping[str, str], notes: Mapping[str, Any]) -> list[str]:
+    """Returns the names of a call's inputs that differ from those of a record. A record without the note has no differences."""
+    recorded, changed = notes.get("inputs") or {}, notes.get("changed", ())
+    pairs = ((name, digest, recorded.get(name, ANY)) for name, digest in inputs.items() if name not in changed)
+    return [name for name, digest, before in pairs if digest != before and ANY not in (digest, before)]
+
+
+def shown(names: list[str], function: Any) -> str:
+    """Describes inputs for a message, as in "argument 2 ('url') and 'messages'"."""
+    parameters: list[str] = []
+    with contextlib.suppress(TypeError, ValueError):
+        positional = inspect.signature(function).parameters.values()
+        parameters = [one.name for one in positional if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
+
+    def one(name: str) -> str:
+        if name.isdecimal():
+            return f"argument {name}" + (f" ({parameters[int(name) - 1]!r})" if 0 < int(name) <= len(parameters) else "")
+        phrases = {BRANCH: "an argument of its coroutine", REST: "one of its inputs", "self": "the object whose method it calls"}
+        return phrases.get(name, repr(name))
+
+    return " and ".join(map(one, names[:3]))

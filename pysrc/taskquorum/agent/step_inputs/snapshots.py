@@ -1,0 +1,197 @@
+"""Describes the changes to a Python object as JSON, and applies them to the equal object of a later run.
+
+A patch has one edit for each changed object: `[object, deleted keys, [[key, new part, mark of the old part], ...]]`. An object
+that existed before is written as its path from the root, so it keeps its identity. A new one is written with its class and parts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import threading
+import types
+from collections import deque
+from typing import Any, Final, NamedTuple
+
+from taskquorum.agent.step_errors.error_classes import live_classes, name_of
+from taskquorum.agent.step_inputs.digests import Digests, short_digest
+from taskquorum.agent.step_inputs.object_parts import (
+    CONTAINERS,
+    SCALARS,
+    cells_of,
+    delete_part,
+    is_plain,
+    is_scalar,
+    parts_of,
+    set_part,
+)
+
+OBJECTS_MAX: Final = 20_000
+"""A snapshot covers this many objects, those nearest to the root first."""
+
+_URL: Final = "pydantic_core._pydantic_core:Url"
+_MISSING: Final = object()
+_LOADERS: Final = {kind.__name__: load for kind, (_, load) in SCALARS.items()}
+
+
+class PatchError(Exception):
+    """A change cannot be stored or applied. The message gives the reason."""
+
+
+class _Seen(NamedTuple):
+    value: Any
+    path: tuple[Any, ...]
+    content: dict[Any, Any] | str | None
+    """The parts of the object, or its digest if it cannot be taken apart, or None if it is not compared."""
+
+
+class Snapshot:
+    """Shallow copies of all objects that a value consists of.
+
+    Global objects inside it are left out, because they outlive the task.
+    """
+
+    def __init__(self, root: Any, digests: Digests) -> None:
+        self.root, self._digests = root, digests
+        self._seen: dict[int, _Seen] = {}
+        self._new: dict[int, int] = {}
+        left: deque[tuple[Any, tuple[Any, ...]]] = deque([(root, ())])
+        while left and len(self._seen) < OBJECTS_MAX:
+            value, path = left.popleft()
+            if id(value) not in self._seen:
+                content = None if path and digests.shared_name(value) else self._content(value)
+                self._seen[id(value)] = _Seen(value, path, content)
+                if isinstance(content, dict):
+                    left += ((part, (*path, key)) for key, part in content.items() if not is_scalar(part))
+
+    def _content(self, value: Any) -> dict[Any, Any] | str:
+        if (parts := parts_of(value)) is None:
+            return str(value.is_set()) if type(value) in (asyncio.Event, threading.Event) else self._digests.with_state(value)
+        if type(value) is types.FunctionType:
+            return {name: part for name, part in parts.items() if not self._digests.shared_name(cells_of(value)[name])}
+        return parts
+
+    def patch(self) -> list[Any]:
+        """Returns the changes since the snapshot was taken. Raises PatchError."""
+        edits = []
+        for value, _, old in self._seen.values():
+            new = None if old is None else self._content(value)
+            if isinstance(old, dict) and isinstance(new, dict):
+                edits += self._edit(value, old, new)
+            elif old != new:
+                raise PatchError(f"its {type(value).__name__} cannot be stored")
+        return edits
+
+    def _edit(self, value: Any, old: dict[Any, Any], new: dict[Any, Any]) -> list[Any]:
+        kept = [key for key in old if key in new]
+        is_reordered = isinstance(value, dict) and kept != list(new)[: len(kept)]
+        deleted = [self._dump(key) for key in reversed(old) if is_reordered or key not in new]
+        assigned = [
+            [self._dump(key), self._dump(part), _mark(old.get(key, _MISSING))]
+            for key, part in new.items()
+            if is_reordered or not _is_same(old.get(key, _MISSING), part)
+        ]
+        return [[self._dump(value), deleted, assigned]] if deleted or assigned else []
+
+    def _dump(self, value: Any) -> Any:
+        kind: Any = type(value)
+        if value is None or kind in (str, bool) or (kind is int and abs(value) < 1 << 53):
+            return value
+        if kind in SCALARS:
+            return [kind.__name__, SCALARS[kind][0](value)]
+        if isinstance(value, enum.Enum):
+            return ["enum", name_of(kind), self._dump(value.value)]
+        if kind in (tuple, frozenset) or (isinstance(value, tuple) and hasattr(kind, "_make")):
+            return ["frozen", name_of(kind), *map(self._dump, value)]
+        if id(value) in self._seen:
+            return ["at", *map(self._dump, self._seen[id(value)].path)]
+        if (name := self._digests.shared_name(value)) and len(self._digests.shared_values(name)) == 1:
+            return ["global", name]
+        if name_of(kind) == _URL:
+            return ["url", str(value)]
+        if id(value) in self._new:
+            return ["again", self._new[id(value)]]
+        if not is_plain(kind) or (kind is deque and value.maxlen is not None):
+            raise PatchError(f"the new {kind.__name__} cannot be stored")
+        self._new[id(value)] = len(self._new)
+        return ["new", name_of(kind), *(self._dump(one) for pair in (parts_of(value) or {}).items() for one in pair)]
+
+
+def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool) -> None:
+    """Makes the changes in place. With `checks`, it changes nothing unless each part has its old or its new value."""
+    loader = _Loader(root, digests)
+    edits = [
+        (
+            loader.load(at),
+            [*map(loader.load, deleted)],
+            [(loader.load(key), loader.load(part), old) for key, part, old in assigned],
+        )
+        for at, deleted, assigned in patch
+    ]
+    for value, _, assigned in edits if checks else ():
+        if any(_mark(loader.parts(value).get(key, _MISSING)) not in (old, _mark(part)) for key, part, old in assigned):
+            raise PatchError("its value before the step is different now")
+    for value, deleted, assigned in edits:
+        for key in deleted:
+            delete_part(value, key)
+        for key, part, _ in assigned:
+            set_part(value, key, part)
+
+
+class _Loader:
+    """Builds the values of one patch. It imports nothing."""
+
+    def __init__(self, root: Any, digests: Digests) -> None:
+        self._root, self._digests = root, digests
+        self._new: list[Any] = []
+        self._parts: dict[int, dict[Any, Any]] = {}
+        self._classes: dict[str, Any] = {}
+
+    def parts(self, value: Any) -> dict[Any, Any]:
+        if id(value) not in self._parts:
+            self._parts[id(value)] = parts_of(value) or {}
+        return self._parts[id(value)]
+
+    def load(self, stored: Any) -> Any:
+        match stored:
+            case ["at", *path]:
+                value = self._root
+                for key in path:
+                    value = self.parts(value)[self.load(key)]
+                return value
+            case ["global", name]:
+                return self._digests.shared_values(name)[0]
+            case ["url", text]:
+                return self._class(_URL, object)(text)
+            case ["again", number]:
+                return self._new[number]
+            case ["enum", name, value]:
+                return self._class(name, enum.Enum)(self.load(value))
+            case ["frozen", name, *items]:
+                values = [*map(self.load, items)]
+                return frozenset(values) if name == name_of(frozenset) else tuple.__new__(self._class(name, tuple), values)
+            case ["new", name, *pairs]:
+                if not is_plain(kind := self._class(name, object)):
+                    raise PatchError(f"a {kind.__name__} cannot be built")
+                self._new.append(value := kind() if kind in CONTAINERS else object.__new__(kind))
+                for key, part in zip(pairs[::2], pairs[1::2], strict=True):
+                    set_part(value, self.load(key), self.load(part))
+                return value
+            case [name, value]:
+                return _LOADERS[name](value)
+        return stored
+
+    def _class(self, name: str, base: type) -> Any:
+        if name not in self._classes:
+            if not (found := live_classes(name, base)):
+                raise PatchError(f"the class {name} has not been imported")
+            self._classes[name] = found[-1]
+        return self._classes[name]
+
+
+def _is_same(old: Any, new: Any) -> bool:
+    return old is new or (type(old) is type(new) and type(old) in (str, int) and old == new)
+
+
+def _mark(part: Any) -> str:
+    return short_digest(ascii(part).encode())[:4] if type(part) in (str, int, bool) else ""

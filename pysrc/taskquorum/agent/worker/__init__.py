@@ -1,0 +1,1 @@
+"""The agent as a member of the cluster: it registers, receives assignments, reports and leaves. Start with `loop.py`."""
