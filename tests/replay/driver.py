@@ -23,7 +23,7 @@ from taskquorum.errors import ProblemError, ServerUnreachableError
 from taskquorum.testing.memory_task import ENDED, SUSPENDED
 from tests.replay.oracle import CANCELLED, FAILED
 from tests.replay.programs import Program
-from tests.replay.sdks import Sdk
+from tests.replay.sdks import Sdk, renamed
 from tests.replay.task_function import task_function
 from tests.replay.verdicts import HUNG, Observed
 from tests.replay.virtual_loop import Halted, Stuck, VirtualLoop
@@ -191,7 +191,7 @@ class _Agent:
         else:
             raise Stuck(f"attempt {assignment['attempt']} has not ended after {RUN_S_MAX} s")
         await self._report(function.state, assignment["epoch"])
-        function.state.journal.close()
+        renamed(function.state, "progress", "journal").close()
         if raised is None:
             await self._end(str(result), {})
             return
@@ -270,7 +270,7 @@ class _Agent:
     async def _report(self, state: Any, epoch: int) -> None:
         """Saves the attempt's checkpoint, as the agent's reporter does."""
         async with self._reporting:
-            if (report := state.journal.take()) is None:
+            if (report := renamed(state, "progress", "journal").take()) is None:
                 return
             if report.checkpoint is not None and epoch == self._task.store.epoch:
                 await asyncio.sleep(0.002)

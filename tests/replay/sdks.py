@@ -50,6 +50,10 @@ _MOVED = {
 """The modules of earlier releases that have another path now."""
 
 
+def renamed(holder: Any, name: str, earlier_name: str) -> Any:
+    return getattr(holder, name if hasattr(holder, name) else earlier_name)
+
+
 def _modules(*names: str, moved: Mapping[str, str] = {}) -> SimpleNamespace:
     return SimpleNamespace(
         **{one.rpartition(".")[2]: importlib.import_module(f"taskquorum.{moved.get(one, one)}") for one in names}
@@ -106,7 +110,7 @@ class Sdk:
         return contextlib.nullcontext()
 
     def state_of(self, context: Any) -> Any:
-        """Returns the object that has `journal`, `ask_to_stop` and `lose`."""
+        """Returns the object that has `progress`, `ask_to_stop` and `lose`."""
         raise NotImplementedError
 
     def run(self, context: Any, function: TaskFunction) -> Awaitable[Any]:
@@ -137,7 +141,7 @@ class CurrentSdk(Sdk):
         tasks = self.modules.callers._background
         tasks -= {task for task in tasks if task.get_loop() is loop}
         contexts = self.modules.invocation.running
-        contexts -= {context for context in contexts if context._state.calls.loop is loop}
+        contexts -= {context for context in contexts if renamed(context._state, "requests", "calls").loop is loop}
 
     def cancel(self, context: Any, running: asyncio.Task[Any]) -> None:
         context._state.ask_to_stop()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from taskquorum.agent.attempt.progress import Journal
-from taskquorum.agent.worker.outbox import Batch, Entry, Outbox
+from taskquorum.agent.attempt.progress import Progress
+from taskquorum.agent.worker.outbox import Batch, Outbox, OutboxItem
 from taskquorum.common.lease import Lease
 
 
@@ -15,11 +15,11 @@ class Scene:
         self.lease.grant(0.0, 4000)
         self.outbox = Outbox(self.lease)
 
-    def begin(self, name: str, *behind: Entry) -> Entry:
+    def begin(self, name: str, *behind: OutboxItem) -> OutboxItem:
         assert self.lease.take((name, 1), 0.0)
-        return self.outbox.open((name, 1), Journal(lambda: None), behind)
+        return self.outbox.open((name, 1), Progress(lambda: None), behind)
 
-    def end(self, entry: Entry, size: int = 1) -> None:
+    def end(self, entry: OutboxItem, size: int = 1) -> None:
         self.outbox.end(entry, {"status": "completed"}, size)
 
     def take(self, now: float = 1.0) -> Batch:
@@ -30,10 +30,10 @@ def test_an_attempt_has_at_most_one_report_in_flight() -> None:
     """An attempt logs again and finishes while its first report is in flight. Both are sent once that report is accepted."""
     scene = Scene()
     a = scene.begin("a")
-    a.journal.log("one")
+    a.progress.log("one")
     scene.outbox.mark_ready(a)
     first = scene.take()
-    a.journal.log("two")
+    a.progress.log("two")
     scene.end(a)
     assert not scene.take()
     a.report = None  # The server accepted the first report.
@@ -46,10 +46,10 @@ def test_an_attempt_has_at_most_one_report_in_flight() -> None:
 def test_an_unanswered_report_is_resent_unchanged_before_later_reports() -> None:
     scene = Scene()
     a, b = scene.begin("a"), scene.begin("b")
-    a.journal.log("one")
+    a.progress.log("one")
     scene.outbox.mark_ready(a)
     lost = scene.take()
-    a.journal.log("two")
+    a.progress.log("two")
     scene.end(a)
     scene.end(b)
     scene.outbox.requeue(lost)
@@ -88,13 +88,13 @@ def test_a_reassigned_attempt_continues_its_report_sequence() -> None:
     """The cluster ignores a report whose sequence number is not higher than the attempt's previous one."""
     scene = Scene()
     a = scene.begin("a")
-    a.journal.log("one")
+    a.progress.log("one")
     scene.outbox.mark_ready(a)
     scene.take()
     scene.outbox.drop(a)
     scene.lease.lose(a.key)
     again = scene.begin("a")
-    again.journal.log("two")
+    again.progress.log("two")
     scene.outbox.mark_ready(again)
     assert [report.sequence for _, report in scene.take().reports] == [2]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import NoReturn
 
-from taskquorum.agent.attempt.progress import Journal
+from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
 from taskquorum.agent.worker.outbox import Answers, Batch, Outbox
@@ -34,7 +34,7 @@ def reporter_with_a_result(channel: SilentChannel) -> Reporter:
     lease.grant(lease_clock(), 600_000)
     assert lease.take(key, lease_clock())
     outbox = Outbox(lease)
-    outbox.end(outbox.open(key, Journal(lambda: None)), {"status": "completed"}, 1)
+    outbox.end(outbox.open(key, Progress(lambda: None)), {"status": "completed"}, 1)
     reporter = Reporter(
         outbox,
         lease,

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from taskquorum.agent.attempt.requests import Calls
+from taskquorum.agent.attempt.requests import AgentRequests
 from taskquorum.client.transport import Credentials, Link
 
 
@@ -25,7 +25,7 @@ async def recording(answer_batch):
     app.router.add_post("/{path:.*}", handle)
     async with TestServer(app) as server:
         link = Link(str(server.make_url("/prefix")), credentials=Credentials("secret"))
-        calls = Calls(link, "a b", print)
+        calls = AgentRequests(link, "a b", print)
 
         async def record(count):
             sent = (calls.request("POST", f"/tasks/{at}/steps", b'{"epoch":%d}' % at, {}) for at in range(count))

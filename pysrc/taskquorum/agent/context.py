@@ -23,7 +23,7 @@ from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.state import AttemptState, enforces_budget
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
-from taskquorum.agent.replay.call import NAME_BYTES_MAX, Call, Default, Outcome, Work, scope
+from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Work, scope
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
@@ -45,7 +45,7 @@ from taskquorum.common.protocol import CLOSE_SIGNAL, CONSTRAINTS_VERSION, OFFLOA
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import Calls
+    from taskquorum.agent.attempt.requests import AgentRequests
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -82,7 +82,7 @@ class Context:
         inputs: Mapping[str, Any],
         lease: Lease,
         wake: Callable[[], None],
-        calls: Calls | None = None,
+        calls: AgentRequests | None = None,
         strict_replay: bool = False,
     ) -> None:
         self._state = AttemptState(assignment, lease, wake, calls, strict_replay)
@@ -175,7 +175,7 @@ class Context:
     @property
     def is_on_event_loop(self) -> bool:
         """Whether the calling code runs on the agent's event loop, where it must not block."""
-        return running_loop() is self._state.calls.loop
+        return running_loop() is self._state.requests.loop
 
     @property
     def over_budget(self) -> bool:
@@ -951,7 +951,7 @@ class Context:
         """
         if not 0.0 <= fraction <= 1.0:
             raise ValueError(f"progress must be a fraction from 0 to 1, got {fraction!r}. Divide a percentage by 100.")
-        self._state.journal.progress(float(fraction), None if message is None else str(message))
+        self._state.progress.update(float(fraction), None if message is None else str(message))
 
     @overload
     def save_checkpoint(self, checkpoint: Any, *, forget_steps: Literal[False] = False) -> Reply[None]: ...
@@ -982,7 +982,7 @@ class Context:
         if not forget_steps:
             state.check_not_ending()
             return Reply(state.save_checkpoint(raw), _same, blocks=False)
-        return entries.perform(state, [Call("checkpoint", "forget_steps", "")], lambda: self._forget_steps(raw), _same)
+        return entries.perform(state, [DurableCall("checkpoint", "forget_steps", "")], lambda: self._forget_steps(raw), _same)
 
     async def _forget_steps(self, checkpoint: bytes) -> None:
         state, replay = self._state, self._state.ensure_replay()
@@ -1041,7 +1041,7 @@ class Context:
             LeaseLost: This agent no longer holds the attempt.
         """
         state = self._state
-        return Reply(state.calls.spend(state, parse_amounts(cost, self.currency)), _same, on_error=state.enforce_budget)
+        return Reply(state.requests.spend(state, parse_amounts(cost, self.currency)), _same, on_error=state.enforce_budget)
 
     @contextlib.contextmanager
     def enforce_budget(self) -> Iterator[None]:
@@ -1088,7 +1088,7 @@ class Context:
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
         body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children], **join_to_wire(join, count)}
         self._state.has_expanded = True
-        return Expansion(self._state.calls.expand(self._state, body), _same)
+        return Expansion(self._state.requests.expand(self._state, body), _same)
 
     def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:
         """Returns a cluster-wide lock to use with `async with`, or with `with` in a plain function (see docs/guides/locks.md).
@@ -1112,7 +1112,7 @@ class Context:
         """
         state = self._state
         body = {"task_id": state.key[0], "epoch": state.key[1], "mode": mode, "order": order}
-        return state.calls.lock(state, name, body, state.assignment.get("tenant"), timeout_s)
+        return state.requests.lock(state, name, body, state.assignment.get("tenant"), timeout_s)
 
     def read(self, key: str) -> Reply[Any]:
         """Reads a key from the cluster and makes the task's result depend on it.
@@ -1174,7 +1174,7 @@ class Context:
         return self._transfer(lambda: self._state.blobs.download(blob, path))
 
     def _transfer(self, request: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        return await_or_block(self._state.calls.start(for_attempt(self._state, request)))  # type: ignore[no-any-return]
+        return await_or_block(self._state.requests.start(for_attempt(self._state, request)))  # type: ignore[no-any-return]
 
     # ---- logs and output -------------------------------------------------------------------------
 
@@ -1185,7 +1185,7 @@ class Context:
             text: The line to add.
             level: The line's log level, such as `"info"`, `"warning"` or `"error"`.
         """
-        self._state.journal.log(str(text), str(level))
+        self._state.progress.log(str(text), str(level))
 
     def emit(self, text: Any, *, kind: str | None = None) -> None:
         """Streams text or a custom event to the clients that follow the task (see docs/guides/streaming.md).
@@ -1213,8 +1213,8 @@ async def _before_write(keys: set[str]) -> str | None:
     """Returns the id of the current task if it has read one of the keys, once the values that it has read are recorded."""
     if (context := current.get()) is None or keys.isdisjoint((state := context._state).read_revisions()):
         return None
-    if state.calls.machine_version >= CONSTRAINTS_VERSION:
-        await await_from(state.calls.loop, key_reads.record(state, keys, state.step.id if state.step else None))
+    if state.requests.machine_version >= CONSTRAINTS_VERSION:
+        await await_from(state.requests.loop, key_reads.record(state, keys, state.step.id if state.step else None))
     return context.task_id
 
 

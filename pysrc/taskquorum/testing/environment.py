@@ -36,8 +36,8 @@ from taskquorum.testing.exceptions import InputRequired as InputRequired
 from taskquorum.testing.exceptions import MissingChild as MissingChild
 from taskquorum.testing.interference import AtNames, Interference
 from taskquorum.testing.loops import background_loop, run_on_shared_loop
+from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.memory_blobs import MemoryBlobs
-from taskquorum.testing.memory_calls import as_json
 from taskquorum.testing.memory_task import to_show
 from taskquorum.testing.scheduler import Scheduler
 from taskquorum.testing.simulated_task import SimulatedTask

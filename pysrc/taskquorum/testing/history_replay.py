@@ -35,7 +35,7 @@ from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
 from taskquorum.testing.exceptions import ReplayMismatch
 from taskquorum.testing.loops import PatientLoop
-from taskquorum.testing.memory_calls import as_json
+from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.step_store import StepStore
 
 Verdict = Literal["same", "different", "incomplete"]

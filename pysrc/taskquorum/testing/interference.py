@@ -11,18 +11,18 @@ from taskquorum.testing.exceptions import Crashed
 from taskquorum.testing.step_store import WAITING, EntryId
 
 if TYPE_CHECKING:
-    from taskquorum.testing.memory_calls import MemoryCalls
+    from taskquorum.testing.memory_attempt import MemoryAttempt
     from taskquorum.testing.simulated_task import SimulatedTask
 
 
 class Interference:
     """Hooks that are called for every change to a task's journal. This base class does not interfere with the task."""
 
-    def before_write(self, attempt: MemoryCalls, body: dict[str, Any]) -> bool:
+    def before_write(self, attempt: MemoryAttempt, body: dict[str, Any]) -> bool:
         """Called before a journal write. Returns whether the hook has modified the request."""
         return False
 
-    def after_write(self, attempt: MemoryCalls, body: Mapping[str, Any]) -> None:
+    def after_write(self, attempt: MemoryAttempt, body: Mapping[str, Any]) -> None:
         pass
 
     def end_child(self, task: SimulatedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
@@ -40,14 +40,14 @@ class AtNames(Interference):
     crash_during: str | None = None
     cancel_after: str | None = None
 
-    def before_write(self, attempt: MemoryCalls, body: dict[str, Any]) -> bool:
+    def before_write(self, attempt: MemoryAttempt, body: dict[str, Any]) -> bool:
         records = body.get("steps", [])
         if lost := [position for position, record in enumerate(records) if _settles(record, self.crash_during)]:
             attempt.task.memory.store.record({**body, "steps": records[: lost[0]]})
             attempt.crash(f"during {self.crash_during!r}")
         return False
 
-    def after_write(self, attempt: MemoryCalls, body: Mapping[str, Any]) -> None:
+    def after_write(self, attempt: MemoryAttempt, body: Mapping[str, Any]) -> None:
         for record in body.get("steps", ()):
             if _settles(record, self.crash_after):
                 attempt.crash(f"after {self.crash_after!r}")

@@ -21,7 +21,7 @@ from taskquorum.common.json_values import decode
 from taskquorum.common.wrapped_floats import encode_wrapped
 from taskquorum.testing.exceptions import Crashed
 from taskquorum.testing.interference import Interference
-from taskquorum.testing.memory_calls import MemoryCalls, as_json
+from taskquorum.testing.memory_attempt import MemoryAttempt, as_json
 from taskquorum.testing.memory_task import MemoryTask
 from taskquorum.testing.step_store import EntryId, seconds_of
 
@@ -60,7 +60,7 @@ class SimulatedTask:
         self.parent: tuple[SimulatedTask, EntryId] | None = None
         self.children: dict[EntryId, SimulatedTask] = {}
         """The child tasks that have started and not finished."""
-        self.attempt: MemoryCalls | None = None
+        self.attempt: MemoryAttempt | None = None
         self.attempts_in_run = 0
         self.interference = Interference()
         self.on_request: Callable[[], None] = lambda: None
@@ -76,7 +76,7 @@ class SimulatedTask:
         return f"/tasks/{self.memory.task_id}"
 
     @property
-    def live_attempt(self) -> MemoryCalls | None:
+    def live_attempt(self) -> MemoryAttempt | None:
         return None if self.attempt is None or self.attempt.is_over else self.attempt
 
     def family(self) -> Iterator[SimulatedTask]:
@@ -92,7 +92,7 @@ class SimulatedTask:
 
     # ---- attempts ---------------------------------------------------------------------------------
 
-    def begin_attempt(self, loop: asyncio.AbstractEventLoop, *, caches_history: bool = True) -> MemoryCalls:
+    def begin_attempt(self, loop: asyncio.AbstractEventLoop, *, caches_history: bool = True) -> MemoryAttempt:
         if self.attempt is not None:
             self.attempt.end()
             self.settled_cost.update(self.attempt.context.cost)
@@ -102,10 +102,10 @@ class SimulatedTask:
         self.memory.checkpoint = decode(encode_wrapped(self.environment.checkpoint, "checkpoint"))
         units = sorted({unit for _, _, limits in self.limits() for unit in limits})
         assignment = as_json({**self.memory.assign(), "quota": self._quota, "budget_units": units, **self.assigned}, "checkpoint")
-        self.attempt = MemoryCalls(self, assignment, loop, self._histories if caches_history else None)
+        self.attempt = MemoryAttempt(self, assignment, loop, self._histories if caches_history else None)
         return self.attempt
 
-    async def run_attempt(self, attempt: MemoryCalls) -> bytes | None:
+    async def run_attempt(self, attempt: MemoryAttempt) -> bytes | None:
         """Runs one attempt. Returns the function's result, or None if the task is suspended. Exceptions propagate."""
         assert self.function is not None
         try:

@@ -20,7 +20,7 @@ from taskquorum.common.output import EVENT_BYTES_MAX, Event
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
-    from taskquorum.agent.replay.call import Call
+    from taskquorum.agent.replay.call import DurableCall
 
 KIND_CHARACTERS_MAX: Final = 100
 WAIT_SHOWN_AFTER_S: Final = 0.5
@@ -45,7 +45,7 @@ class Emitter:
         self._is_rerun = int(assignment.get("attempt") or 1) > 1
         # Without steps or a checkpoint the function starts from the beginning, and its output replaces that of earlier attempts.
         self._starts_over = self._is_rerun and not assignment.get("has_steps") and assignment.get("checkpoint") is None
-        self._waits: dict[Call, Event] = {}
+        self._waits: dict[DurableCall, Event] = {}
 
     def emit(self, item: str | Event) -> None:
         state, step = self._state, self._state.step
@@ -53,28 +53,28 @@ class Emitter:
             self._emit_outside_steps(item)
         elif item:
             begins, step.has_emitted = not step.has_emitted, True
-            state.calls.emit(state.key, item, self._label(step), begins)
+            state.requests.emit(state.key, item, self._label(step), begins)
         elif self._is_rerun and not step.has_emitted:
-            state.calls.emit(state.key, _DISCARD, self._label(step))
+            state.requests.emit(state.key, _DISCARD, self._label(step))
 
     def _emit_outside_steps(self, item: str | Event) -> None:
         state = self._state
         if self._starts_over:
             self._starts_over = False
-            state.calls.emit(state.key, _DISCARD)
+            state.requests.emit(state.key, _DISCARD)
         if state.replay is None or not (state.replay.is_loaded and state.is_replaying):
-            state.calls.emit(state.key, item)
+            state.requests.emit(state.key, item)
         elif isinstance(item, str):
-            state.calls.emit(state.key, item, REPLAYING)
+            state.requests.emit(state.key, item, REPLAYING)
 
-    def discard(self, step: Call) -> None:
+    def discard(self, step: DurableCall) -> None:
         """Sends a `discard` event, so that clients drop the output that this step emitted before it failed."""
         if step.has_emitted:
             step.has_emitted = False
-            self._state.calls.emit(self._state.key, _DISCARD, self._label(step))
+            self._state.requests.emit(self._state.key, _DISCARD, self._label(step))
 
     @contextmanager
-    def waiting(self, step: Call, reason: str, name: str | None = None) -> Iterator[None]:
+    def waiting(self, step: DurableCall, reason: str, name: str | None = None) -> Iterator[None]:
         """Shows in the task's output that a step is waiting, until the block exits. If several steps wait, only the first is
         shown.
         """
@@ -88,16 +88,16 @@ class Emitter:
             if was_reported:
                 self._report_wait()
 
-    def _begin_wait(self, step: Call, reason: str, name: str | None) -> None:
+    def _begin_wait(self, step: DurableCall, reason: str, name: str | None) -> None:
         fields = {"reason": reason, "name": name, "step": printable(self._label(step), 600)}
         self._waits[step] = Event("wait", orjson.dumps(fields))
         if len(self._waits) == 1:
             self._report_wait()
 
     def _report_wait(self) -> None:
-        self._state.calls.emit(self._state.key, next(iter(self._waits.values()), Event("wait")))
+        self._state.requests.emit(self._state.key, next(iter(self._waits.values()), Event("wait")))
 
-    def _label(self, step: Call) -> str:
+    def _label(self, step: DurableCall) -> str:
         assert step.id is not None
         step.label = step.label or step.id.label(self._state.ensure_replay().history.generation)
         return step.label

@@ -101,7 +101,7 @@ class Report:
                     waiting.set_exception(error)
 
 
-class Journal:
+class Progress:
     """Collects the next report of one attempt."""
 
     __slots__ = ("_is_closed", "_lock", "_report", "_wake", "has_saved", "sequence", "urgent")
@@ -126,7 +126,7 @@ class Journal:
         """Whether a report is waiting to be taken."""
         return self._report is not None
 
-    def progress(self, fraction: float | None, message: str | None) -> None:
+    def update(self, fraction: float | None, message: str | None) -> None:
         """Sets the progress of the pending report, replacing any earlier update that has not been sent."""
         with self._lock:
             if self._is_closed:

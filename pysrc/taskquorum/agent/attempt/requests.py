@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Calls:
+class AgentRequests:
     """Sends requests on behalf of attempts. Must be created on the agent's event loop.
 
     Each request is retried through outages, and raises LeaseLost once the agent no longer holds the attempt.

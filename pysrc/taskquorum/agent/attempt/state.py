@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from taskquorum.agent.attempt.emitting import Emitter
-from taskquorum.agent.attempt.progress import Journal
+from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.attempt.release import release_steps
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.replay.engine import Replay
@@ -29,8 +29,8 @@ from taskquorum.common.protocol import CONSTRAINTS_VERSION, DEFAULT_TENANT
 from taskquorum.errors import ProblemError
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import Calls
-    from taskquorum.agent.replay.call import Call
+    from taskquorum.agent.attempt.requests import AgentRequests
+    from taskquorum.agent.replay.call import DurableCall
 
 T = TypeVar("T")
 
@@ -128,20 +128,20 @@ class AttemptState:
     """The digest of the checkpoint saved by an earlier attempt. Set when the function first reads that checkpoint."""
 
     lock = _OnFirstUse(threading.Lock)
-    unawaited: _OnFirstUse[dict[Call, int]] = _OnFirstUse(dict)
+    unawaited: _OnFirstUse[dict[DurableCall, int]] = _OnFirstUse(dict)
     """The durable calls (steps and waits) that have not been awaited yet.
 
     Each value is the number of errors that the function had received when it made the call. If the number has grown since, an
     error may explain why the call was never awaited.
     """
-    open_blocks: _OnFirstUse[dict[object, Call]] = _OnFirstUse(dict)
+    open_blocks: _OnFirstUse[dict[object, DurableCall]] = _OnFirstUse(dict)
     """Maps each asyncio task or thread to the step that it has opened with `ctx.open_step` and not yet closed."""
     locals: _OnFirstUse[dict[Any, Any]] = _OnFirstUse(dict)
 
     key_reads = _OnFirstUse(KeyReads)
     _unreported: _OnFirstUse[dict[str, int]] = _OnFirstUse(dict)
     _unreported_in_step: Mapping[str, int] = {}
-    """`Call.unreported` of the last step that sent a model request with a plain client."""
+    """`DurableCall.unreported` of the last step that sent a model request with a plain client."""
     _emitter: Emitter | None = None
     _warned: frozenset[str] = frozenset()
     _checkpoint_digest: str | None = None
@@ -157,9 +157,14 @@ class AttemptState:
     _start_confirmation: Future[None] | None = None
 
     def __init__(
-        self, assignment: Mapping[str, Any], lease: Lease, wake: Callable[[], None], calls: Calls | None, strict_replay: bool
+        self,
+        assignment: Mapping[str, Any],
+        lease: Lease,
+        wake: Callable[[], None],
+        requests: AgentRequests | None,
+        strict_replay: bool,
     ) -> None:
-        self.lease, self.strict_replay, self._calls = lease, strict_replay, calls
+        self.lease, self.strict_replay, self._requests = lease, strict_replay, requests
         self.branches = Branches(str(assignment.get("task_type")))
         self.reads: dict[str, int] = {}
         self.old_answers: Sequence[Mapping[str, Any]] = assignment.get("answers") or ()
@@ -171,7 +176,7 @@ class AttemptState:
     def _take_attempt(self, assignment: Mapping[str, Any], wake: Callable[[], None]) -> None:
         self.assignment, self._start_confirmation = assignment, None
         self.key: Key = (assignment["task_id"], assignment["epoch"])
-        self.journal = Journal(wake)
+        self.progress = Progress(wake)
         """Collects the attempt's progress, log lines and checkpoints until they are sent."""
         self.cost: dict[str, int] = {}
         self.trace: str | None = assignment.get("traceparent")
@@ -180,13 +185,13 @@ class AttemptState:
         """
 
     @property
-    def calls(self) -> Calls:
-        if self._calls is None:
+    def requests(self) -> AgentRequests:
+        if self._requests is None:
             raise RuntimeError(
                 "this Context is not connected to an agent. Use the ctx that is passed to the task function, or "
                 "TaskEnvironment in tests."
             )
-        return self._calls
+        return self._requests
 
     @property
     def emitter(self) -> Emitter:
@@ -202,7 +207,7 @@ class AttemptState:
 
     @property
     def blobs(self) -> BlobAccess:
-        return self.calls.blobs(self.tenant)
+        return self.requests.blobs(self.tenant)
 
     def run_as_main_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         self.main_thread = threading.current_thread()
@@ -228,7 +233,7 @@ class AttemptState:
         return self.replay
 
     @property
-    def step(self) -> Call | None:
+    def step(self) -> DurableCall | None:
         """The step of this attempt that the calling code is running in, or None outside a step."""
         step = running_step.get()
         return step if step is not None and self.replay is not None and step.state is self else None
@@ -252,7 +257,7 @@ class AttemptState:
             return False
         if self.root is None:
             return threading.current_thread() is self.main_thread
-        return running_loop() is self.calls.loop and self.branches.outside_steps == 1
+        return running_loop() is self.requests.loop and self.branches.outside_steps == 1
 
     def when_caught_up(self, callback: Callable[[], None]) -> None:
         """Runs the callback when the replay has caught up, or immediately if nothing is being replayed.
@@ -292,15 +297,15 @@ class AttemptState:
             self._warned |= {message}
         message = printable(message, 1_000)
         log.warning("task %s %s: %s (%s)", self.assignment.get("task_type"), self.key[0], message, code)
-        self.journal.log(f"{code}: {message}", "warning")
-        call_on(self.calls.loop, self.ensure_replay().journal.warn, code, message)
+        self.progress.log(f"{code}: {message}", "warning")
+        call_on(self.requests.loop, self.ensure_replay().journal.warn, code, message)
 
     def doubt(self, code: str, message: str) -> None:
         """Reports that the replay may be incorrect. This fails the task under strict replay and adds a warning otherwise.
         Thread-safe.
         """
         if self.strict_replay:
-            call_on(self.calls.loop, self.ensure_replay().refuse, code, message)
+            call_on(self.requests.loop, self.ensure_replay().refuse, code, message)
         else:
             self.warn(code, message)
 
@@ -358,7 +363,7 @@ class AttemptState:
             assignment = {**assignment, "checkpoint": self.assignment.get("checkpoint")}
         self._take_attempt(assignment, wake)
         self.is_kept = self.is_over_budget = self._has_confirmed_start = False
-        self.replay.moved_at = self.calls.loop.time()
+        self.replay.moved_at = self.requests.loop.time()
         self.replay.journal.refresh()
 
     def evict(self) -> None:
@@ -379,8 +384,8 @@ class AttemptState:
 
     def save_checkpoint(self, checkpoint: bytes) -> Future[None]:
         self.saved_checkpoint, self._checkpoint_digest = checkpoint, None
-        reads = self.read_revisions() if self.reads and self.calls.machine_version >= CONSTRAINTS_VERSION else None
-        self._unconfirmed_report = self.journal.save(checkpoint, reads)
+        reads = self.read_revisions() if self.reads and self.requests.machine_version >= CONSTRAINTS_VERSION else None
+        self._unconfirmed_report = self.progress.save(checkpoint, reads)
         return self._unconfirmed_report
 
     def is_resuming_from(self, checkpoint: bytes) -> bool:
@@ -399,7 +404,7 @@ class AttemptState:
         """Resets the state after `forget_steps` has replaced the journal with a checkpoint."""
         self.saved_checkpoint, self._checkpoint_digest, self.old_answers = checkpoint, None, ()
         self.key_reads.clear()
-        self.journal.has_saved, self.forgotten_at = False, checkpoint if self.checks_replay else None
+        self.progress.has_saved, self.forgotten_at = False, checkpoint if self.checks_replay else None
 
     def checkpoint_digest(self) -> str | None:
         if self._checkpoint_digest is None and self.saved_checkpoint is not None:
@@ -426,10 +431,10 @@ class AttemptState:
                 retryable=False,
             )
         if "after" in self.assignment and not self._has_confirmed_start:
-            self._has_confirmed_start, self._unconfirmed_report = True, self.journal.sync()
+            self._has_confirmed_start, self._unconfirmed_report = True, self.progress.sync()
         report = self._unconfirmed_report
         if report is not None and report.cancelled():
-            report = self._unconfirmed_report = self.journal.sync()
+            report = self._unconfirmed_report = self.progress.sync()
         return None if report is None or report.done() else report
 
     def add_cost(self, amounts: Mapping[str, int], *, is_observed: bool = False) -> None:
@@ -491,7 +496,7 @@ class AttemptState:
         if (step := self.step) is not None:
             step.is_cut_off = True
             step.cut_off_outer_steps()
-        call_on(self.calls.loop, self.ensure_replay().end, error)
+        call_on(self.requests.loop, self.ensure_replay().end, error)
 
     def read_revisions(self) -> dict[str, int]:
         return self.reads.copy()  # This is atomic, so it needs no lock.
@@ -566,7 +571,7 @@ class AttemptState:
         self.lost_reason = reason or "the cluster revoked it"
         self._note_stop()
         if self.replay is not None and self.root is None:
-            call_on(self.calls.loop, self.replay.end, self._lease_lost())
+            call_on(self.requests.loop, self.replay.end, self._lease_lost())
 
     def _note_stop(self) -> None:
         with self.lock:
@@ -596,7 +601,7 @@ class AttemptState:
         if held is not LeaseState.HELD:
             raise self._lease_lost()
         if self.is_cancel_pending and not self.is_replaying:
-            call_on(self.calls.loop, self.deliver_cancel)
+            call_on(self.requests.loop, self.deliver_cancel)
         if self.is_cancelled:
             self._has_raised_cancel = True
             raise Cancelled(f"task {self.key[0]} was cancelled")
@@ -607,7 +612,7 @@ class AttemptState:
         Until then, the cluster may give the task to another agent, which would run and pay for the same step.
         """
         if self._start_confirmation is None:
-            self._has_confirmed_start, self._start_confirmation = True, self.journal.sync()
+            self._has_confirmed_start, self._start_confirmation = True, self.progress.sync()
         try:
             await asyncio.shield(asyncio.wrap_future(self._start_confirmation))
         except LeaseLost as error:

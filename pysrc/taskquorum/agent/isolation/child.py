@@ -84,7 +84,7 @@ class _Child:
         import asyncio
         import mmap
 
-        from taskquorum.agent.attempt.requests import Calls
+        from taskquorum.agent.attempt.requests import AgentRequests
         from taskquorum.agent.isolation.output import ChildOutput
         from taskquorum.agent.isolation.parent import UNTIL
         from taskquorum.agent.runner.task_factory import guard
@@ -108,7 +108,7 @@ class _Child:
         self._lease = SharedLease()
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
         self._output = ChildOutput(writer, self._send)
-        self._calls = Calls(self._link, config.id, self._output.emit, keeps_steps=False)
+        self._requests = AgentRequests(self._link, config.id, self._output.emit, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
         self._executors: dict[tuple[str, bytes], Executor] = {}
         """Executors keyed by task type and pickled function."""
@@ -148,14 +148,14 @@ class _Child:
         from taskquorum.agent.runner.executor import Executor, TaskType
         from taskquorum.agent.runner.outcome import ended_by
         from taskquorum.agent.runner.running_attempt import Attempt
-        from taskquorum.agent.worker.outbox import Entry
+        from taskquorum.agent.worker.outbox import OutboxItem
 
-        self._calls.has_free_slot = lambda: has_free_slot
-        context = Context(assignment, inputs, self._lease, self._wake, self._calls, self._strict_replay)
+        self._requests.has_free_slot = lambda: has_free_slot
+        context = Context(assignment, inputs, self._lease, self._wake, self._requests, self._strict_replay)
         self._apply_settings(context)
         key = context._state.key
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
-        attempt = Attempt(key, assignment, context, Entry(key, context._state.journal), self._loop.time())
+        attempt = Attempt(key, assignment, context, OutboxItem(key, context._state.progress), self._loop.time())
         self._attempt = attempt
         self._output.begin(key)
         try:
@@ -204,7 +204,7 @@ class _Child:
 
     def _send_report(self) -> None:
         """Sends the function's pending progress, log lines and checkpoint to the agent."""
-        report = None if self._attempt is None else self._attempt.context._state.journal.take()
+        report = None if self._attempt is None else self._attempt.context._state.progress.take()
         if report is None:
             return
         fields: dict[str, Any] = {
@@ -234,5 +234,5 @@ class _Child:
         fields = {"cost": accounts.get("cost", {}), "reads": accounts.get("read_revisions", {}), "trace": ended.trace}
         # `forget_steps` saves its checkpoint directly on the servers, bypassing the agent. The flag stops the agent from
         # overwriting it with an older checkpoint.
-        fields["checkpoint_is_saved"] = state.saved_checkpoint is not None and not state.journal.has_saved
+        fields["checkpoint_is_saved"] = state.saved_checkpoint is not None and not state.progress.has_saved
         self._send({"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question, **fields}, ended.result or b"")

@@ -54,12 +54,14 @@ class Processes:
         self._lease = lease
         self._output = output
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
-        self._children: set[Child] = set()
-        self._idle: list[Child] = []
+        self._children: set[ChildProcess] = set()
+        self._idle: list[ChildProcess] = []
 
     async def run(self, attempt: Attempt) -> Ended:
         """Runs the attempt in an idle child process, or in a new one if none is idle."""
-        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or Child(self._lease, self._output)
+        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or ChildProcess(
+            self._lease, self._output
+        )
         self._children.add(child)
         try:
             if not child.is_alive:
@@ -74,10 +76,10 @@ class Processes:
             await self._end(child)
         return ended
 
-    def _take_idle(self) -> Child | None:
+    def _take_idle(self) -> ChildProcess | None:
         return self._idle.pop() if self._idle else None
 
-    async def _end(self, child: Child) -> None:
+    async def _end(self, child: ChildProcess) -> None:
         self._children.discard(child)
         await child.close()
 
@@ -98,7 +100,7 @@ def _pickled(task_type: str, kind: TaskType) -> bytes:
         ) from error
 
 
-class Child:
+class ChildProcess:
     """The agent's handle for one child process."""
 
     def __init__(self, lease: Lease, output: OutputSender) -> None:
@@ -161,7 +163,7 @@ class Child:
         self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
-            inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.calls.has_free_slot()
+            inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.requests.has_free_slot()
             self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
             if attempt.stop is not None:
                 self._interrupt(attempt.stop)
@@ -180,14 +182,14 @@ class Child:
         state = attempt.context._state
         if "report" in message:
             if message["progress"] is not None or message["message"] is not None:
-                state.journal.progress(message["progress"], message["message"])
+                state.progress.update(message["progress"], message["message"])
             if message["log"] or message["dropped"]:
-                state.journal.extend(message["log"], message["dropped"])
+                state.progress.extend(message["log"], message["dropped"])
             if message["saves"]:
                 state.rest_on(message["reads"])
                 state.save_checkpoint(value).add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
             elif message["waits"]:
-                state.journal.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
+                state.progress.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
         elif "output_dropped" in message:
             item = Event(message["event"], value) if "event" in message else value
             self._output.append(

@@ -100,26 +100,26 @@ class Work(NamedTuple):
     """True if the work is the body of a `ctx.open_step` block. Such work cannot be retried or interrupted."""
 
 
-class Counts:
+class CallCounts:
     """Counts the calls of each name within a task function, or within one execution of a step's function."""
 
     def __init__(self) -> None:
         self.positions: Counter[Group] = Counter()
         self.turns: Counter[tuple[Group, str]] = Counter()
         self.offsets: Counter[Group] = Counter()
-        self.last: dict[tuple[Any, ...], Call] = {}
+        self.last: dict[tuple[Any, ...], DurableCall] = {}
         """The most recent call for each combination of name and coroutine, and for each combination of name and argument hash."""
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class DurableCall:
     """One call of a step, effect, sleep, child, question or signal wait."""
 
     kind: str
     name: str
     key: str
     """The call's key, prefixed with the enclosing steps and scopes."""
-    outer: Call | None = None
+    outer: DurableCall | None = None
     is_keyed: bool = False
     place: Callable[[], str] | None = None
     """Set if the call was made in a `StateLog.skippable` block. A replay is allowed to skip such a call."""
@@ -164,9 +164,9 @@ class Call:
     """True if the function has read an earlier attempt's checkpoint, and so may be skipping work."""
     is_in_loop: bool = False
     """True if the call is made inside a loop that saves checkpoints."""
-    predecessors: tuple[Call, ...] = ()
+    predecessors: tuple[DurableCall, ...] = ()
     """For an effect, the earlier calls with the same inputs, which this call may be retrying."""
-    previous: Call | None = None
+    previous: DurableCall | None = None
     """For an effect, the last call with the same name in its branch."""
     was_queued: bool = False
     """True if the call's branch has just been waiting for a semaphore or a lock."""
@@ -220,9 +220,9 @@ class Call:
     """See `AttemptState.add_cost`."""
     may_be_reported: bool = False
     """True if the step's cost counts as observed for the code around it."""
-    counts: Counts | None = None
+    counts: CallCounts | None = None
     """The counts of nested calls. Set when the step's function makes its first durable call."""
-    inner: set[Call] = field(default_factory=set)
+    inner: set[DurableCall] = field(default_factory=set)
     """The nested calls that have not finished."""
     lends_place: bool = False
     has_emitted: bool = False
@@ -308,7 +308,7 @@ class Call:
         while outer is not None:
             outer.is_cut_off, outer = True, outer.outer
 
-    def is_inside(self, step: Call) -> bool:
+    def is_inside(self, step: DurableCall) -> bool:
         outer = self.outer
         while outer is not None and outer is not step:
             outer = outer.outer
@@ -320,16 +320,16 @@ class Waiter:
 
     __slots__ = ("calls", "future", "left", "outcomes")
 
-    def __init__(self, calls: list[Call], future: asyncio.Future[None]) -> None:
+    def __init__(self, calls: list[DurableCall], future: asyncio.Future[None]) -> None:
         self.calls, self.future, self.left = calls, future, len(calls)
-        self.outcomes: dict[Call, Outcome] = {}
+        self.outcomes: dict[DurableCall, Outcome] = {}
 
 
 @dataclass(slots=True, eq=False)
 class Outcome:
     """The result or error that a call has received. A cancellation is represented as an outcome without a result."""
 
-    call: Call
+    call: DurableCall
     sequence: int
     order: int
     result: bytes | None = None
@@ -349,7 +349,7 @@ def title_of(kind: str, name: str, key: str) -> str:
     return f"the {kind or 'step'} {name!r}" + (f" (key {key!r})" if key else "")
 
 
-def new_call(kind: str, name: str, key: object, outer: Call | None) -> Call:
+def new_call(kind: str, name: str, key: object, outer: DurableCall | None) -> DurableCall:
     """Validates the name and key, and creates a call whose key includes the enclosing step and scopes."""
     if not isinstance(name, str) or not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or "\0" in name:
         raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")
@@ -366,7 +366,7 @@ def new_call(kind: str, name: str, key: object, outer: Call | None) -> Call:
         text += "?"  # The suffix allows a step and a question to have the same name.
     if len(raw := text.encode(errors="surrogatepass")) > NAME_BYTES_MAX or not text.isprintable():
         text = blake2b(raw, digest_size=16).hexdigest()
-    return Call(kind, name, text, outer, is_keyed, place, has_own_key=key is not None)
+    return DurableCall(kind, name, text, outer, is_keyed, place, has_own_key=key is not None)
 
 
 class Positions:
@@ -374,7 +374,7 @@ class Positions:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._counts = Counts()
+        self._counts = CallCounts()
         self._checkpoint: str | None = None
 
     def forget(self, groups: set[Group]) -> None:
@@ -386,7 +386,7 @@ class Positions:
             counts.turns = Counter({key: count for key, count in counts.turns.items() if key[0] not in groups})
             counts.last = {key: call for key, call in counts.last.items() if key[0] not in groups}
 
-    def count(self, call: Call) -> Twins | None:
+    def count(self, call: DurableCall) -> Twins | None:
         """Sets the call's position among the calls with the same name.
 
         Returns how the call relates to an earlier one with the same fingerprint, if a replay could confuse the two.
@@ -395,7 +395,7 @@ class Positions:
         with self._lock:
             counts = self._counts
             if call.outer is not None:
-                counts = call.outer.counts = call.outer.counts or Counts()
+                counts = call.outer.counts = call.outer.counts or CallCounts()
             elif call.checkpoint != self._checkpoint:
                 self._checkpoint = call.checkpoint
                 counts.offsets.clear()
@@ -417,7 +417,7 @@ class Positions:
         return twins
 
 
-def _relation(call: Call, twin: Call, identical: Call | None) -> Twins | None:
+def _relation(call: DurableCall, twin: DurableCall, identical: DurableCall | None) -> Twins | None:
     """Compares a call with the last one that had its fingerprint (`twin`), and the last one that also had its digests."""
     if identical is not None and not _has_same_caller(call, identical):
         has_other_objects = call.inputs == identical.inputs and list(map(id, call.opaque)) != list(map(id, identical.opaque))
@@ -431,15 +431,15 @@ def _relation(call: Call, twin: Call, identical: Call | None) -> Twins | None:
     return Twins.SPAN_A_CHECKPOINT if call.outer is None and call.checkpoint != twin.checkpoint else None
 
 
-def _has_other_inputs(call: Call, other: Call) -> bool:
+def _has_other_inputs(call: DurableCall, other: DurableCall) -> bool:
     return any(name != BRANCH for name in differing(call.inputs, {**other.extra_notes, "inputs": other.inputs}))
 
 
-def _has_same_caller(call: Call, other: Call) -> bool:
+def _has_same_caller(call: DurableCall, other: DurableCall) -> bool:
     return call.branch == other.branch if call.is_ordered and other.is_ordered else call.owner is other.owner
 
 
-def _is_confusable(call: Call, twin: Call) -> bool:
+def _is_confusable(call: DurableCall, twin: DurableCall) -> bool:
     """Returns whether a replay could swap the results of two calls whose inputs have the same hash.
 
     That can happen if they come from concurrent asyncio tasks or threads that look alike, and differ only in objects that the
@@ -452,7 +452,7 @@ def _is_confusable(call: Call, twin: Call) -> bool:
     return is_alive and [id(one) for one in call.left_out] != [id(one) for one in twin.left_out]
 
 
-def ambiguity(call: Call) -> str:
+def ambiguity(call: DurableCall) -> str:
     return (
         f"{call.title} is called with identical inputs from threads, or from branches whose order depends on timing, so a "
         "replay may swap the results. Name the item that the branch works on, with ctx.scope or with a step's key=."

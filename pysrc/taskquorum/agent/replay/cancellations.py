@@ -11,7 +11,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from taskquorum.agent.exceptions import Suspended
-from taskquorum.agent.replay.call import Call, Outcome, Waiter
+from taskquorum.agent.replay.call import DurableCall, Outcome, Waiter
 from taskquorum.agent.runtime.callers import EngineFuture
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ class Cancellations:
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
-        self.unwinding: dict[Call, None] = {}
+        self.unwinding: dict[DurableCall, None] = {}
         """The cancelled steps whose functions are still cleaning up."""
 
     def is_ignored(self, waiter: Waiter) -> bool:
@@ -65,7 +65,7 @@ class Cancellations:
         replay.wake()
         return True
 
-    async def _unwind(self, call: Call) -> bool:
+    async def _unwind(self, call: DurableCall) -> bool:
         """Waits until a cancelled step has cleaned up. Returns whether it caught the cancellation and produced an outcome."""
         replay = self._replay
         assert call.task is not None
@@ -82,10 +82,10 @@ class Cancellations:
             replay.wake()
         return bool(call.extra_notes.get("absorbed")) and replay.ending is None
 
-    def is_inside_unwinding(self, call: Call) -> bool:
+    def is_inside_unwinding(self, call: DurableCall) -> bool:
         return bool(self.unwinding) and any(call.is_inside(step) for step in self.unwinding)
 
-    def _mark_cancelled(self, call: Call, after: int, timing: dict[str, int]) -> None:
+    def _mark_cancelled(self, call: DurableCall, after: int, timing: dict[str, int]) -> None:
         replay = self._replay
         if call.kind == "sleep" and (call.is_time_limit or not timing["woken"]):
             # The cancellation need not be recorded, because a replay cancels the sleep at the same point, before it can finish.
@@ -103,7 +103,7 @@ class Cancellations:
                 wire["notes"] = {**entry.notes, **timing} if timing["woken"] else entry.notes
             replay.write_first(wire | ({"cancel_child": True} if call.cancels_child else {}))
 
-    def reopen(self, call: Call) -> None:
+    def reopen(self, call: DurableCall) -> None:
         """Removes the cancellation mark from a call that an earlier attempt cancelled but this attempt did not."""
         assert call.id is not None
         if self._replay.matcher.unreached() and not self._replay.state.is_cancel_pending:

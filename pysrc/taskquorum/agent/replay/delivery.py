@@ -14,7 +14,7 @@ from enum import IntEnum
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from taskquorum.agent.replay.call import Call, Preview
+from taskquorum.agent.replay.call import DurableCall, Preview
 from taskquorum.agent.replay.history import Entry, Group
 from taskquorum.agent.step_inputs.digests import BRANCH
 
@@ -45,10 +45,10 @@ class Delivery:
 
         The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
         """
-        self.unmatched: dict[Call, None] = {}
+        self.unmatched: dict[DurableCall, None] = {}
         self._replay = replay
         self._queue: list[tuple[int, Event, int, int, Entry]] = []
-        self._unmatched_by_group: defaultdict[Group, dict[Call, None]] = defaultdict(dict)
+        self._unmatched_by_group: defaultdict[Group, dict[DurableCall, None]] = defaultdict(dict)
         self._skipped: set[Entry] = set()
         self._overdue: set[Entry] = set()
         self._queued: set[Entry] = set()
@@ -79,12 +79,12 @@ class Delivery:
     def _push(self, order: int, event: Event, entry: Entry) -> None:
         heapq.heappush(self._queue, (order, event, entry.number, next(self._serial), entry))
 
-    def add_unmatched(self, call: Call) -> None:
+    def add_unmatched(self, call: DurableCall) -> None:
         if self._skipped and self._replay.match_loosely([call], self._skipped.__contains__):
             return
         self.unmatched[call] = self._unmatched_by_group[call.group][call] = None
 
-    def on_claimed(self, call: Call, entry: Entry | None) -> None:
+    def on_claimed(self, call: DurableCall, entry: Entry | None) -> None:
         self.discard(call)
         if entry is None:
             return
@@ -100,7 +100,7 @@ class Delivery:
             reason = "was called much later than in the recorded attempt, so outcomes may have arrived in a different order"
             self._replay.state.doubt("replay_diverged", f"{call.title} {reason}. Move the I/O that precedes it into a step.")
 
-    def discard(self, call: Call) -> None:
+    def discard(self, call: DurableCall) -> None:
         if call in self.unmatched:
             del self.unmatched[call], self._unmatched_by_group[call.group][call]
 
@@ -165,7 +165,7 @@ class Delivery:
         self._skipped.add(entry)
         return None
 
-    def _await_cancel(self, call: Call, entry: Entry, now: float) -> float | None:
+    def _await_cancel(self, call: DurableCall, entry: Entry, now: float) -> float | None:
         """Returns the seconds to wait for the function to cancel a call that an earlier attempt cancelled at this point.
 
         If the function does not cancel it in time, the recorded cancellation is removed and None is returned.

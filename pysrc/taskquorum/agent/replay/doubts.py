@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.step_errors import failures
 
 NOT_DONE: Final = object()
 
 
-def is_in_doubt(history: History, call: Call, warn: Callable[[str, str], object]) -> bool:
+def is_in_doubt(history: History, call: DurableCall, warn: Callable[[str, str], object]) -> bool:
     """Returns whether the effect may already have happened, in an earlier attempt or in a call that this one retries."""
     entries = history.entries
     if call.kind != "effect":
@@ -33,7 +33,7 @@ def is_in_doubt(history: History, call: Call, warn: Callable[[str, str], object]
     return False
 
 
-def _has_unknown_outcome(history: History, call: Call) -> bool:
+def _has_unknown_outcome(history: History, call: DurableCall) -> bool:
     if call.id is None or (entry := history.entries.get(call.id)) is None:
         return False
     if (entry.error or {}).get("code", "").startswith(failures.RAISED):

@@ -11,18 +11,18 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, Final, cast
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.runtime.branches import running_step
 
 WAIT_S = 30.0
 """Seconds to wait for such a function before the attempt ends, or before a person is asked about its effect."""
 _POLL_S: Final = 0.02
 
-_running: Final[dict[Future[None], tuple[str, Call]]] = {}
+_running: Final[dict[Future[None], tuple[str, DurableCall]]] = {}
 
 
 @contextlib.contextmanager
-def tracking(task_id: str, call: Call, function: Callable[[], Any]) -> Iterator[Callable[[], Any]]:
+def tracking(task_id: str, call: DurableCall, function: Callable[[], Any]) -> Iterator[Callable[[], Any]]:
     """Yields a wrapper of the function. If the block is left before the wrapper has started, it does nothing."""
     run: Future[None] = Future()
 
@@ -61,17 +61,17 @@ def observe(loop: asyncio.AbstractEventLoop) -> None:
         vars(loop)["run_in_executor"] = run_in_executor
 
 
-def names(task_id: str, like: Call | None = None) -> list[str]:
+def names(task_id: str, like: DurableCall | None = None) -> list[str]:
     """Returns the names of the task's effects that are still running, or only of those that are the same call as `like`."""
     calls = [call for task, call in list(_running.values()) if task == task_id]
     return sorted({one.name for one in calls if like is None or _is_retry(like, one)})
 
 
-def _is_retry(call: Call, earlier: Call) -> bool:
+def _is_retry(call: DurableCall, earlier: DurableCall) -> bool:
     return earlier in call.predecessors or (earlier.group, earlier.fingerprint) == (call.group, call.fingerprint)
 
 
-async def outlast(task_id: str, like: Call | None = None, *, has_limit: bool = True) -> bool:
+async def outlast(task_id: str, like: DurableCall | None = None, *, has_limit: bool = True) -> bool:
     """Waits until those effects have returned. Returns whether one is still running after `WAIT_S`."""
     until = time.monotonic() + (WAIT_S if has_limit else math.inf)
     while names(task_id, like):

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay.call import THREAD, Call, ModelWork, Outcome, Positions, Preview, Waiter, ambiguity, title_of
+from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork, Outcome, Positions, Preview, Waiter, ambiguity, title_of
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery
 from taskquorum.agent.replay.execution import Execution
@@ -58,15 +58,15 @@ class Replay:
     """Whether each call notes the line that has made it."""
 
     def __init__(self, state: AttemptState) -> None:
-        self.state, self.loop = state, state.calls.loop
+        self.state, self.loop = state, state.requests.loop
         self.journal = Journal(state, self._on_entries)
         self.journal.on_error = self._on_journal_error
         self.ending: BaseException | None = None
         """The reason why the attempt is stopping, or None while it continues."""
         self.is_closed = False
         """True once the task function has returned or raised."""
-        self.pending: dict[Call, None] = {}
-        self.running: dict[Call, None] = {}
+        self.pending: dict[DurableCall, None] = {}
+        self.running: dict[DurableCall, None] = {}
         """The steps and effects that have started and are not recorded yet."""
         self.replayed_count = 0
         self.began_at = self.moved_at = self.loop.time()
@@ -85,7 +85,7 @@ class Replay:
         self._lossy_errors: list[str] = []
         self.changes = InputChanges(state.branches, lambda code, message: state.caution(code, message))
         self.watching = Watching(state.branches, lambda code, message: state.caution(code, message))
-        self.calls: list[Call] = []
+        self.calls: list[DurableCall] = []
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
 
@@ -104,7 +104,7 @@ class Replay:
         """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
         self.recorded_until = self.history.last_number
         self.is_caught_up = not self.history.entries
-        self._startable: dict[Call, None] = {}
+        self._startable: dict[DurableCall, None] = {}
         entries = list(self.history.entries.values())
         for entry in entries:
             self.delivery.expect(entry)
@@ -146,7 +146,7 @@ class Replay:
 
     # ---- calls ----------------------------------------------------------------------------------
 
-    def register(self, calls: list[Call]) -> Waiter:
+    def register(self, calls: list[DurableCall]) -> Waiter:
         """Registers calls that the function has started to wait for, and matches them with their records."""
         if self.dropped_call and sys.exc_info()[0] is None:
             self.refuse("not_awaited", self.dropped_call)
@@ -182,7 +182,7 @@ class Replay:
         self.wake()
         return waiter
 
-    def require_equal_inputs(self, call: Call) -> bool:
+    def require_equal_inputs(self, call: DurableCall) -> bool:
         """Notes that calls with this name may take only records whose digests are equal. Returns whether the note is new."""
         names = self.history.notes.get("equal_inputs", ())
         is_new = call.name not in names and len(names) < EXACT_NAMES_MAX
@@ -203,7 +203,7 @@ class Replay:
         """Returns the time that is recorded for people to read. A replay does not depend on it."""
         return time.time_ns() // 1_000_000
 
-    def timing(self, call: Call) -> dict[str, int]:
+    def timing(self, call: DurableCall) -> dict[str, int]:
         """Returns the timing data that is recorded with a call: the elapsed time, and whether a timer or I/O triggered the call.
 
         A replay uses it to decide how long to wait for the same call.
@@ -220,7 +220,7 @@ class Replay:
                 if not self.cancellations.is_ignored(waiter) and await self.cancellations.cancel(waiter):
                     raise
 
-    def match_loosely(self, calls: Iterable[Call], allowed: Callable[[Entry], bool], *, only_one: bool = False) -> bool:
+    def match_loosely(self, calls: Iterable[DurableCall], allowed: Callable[[Entry], bool], *, only_one: bool = False) -> bool:
         """Finds records for calls that had no exact match, first by inputs alone and then by position alone.
 
         Returns whether any call was matched.
@@ -248,7 +248,7 @@ class Replay:
                 found = True
         return found
 
-    def _claim(self, call: Call, match: Match) -> None:
+    def _claim(self, call: DurableCall, match: Match) -> None:
         entry = match.entry
         self.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
@@ -290,14 +290,14 @@ class Replay:
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
         self._follow(call, entry)
 
-    def _previews(self, call: Call, entry: Entry) -> Iterator[Preview]:
+    def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function
         if isinstance(function, ModelWork):
             yield from function.previews(self.history.details.get(entry.notes.get("stream_key", ""), entry.result))
         if "patch" in entry.notes and entry.cancelled_after is None:
             yield entry.notes["patch"][1], lambda: self.watching.restore(call, entry, self.history)
 
-    def _follow(self, call: Call, entry: Entry) -> None:
+    def _follow(self, call: DurableCall, entry: Entry) -> None:
         """Advances a call according to the current state of its entry."""
         if call.is_over or self.ending is not None or entry.cancelled_after is not None:
             return
@@ -338,7 +338,7 @@ class Replay:
 
     # ---- outcomes -------------------------------------------------------------------------------
 
-    def is_deliverable(self, call: Call, entry: Entry) -> bool:
+    def is_deliverable(self, call: DurableCall, entry: Entry) -> bool:
         if not entry.has_outcome or entry.cancelled_after is not None:
             return False
         # Cancelling a task also cancels its children. Hold back a child's "cancelled" error until the function has been notified
@@ -346,7 +346,7 @@ class Replay:
         is_cancelled_child = call.kind == "child" and entry.error is not None and entry.error["code"] == "cancelled"
         return not (is_cancelled_child and self.state.is_cancel_pending and entry.order > self._last_recorded)
 
-    def deliver(self, call: Call, entry: Entry) -> bool:
+    def deliver(self, call: DurableCall, entry: Entry) -> bool:
         """Delivers the entry's outcome to the call. Returns whether this wakes the caller."""
         if not call.task and ("patch" in entry.notes or "changed" in entry.notes):
             if "patch" in entry.notes:
@@ -378,13 +378,13 @@ class Replay:
                 "inside the step and return the values that it needs."
             )
 
-    def _deliver_unordered(self, call: Call, entry: Entry) -> None:
+    def _deliver_unordered(self, call: DurableCall, entry: Entry) -> None:
         self._holds -= 1
         if not call.is_over and self.ending is None:
             self.deliver(call, entry)
         self.wake()
 
-    def deliver_unrecorded(self, call: Call, error: BaseException) -> None:
+    def deliver_unrecorded(self, call: DurableCall, error: BaseException) -> None:
         """Raises an error in the caller without recording it. Used for errors that cannot be stored or must not be replayed."""
         if isinstance(error, LeaseLost):
             self.end(error)
@@ -392,7 +392,7 @@ class Replay:
             self._complete(call, Outcome(call, self._sequence, 0, exception=error))
             self.wake()
 
-    def _complete(self, call: Call, outcome: Outcome) -> bool:
+    def _complete(self, call: DurableCall, outcome: Outcome) -> bool:
         waiter = call.waiter
         assert waiter is not None
         self.retire(call)
@@ -405,7 +405,7 @@ class Replay:
                 turn.close()
         return waiter.left == 0
 
-    def retire(self, call: Call) -> None:
+    def retire(self, call: DurableCall) -> None:
         call.is_over, call.values, self.moved_at = True, [], self.loop.time()
         self.pace.activity += 1
         self.pending.pop(call, None)
@@ -499,7 +499,7 @@ class Replay:
 
     # ---- new work -------------------------------------------------------------------------------
 
-    def catch_up(self, first: Call | None = None) -> None:
+    def catch_up(self, first: DurableCall | None = None) -> None:
         """Marks the replay as finished. `first` is the new call that is about to start, if there is one."""
         if not self.is_caught_up:
             left = self.matcher.unreached() if first is not None and self.state.saved_checkpoint is None else []
@@ -512,7 +512,7 @@ class Replay:
                 self.check_reached(first, with_threads=False)
         self.state.note_caught_up()
 
-    def check_reached(self, first: Call | None, *, with_threads: bool) -> None:
+    def check_reached(self, first: DurableCall | None, *, with_threads: bool) -> None:
         left = self.matcher.unreached()
         if not with_threads:
             left = [entry for entry in left if entry.notes.get("branch") != THREAD and "in_thread" not in entry.notes]
@@ -531,13 +531,13 @@ class Replay:
         )
         self.state.doubt("replay_diverged", f"the replay did not reach the record of {missed}{instead}. {remedy}")
 
-    def create(self, call: Call) -> None:
+    def create(self, call: DurableCall) -> None:
         doubt = self.matcher.create(call)
         self.delivery.on_claimed(call, None)
         if doubt:
             self.state.doubt("step_changed", doubt)
 
-    def _start(self, call: Call) -> None:
+    def _start(self, call: DurableCall) -> None:
         self._startable.pop(call, None)
         if call.id is None:
             self.create(call)
@@ -555,7 +555,7 @@ class Replay:
             else:
                 self.execution.start(call)
 
-    def on_step_ended(self, call: Call) -> None:
+    def on_step_ended(self, call: DurableCall) -> None:
         self.running.pop(call, None)
         self.moved_at = self.loop.time()
         if self.ending is not None or self.is_closed:

@@ -18,7 +18,7 @@ import orjson
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
 from taskquorum.agent.replay import doubts, effect_threads, values
-from taskquorum.agent.replay.call import Call, Counts, ElasticEstimate, ModelWork, Work, new_call, scope
+from taskquorum.agent.replay.call import CallCounts, DurableCall, ElasticEstimate, ModelWork, Work, new_call, scope
 from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
 from taskquorum.agent.replay.reservations import Reservations
@@ -63,13 +63,13 @@ class Execution:
         self._permits: dict[int, asyncio.Semaphore] = {}
         self.reservations = Reservations(replay.journal, replay.state.check_held)
         self._has_reached_all = False
-        self._opened: set[Call] = set()
-        self._recording: set[Call] = set()
+        self._opened: set[DurableCall] = set()
+        self._recording: set[DurableCall] = set()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return spawn(self._replay.loop, work)
 
-    def record_of(self, call: Call, status: str) -> dict[str, Any]:
+    def record_of(self, call: DurableCall, status: str) -> dict[str, Any]:
         """Returns the journal record for a call. Enclosing steps are recorded first, so that they keep their identity in a
         replay.
         """
@@ -80,24 +80,24 @@ class Execution:
                 self._replay.journal.mark(self.record_of(outer, "open"))
         return call.to_wire(status)
 
-    def start(self, call: Call) -> None:
+    def start(self, call: DurableCall) -> None:
         context = contextvars.Context() if call.context is None else call.context.copy()
         context.run(running_step.set, call)
         context.run(scope.set, "")
         self.start_work(call, context.run(Branch, self._run(call), self._state.branches), context)
 
-    def start_work(self, call: Call, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
+    def start_work(self, call: DurableCall, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Starts the work of a call in an asyncio task. The cluster task is not suspended until this work has finished."""
         self._replay.running[call] = None
         call.task = spawn(self._replay.loop, work, context)
         call.task.add_done_callback(lambda _: self._replay.on_step_ended(call))
 
-    def stop_waiting(self, call: Call) -> None:
+    def stop_waiting(self, call: DurableCall) -> None:
         """Cancels a step that is waiting for quota capacity or for its next retry, because the attempt is stopping."""
         if call.task is not None and call not in self._recording:
             call.task.cancel()
 
-    async def _run(self, call: Call) -> None:
+    async def _run(self, call: DurableCall) -> None:
         assert call.work is not None
         try:
             await self._run_until_recorded(call, call.work)
@@ -115,11 +115,11 @@ class Execution:
             self.reservations.release(call)
             if call.watched:
                 self._replay.watching.end(call)
-            # Release the arguments, which may be large, because the `Call` object outlives the step.
+            # Release the arguments, which may be large, because the `DurableCall` object outlives the step.
             call.work = _RELEASED[call.work.is_block]
             call.context = call.input = None
 
-    async def _run_until_recorded(self, call: Call, work: Work) -> None:
+    async def _run_until_recorded(self, call: DurableCall, work: Work) -> None:
         replay, entries = self._replay, self._replay.history.entries
         if len(entries) >= STEPS_MAX and call.id not in entries:
             way_out = "Save a checkpoint with forget_steps=True, or move part of the work to a child task."
@@ -214,13 +214,13 @@ class Execution:
             self._note_changes(call, runs)
             return await self._record(call, "completed", round_, {}, result)
 
-    def _note_changes(self, call: Call, runs: int) -> None:
+    def _note_changes(self, call: DurableCall, runs: int) -> None:
         replay = self._replay
         if call.watched and replay.journal.older_server is None and (row := replay.watching.finish(call)) is not None:
             call.extra_notes["patch"] = [self._write_details(call, "changes", row), replay.delivered]
         replay.changes.after_run(call, runs, replay.delivered)
 
-    def _note_unfinished_stream(self, call: Call, function: object) -> None:
+    def _note_unfinished_stream(self, call: DurableCall, function: object) -> None:
         if isinstance(function, ModelWork) and self._replay.journal.older_server is None and (row := function.unfinished()):
             if len(row) <= PAYLOAD_BYTES_MAX:
                 call.extra_notes["stream_key"] = self._write_details(call, "stream", row)
@@ -228,14 +228,14 @@ class Execution:
                 reason = f"the unfinished stream of {call.title} is too large to be replayed"
                 self._state.caution("error_not_recorded", f"{reason}. Do not use its events after the error.")
 
-    def _write_details(self, call: Call, name: str, row: bytes) -> str:
+    def _write_details(self, call: DurableCall, name: str, row: bytes) -> str:
         """Queues an extra row ahead of the step's own record, and returns its key. A replay copes with a missing row."""
         journal, key = self._replay.journal, blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
         if key not in journal.history.details:
             journal.write(_extra_row(call, name, key, len(row)), row).add_done_callback(lambda done: done.exception())
         return key
 
-    async def _call_with_room(self, call: Call, work: Work, round_: int) -> Any:
+    async def _call_with_room(self, call: DurableCall, work: Work, round_: int) -> Any:
         if work.quota is None and work.estimate is None:
             return await self._call(call, work)
         depth, outer = 0, call.outer
@@ -249,7 +249,7 @@ class Execution:
             self._end_holding_back(call, held_since)
             return await self._call(call, work)
 
-    async def _take_room(self, call: Call, work: Work, round_: int, loan: contextlib.AsyncExitStack) -> None:
+    async def _take_room(self, call: DurableCall, work: Work, round_: int, loan: contextlib.AsyncExitStack) -> None:
         replay, estimate, outer = self._replay, work.estimate or {}, call.outer
         is_elastic = isinstance(estimate, ElasticEstimate)
         while outer is not None and outer.kind != "effect" and not (is_elastic and outer.work and outer.work.estimate):
@@ -264,7 +264,7 @@ class Execution:
             self._state.restart()
             raise replay.interruption()
 
-    async def _call(self, call: Call, work: Work) -> Any:
+    async def _call(self, call: DurableCall, work: Work) -> Any:
         if call.kind == "effect":
             self._opened.add(call)
             await self._replay.journal.write(self.record_of(call, "begun"))
@@ -283,7 +283,7 @@ class Execution:
                 self._state.emitter.discard(call)
             raise
 
-    async def _invoke_in_time(self, call: Call, work: Work) -> Any:
+    async def _invoke_in_time(self, call: DurableCall, work: Work) -> Any:
         if work.timeout_s is None:
             return await self._invoke(call, work, work.function)
         try:
@@ -296,10 +296,10 @@ class Execution:
                 ) from error
             raise
 
-    def _verifier(self, call: Call, work: Work) -> Callable[[], Coroutine[Any, Any, Any]] | None:
+    def _verifier(self, call: DurableCall, work: Work) -> Callable[[], Coroutine[Any, Any, Any]] | None:
         return None if work.verify is None else functools.partial(self._invoke, call, work._replace(timeout_s=None), work.verify)
 
-    async def _invoke(self, call: Call, work: Work, function: Callable[..., Any]) -> Any:
+    async def _invoke(self, call: DurableCall, work: Work, function: Callable[..., Any]) -> Any:
         bound = functools.partial(function, *work.arguments, **work.keywords)
         call.is_executing = True
         if call.kind == "effect":
@@ -315,7 +315,7 @@ class Execution:
         finally:
             call.is_executing = False
 
-    def _abandon(self, call: Call, work: Work, round_: int, pause_ms: int = 0) -> None:
+    def _abandon(self, call: DurableCall, work: Work, round_: int, pause_ms: int = 0) -> None:
         """Charges the cost of one execution of a step's function without recording an outcome."""
         cost, call.cost, call.unreported = call.cost, {}, {}
         self.reservations.release(call)
@@ -329,7 +329,7 @@ class Execution:
             # Ignore a failed write. The quota and budget that the step reserved are then released when the attempt finishes.
             self._replay.journal.write(wire).add_done_callback(lambda done: done.exception())
 
-    async def _prepare_repetition(self, call: Call, pause_s: float) -> None:
+    async def _prepare_repetition(self, call: DurableCall, pause_s: float) -> None:
         """Prepares to retry a step's function, and waits for the backoff.
 
         The retry reuses the results of nested steps, but runs the nested steps whose errors caused the failure again.
@@ -343,18 +343,18 @@ class Execution:
                 has_ended_run = entry.error is not None and entry.error["code"].startswith(failures.RAISED)
                 if (has_ended_run and entry.order > last_called_after) or entry.cancelled_after is not None:
                     await replay.journal.write({**entry.id.to_wire(), "status": "reopen"})
-            call.counts = Counts()
+            call.counts = CallCounts()
         call.is_held_back, held_since = True, replay.loop.time()
         with self._state.emitter.waiting(call, "retry"):
             await self._state.pause(pause_s)
         self._end_holding_back(call, held_since)
         call.count_in_notes("retries", 1)
 
-    def _end_holding_back(self, call: Call, since: float) -> None:
+    def _end_holding_back(self, call: DurableCall, since: float) -> None:
         call.is_held_back = False
         call.count_in_notes("waited_ms", int((self._replay.loop.time() - since) * 1000))
 
-    def _note_input(self, call: Call, given: recorded_inputs.RecordedInput) -> None:
+    def _note_input(self, call: DurableCall, given: recorded_inputs.RecordedInput) -> None:
         """Puts a small input into the step's notes, or else reserves the extra row that `_write_input` writes."""
         history, size = self._replay.history, len(given.text)
         call.extra_notes["input_cut"], call.input = given.is_cut, None
@@ -371,7 +371,7 @@ class Execution:
         if key not in history.input_rows:
             history.input_rows[key], call.input = size, given
 
-    def _write_input(self, call: Call) -> None:
+    def _write_input(self, call: DurableCall) -> None:
         """Queues the extra row with a step's input, which is then sent in the same request as the step's own record."""
         if call.input is None or call.id is None or self._replay.journal.older_server is not None:
             return
@@ -380,7 +380,7 @@ class Execution:
         # Ignore a failed write, because the task does not depend on the row.
         self._replay.journal.write(wire, text).add_done_callback(lambda done: done.exception())
 
-    async def _record_whole_error(self, call: Call, error: Exception) -> None:
+    async def _record_whole_error(self, call: DurableCall, error: Exception) -> None:
         """Notes which parts of an error cannot be stored. Details that are too large for the step's row get an extra row."""
         journal, (whole, lost) = self._replay.journal, describe_whole(error)
         if len(whole) > DETAILS_BYTES_MAX and call.id is not None and journal.older_server is None:
@@ -403,10 +403,12 @@ class Execution:
         journal = self._replay.journal
         if key not in journal.history.input_rows and journal.older_server is None:
             journal.history.input_rows[key] = 0
-            call = Call("step", step.name, step.key, id=step, called_after=journal.history.entries[step].called_after)
+            call = DurableCall("step", step.name, step.key, id=step, called_after=journal.history.entries[step].called_after)
             journal.mark(_extra_row(call, "cost", key, 0) | {"cost": cost})
 
-    async def _record(self, call: Call, status: str, round_: int, more: Mapping[str, Any], result: bytes | None = None) -> None:
+    async def _record(
+        self, call: DurableCall, status: str, round_: int, more: Mapping[str, Any], result: bytes | None = None
+    ) -> None:
         replay, call.is_held_back = self._replay, False
         if call.is_unwinding:
             call.extra_notes["absorbed"] = True
@@ -442,7 +444,7 @@ class Execution:
                 if error.code != "unknown_blob" or not tries_left:
                     raise
 
-    def _advances(self, call: Call) -> bool:
+    def _advances(self, call: DurableCall) -> bool:
         """Returns whether completing this step means that the task has got further than in earlier attempts.
 
         Only such a step resets the task's count of failed attempts. If every new step did, a failing task that uses a new step
@@ -461,7 +463,7 @@ class Execution:
         return self._has_reached_all
 
 
-def _extra_row(call: Call, name: str, key: str, size: int) -> dict[str, Any]:
+def _extra_row(call: DurableCall, name: str, key: str, size: int) -> dict[str, Any]:
     """Returns a row that holds a step's input, error, changes or later cost. The note `is_input` hides it from lists of steps."""
     assert call.id is not None
     notes = {"is_input": True, "optional": True, "unordered": True, "bytes": size}
@@ -478,7 +480,7 @@ def _is_worth_retry(error: Exception, work: Work) -> bool:
     return not provider_errors.is_final(error) if work.retry.when is None else work.retry.when(error)
 
 
-async def _resolve_doubt(replay: Replay, call: Call, verify: Callable[[], Awaitable[Any]] | None) -> Any:
+async def _resolve_doubt(replay: Replay, call: DurableCall, verify: Callable[[], Awaitable[Any]] | None) -> Any:
     """Uses `verify` or asks a person to find out whether the effect happened. Returns its result, or `NOT_DONE`."""
     task_id, call.is_in_doubt = replay.state.key[0], True
     may_be_running = call.name in replay.history.notes.get("running_effects", ()) or await effect_threads.outlast(task_id, call)

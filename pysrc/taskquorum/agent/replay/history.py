@@ -67,7 +67,7 @@ class Entry:
     is_reopened: bool = False
     parent: StepId | None = None
     notes: Mapping[str, Any] = field(default_factory=dict)
-    """The information that a replay uses to recognise the call. See `Call.notes`."""
+    """The information that a replay uses to recognise the call. See `DurableCall.notes`."""
     result: bytes = b"null"
     """The result, kept as JSON so that each attempt decodes its own copy."""
     error: Mapping[str, Any] | None = None

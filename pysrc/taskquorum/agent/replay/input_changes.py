@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.runtime.branches import Branches
 from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, shown
 from taskquorum.agent.step_inputs.value_walk import ATOMS
@@ -24,7 +24,7 @@ class InputChanges:
     def _digests(self) -> Digests:
         return self._branches.digests
 
-    def before_run(self, call: Call) -> int:
+    def before_run(self, call: DurableCall) -> int:
         """Warns if the step is about to see a value that lacks an earlier change. Returns the argument for `after_run`."""
         for value in call.values if self._digests.changed else ():
             if step := self._digests.lost_by(value):
@@ -34,7 +34,7 @@ class InputChanges:
             call.values = self._digests.again(call.values)
         return self._branches.runs
 
-    def after_run(self, call: Call, runs: int, delivered: int) -> None:
+    def after_run(self, call: DurableCall, runs: int, delivered: int) -> None:
         """Notes the inputs that have changed while the step ran, and warns if no other code can have changed them.
 
         `delivered` is the position of the last outcome that the function has received.
@@ -56,7 +56,7 @@ class InputChanges:
                 *(new.digest for old, new in pairs if any(old is one for one in changed)),
             ]
 
-    def on_replayed(self, call: Call, notes: Mapping[str, Any], delivered: int) -> None:
+    def on_replayed(self, call: DurableCall, notes: Mapping[str, Any], delivered: int) -> None:
         """Warns if an input that changed during the recorded step lacks that change now, because then the step had made it."""
         changed, (finished_at, *afterwards) = notes["changed"], notes.get("changed_to", [-1])
         suspects = [one for one in call.values if one.name[:NAME_BYTES_MAX] in changed and one.digest != ANY]
@@ -72,10 +72,10 @@ class InputChanges:
         if lost:
             self._report(call, [one.name for one in lost])
 
-    def _report(self, call: Call, names: list[str]) -> None:
+    def _report(self, call: DurableCall, names: list[str]) -> None:
         reason = f"{call.title} has changed {_shown(call, names)}. A replay skips the step, so that change is lost"
         self._caution("step_changes_input", f"{reason}. Return the new value, and assign it outside the step.")
 
 
-def _shown(call: Call, names: list[str]) -> str:
+def _shown(call: DurableCall, names: list[str]) -> str:
     return shown(names, call.work and call.work.function)

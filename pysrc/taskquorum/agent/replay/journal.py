@@ -69,8 +69,8 @@ class Journal:
         """False if a node of an older release has rejected the field `ceiling`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
         """Receives the errors of requests that no caller waits for."""
-        self._state, self._calls, self._on_change = state, state.calls, on_change
-        self._loop = state.calls.loop
+        self._state, self._requests, self._on_change = state, state.requests, on_change
+        self._loop = state.requests.loop
         self._unsent: deque[Write] = deque()
         self._extras: dict[str, Any] = {}
         self._wants_page = False
@@ -90,8 +90,8 @@ class Journal:
 
     async def load(self) -> None:
         """Reads the entries of earlier attempts."""
-        if self._calls.histories is not None:
-            self.history = self._calls.histories.take(self._state.key[0])
+        if self._requests.histories is not None:
+            self.history = self._requests.histories.take(self._state.key[0])
         while await self._read(is_first=True) is None:
             self.history = History()
         self._reads_sent.update(self.history.reads)
@@ -102,8 +102,8 @@ class Journal:
         self._sequence = max(self._sequence, self._stored_sequence) + SEQUENCE_GAP
 
     def keep_history(self) -> None:
-        if self._calls.histories is not None and self.history.last_number and self.older_server is None and not self.is_busy:
-            self._calls.histories.keep(self._state.key[0], self.history)
+        if self._requests.histories is not None and self.history.last_number and self.older_server is None and not self.is_busy:
+            self._requests.histories.keep(self._state.key[0], self.history)
 
     def write(self, wire: Mapping[str, Any], result: bytes | None = None) -> asyncio.Future[None]:
         """Queues a record. The future completes when `history` shows it. Cancelling the future does not stop the record."""
@@ -170,7 +170,7 @@ class Journal:
             stored = checkpoint
             if len(checkpoint) > PAYLOAD_BYTES_MAX:
                 stored = await persist(self._state, lambda: offload(self._state.blobs, checkpoint, "checkpoint"))
-            kept = {"notes": notes} if notes and self._calls.machine_version >= CONSTRAINTS_VERSION else {}
+            kept = {"notes": notes} if notes and self._requests.machine_version >= CONSTRAINTS_VERSION else {}
             send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(stored), **kept}
             await persist(self._state, lambda: send_fitted(send, fields, lambda: self._state.blobs))
         except ProblemError as error:
@@ -365,14 +365,14 @@ class Journal:
         return response
 
     async def _post(self, path: str, fields: Mapping[str, Any], query: Mapping[str, str] = {}) -> Mapping[str, Any]:
-        attempt = {"agent_id": self._calls.agent_id, "epoch": self._state.key[1], "generation": self.history.generation}
+        attempt = {"agent_id": self._requests.agent_id, "epoch": self._state.key[1], "generation": self.history.generation}
         return await self._request("POST", path, orjson.dumps({**attempt, **fields}), query)
 
     async def _request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Mapping[str, Any]:
         url = f"/tasks/{self._state.key[0]}/steps{path}"
 
         async def once() -> Mapping[str, Any]:
-            response = await self._calls.request(method, url, body, query)
+            response = await self._requests.request(method, url, body, query)
             if not isinstance(response, Mapping):
                 raise ServerUnreachableError(
                     f"the response to {method} {url} is not JSON. Check the proxy in front of the cluster."

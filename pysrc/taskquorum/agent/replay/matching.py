@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from taskquorum.agent.replay.call import THREAD, Call
+from taskquorum.agent.replay.call import THREAD, DurableCall
 from taskquorum.agent.replay.history import Entry, Group, History, StepId
 from taskquorum.agent.step_inputs.digests import ANY, BRANCH, differing, shown
 from taskquorum.agent.step_inputs.fingerprint import Stable
@@ -42,7 +42,7 @@ class Matcher:
         self._by_gist: defaultdict[tuple[Group, str], set[str | None]] = defaultdict(set)
         self.is_last_chance = False
         """True when the replay has stopped waiting for calls. A record is then no longer kept for another branch."""
-        self.claims: dict[StepId, Call] = {}
+        self.claims: dict[StepId, DurableCall] = {}
         self.unclaimed: dict[StepId, Entry] = {}
         self.enclosing: set[StepId | None] = set()
         """The ids of the steps that contain nested entries."""
@@ -103,7 +103,7 @@ class Matcher:
         found = list(self._by_stable.get((group, stable.digest), {}).items())
         return next((recorded for recorded, other in found if stable.fits(other)), fingerprint)
 
-    def at_own_place(self, call: Call) -> Match | None:
+    def at_own_place(self, call: DurableCall) -> Match | None:
         """Returns the record that has both the same inputs and the same position as the call, or None if there is none."""
         self._branches[call.group].add(call.branch)
         if not self.unclaimed and call.outer is None:
@@ -118,7 +118,7 @@ class Matcher:
         self._spoken_for.update(own[:1], [_key_of(call)] if may_move else ())
         return None
 
-    def _own(self, call: Call) -> list[Entry]:
+    def _own(self, call: DurableCall) -> list[Entry]:
         by_turn = self._free(call, "turn", call.group, call.branch, call.turn)
         by_position = self._free(call, "position", call.group, call.position) if self.has_old_branches else []
         candidates = [*(one for one in by_position if one not in by_turn and self._is_in_journal_order(one, call)), *by_turn]
@@ -128,7 +128,7 @@ class Matcher:
             candidates = [*by_offset, *earlier] if call.kind == "sleep" else [*earlier, *by_offset]
         return [entry for entry in candidates if self._has_inputs(entry, call)]
 
-    def _is_in_journal_order(self, entry: Entry, call: Call) -> bool:
+    def _is_in_journal_order(self, entry: Entry, call: DurableCall) -> bool:
         """Returns whether a record from an earlier release belongs to the call, although their branches or turns differ.
 
         In such records, the branch of a call inside `asyncio.wait_for` depends on the Python version.
@@ -142,7 +142,7 @@ class Matcher:
             return False
         return entry.called_after == call.called_after and (_in(entry, call) or not self._is_live(entry.notes.get("branch", "")))
 
-    def by_inputs(self, call: Call, allowed: Callable[[Entry], bool]) -> Match | None:
+    def by_inputs(self, call: DurableCall, allowed: Callable[[Entry], bool]) -> Match | None:
         """Returns a record with the call's inputs at a different position, for example after a deploy has reordered a list."""
         exact = self._goes_by_digests(call) and bool(self._free(call, *_key_of(call)))
         found = self._free(call, "fingerprint", call.group, call.fingerprint) if call.fingerprint is not None or exact else []
@@ -168,7 +168,7 @@ class Matcher:
             )
         return self._equal(call, entry)
 
-    def by_position(self, call: Call, allowed: Callable[[Entry], bool]) -> Match | None:
+    def by_position(self, call: DurableCall, allowed: Callable[[Entry], bool]) -> Match | None:
         """Returns the record at the call's position even if its inputs differ, because they may differ only in a timestamp or
         UUID.
         """
@@ -187,7 +187,7 @@ class Matcher:
                 return match
         return None
 
-    def misplaced(self, call: Call) -> bool:
+    def misplaced(self, call: DurableCall) -> bool:
         """Returns whether this call's record was wrongly given to an earlier call that only had the same position.
 
         That happens when a new version of the code inserts a call.
@@ -200,7 +200,7 @@ class Matcher:
                 return True
         return False
 
-    def _goes_by_digests(self, call: Call) -> bool:
+    def _goes_by_digests(self, call: DurableCall) -> bool:
         """Returns whether a record with equal digests is a better choice than the record at the call's place.
 
         A step whose order is reproducible keeps its place, because its inputs may differ harmlessly, as with servers that are
@@ -209,16 +209,16 @@ class Matcher:
         has_no_order = call.is_timed or BRANCH in call.inputs or ("timed", call.group, call.fingerprint) in self._index
         return bool(call.inputs) and (has_no_order or call.kind == "effect" or self._needs_equal_inputs(call))
 
-    def _needs_equal_inputs(self, call: Call) -> bool:
+    def _needs_equal_inputs(self, call: DurableCall) -> bool:
         return call.name in self._history.notes.get("equal_inputs", ())
 
-    def was_given_away(self, call: Call) -> bool:
+    def was_given_away(self, call: DurableCall) -> bool:
         """Returns whether the only record with this call's digests was given to an earlier call whose digests differ."""
         had_outcome = self._taken_despite.get(_key_of(call)) if self._taken_despite else None
         call.may_repeat_effect |= had_outcome is False
         return bool(had_outcome) and self._goes_by_digests(call) and not self._free(call, *_key_of(call))
 
-    def difference(self, call: Call, entry: Entry) -> str:
+    def difference(self, call: DurableCall, entry: Entry) -> str:
         """Describes how a call differs from a record with its fingerprint. Returns an empty string if no warning is needed."""
         twins, function = self._index.get(("fingerprint", call.group, call.fingerprint), ()), call.work and call.work.function
         names = differing(call.inputs, entry.notes)
@@ -237,12 +237,12 @@ class Matcher:
         own, recorded = (set(traits.get("defaults", "").split()) for traits in (call.traits, before))
         return "" if own <= recorded or recorded <= own else "a default value in one of its inputs is different now"
 
-    def is_edited_by_deploy(self, call: Call, entry: Entry) -> bool:
+    def is_edited_by_deploy(self, call: DurableCall, entry: Entry) -> bool:
         """Returns whether another version recorded a model call, and no call with other settings had the same conversation."""
         is_unique = len(self._by_gist[entry.group, entry.notes["gist"]]) == 1
         return is_unique and entry.notes.get("version", "") != call.extra_notes["version"]
 
-    def has_other_site(self, call: Call, entry: Entry) -> bool:
+    def has_other_site(self, call: DurableCall, entry: Entry) -> bool:
         """Returns whether a record from before the checkpoint was made by another line, which the function may now skip."""
         return call.site is not None and entry.notes.get("site", call.site) != call.site and self.is_before_checkpoint(entry)
 
@@ -252,14 +252,14 @@ class Matcher:
     def spans_checkpoints(self, group: Group) -> bool:
         return len(self._checkpoints[group,]) > 1
 
-    def is_guess(self, call: Call) -> bool:
+    def is_guess(self, call: DurableCall) -> bool:
         """Returns whether an earlier attempt made this call from several branches without a fixed order."""
         return ("ambiguous", call.group, call.fingerprint) in self._index
 
-    def _free(self, call: Call, *key: Any) -> list[Entry]:
+    def _free(self, call: DurableCall, *key: Any) -> list[Entry]:
         return [entry for entry in self._index.get(key, ()) if entry.id in self.unclaimed and not self._is_skipped(entry, call)]
 
-    def _is_skipped(self, entry: Entry, call: Call) -> bool:
+    def _is_skipped(self, entry: Entry, call: DurableCall) -> bool:
         """Returns whether the entry belongs to another call, or to a loop iteration that the resumed function has skipped."""
         if (
             BRANCH in call.inputs
@@ -281,7 +281,7 @@ class Matcher:
             return bool(self._skipping) or ("in_loop" in entry.notes and not self._repeats_rounds)
         return call.branch in self._skipping and call.outer is None
 
-    def _has_inputs(self, entry: Entry, call: Call) -> bool:
+    def _has_inputs(self, entry: Entry, call: DurableCall) -> bool:
         recorded = entry.notes.get("fingerprint")
         # Match a sleep regardless of its duration, which is often computed from the current time or with jitter. A sleep has no
         # result that could be wrong.
@@ -289,7 +289,7 @@ class Matcher:
             return not self._is_stale(entry)
         return recorded == call.fingerprint or call.fingerprint is None or (recorded is None and not call.has_match)
 
-    def _at_place(self, call: Call) -> Iterator[Entry]:
+    def _at_place(self, call: DurableCall) -> Iterator[Entry]:
         if call.branch == THREAD and not call.is_keyed and len(self._index.get(("position", call.group, 1), ())) > 0:
             return  # Do not match by position, because calls from several threads get their positions in arbitrary order.
         is_shared = len(self._branches[call.group]) > 1 and len(self._index.get(("position", call.group, 1), ())) > 0
@@ -305,7 +305,7 @@ class Matcher:
         if call.kind != "question" or not is_shared:
             yield from (one for one in self._free(call, "position", call.group, call.position) if "resumed" not in one.notes)
 
-    def _equal(self, call: Call, entry: Entry) -> Match:
+    def _equal(self, call: DurableCall, entry: Entry) -> Match:
         """Matches a call with a record that has the same inputs.
 
         The match carries a warning if the task's data has changed since, or if a loop that resumed from a checkpoint makes the
@@ -327,7 +327,7 @@ class Matcher:
             )
         return Match(entry)
 
-    def _changed(self, call: Call, entry: Entry) -> Match | None:
+    def _changed(self, call: DurableCall, entry: Entry) -> Match | None:
         """Decides whether a call uses a record whose inputs differ. Returns None if the call should run again instead."""
         has_nothing = entry.status == "open" and entry.id not in self.enclosing
         if call.kind == "sleep" or has_nothing or self._has_inputs(entry, call):
@@ -352,7 +352,7 @@ class Matcher:
 
     # ---- claims ---------------------------------------------------------------------------------
 
-    def claim(self, call: Call, entry: Entry) -> None:
+    def claim(self, call: DurableCall, entry: Entry) -> None:
         call.id, self.claims[entry.id] = entry.id, call
         self.unclaimed.pop(entry.id, None)
         if entry.status != "open" and entry.notes.get("fingerprint") == call.fingerprint and differing(call.inputs, entry.notes):
@@ -365,7 +365,7 @@ class Matcher:
             self._skipping.add(call.branch)
         self.note_superseded(call)
 
-    def create(self, call: Call) -> str:
+    def create(self, call: DurableCall) -> str:
         """Assigns a new id to a call that has no record. Returns a warning message if the replay may be wrong, or an empty
         string.
         """
@@ -383,7 +383,7 @@ class Matcher:
         self._skipping.add(call.branch)
         return repeated_across_checkpoints(call) if (call.group, call.fingerprint) in self._taken_from_before else ""
 
-    def release_inside(self, step: Call) -> list[Entry]:
+    def release_inside(self, step: DurableCall) -> list[Entry]:
         """Releases the claims on the entries nested in a step that is about to be retried, and returns those entries."""
         released = []
         for identity, call in list(self.claims.items()):
@@ -394,7 +394,7 @@ class Matcher:
                     released.append(entry)
         return released
 
-    def identity_of(self, step: Call) -> str:
+    def identity_of(self, step: DurableCall) -> str:
         """Returns `Context.step_identity`. A step that continues an entry with nested records keeps the inputs of that entry."""
         entry = self._history.entries.get(step.id) if step.id is not None and step.id in self.enclosing else None
         fingerprint = step.fingerprint if entry is None else entry.notes.get("fingerprint")
@@ -403,7 +403,7 @@ class Matcher:
     def _is_used(self, identity: StepId) -> bool:
         return identity in self.claims or identity in self._history.entries
 
-    def note_superseded(self, call: Call) -> None:
+    def note_superseded(self, call: DurableCall) -> None:
         """If the call's `match=` value has changed, stops expecting the replay to repeat its old record or any later record."""
         if call.has_match or list(call.group) in self._history.notes.get("exact", ()):
             for entry in self._index.get(("turn", call.group, call.branch, call.turn), ()):
@@ -473,11 +473,11 @@ class Matcher:
         return stale is not None and entry.number <= stale["until_number"] and entry.called_after in stale["called_after"]
 
 
-def _is_same_effect(entry: Entry, call: Call) -> bool:
+def _is_same_effect(entry: Entry, call: DurableCall) -> bool:
     return call.kind == "effect" and call.site is not None and call.site == entry.notes.get("site")
 
 
-def _other_arguments(call: Call, entry: Entry) -> str:
+def _other_arguments(call: DurableCall, entry: Entry) -> str:
     names = [name for name in differing(call.inputs, {"inputs": entry.notes.get("inputs")}) if name != BRANCH]
     unknown = [name for name, digest in call.inputs.items() if digest == ANY]
     function, which = call.work and call.work.function, ""
@@ -494,11 +494,11 @@ def _by_inputs(group: Group, fingerprint: str | None, inputs: Mapping[str, str])
     return "inputs", group, fingerprint, frozenset(inputs.items())
 
 
-def _key_of(call: Call) -> tuple[Any, ...]:
+def _key_of(call: DurableCall) -> tuple[Any, ...]:
     return _by_inputs(call.group, call.fingerprint, call.inputs)
 
 
-def _in(entry: Entry, call: Call) -> bool:
+def _in(entry: Entry, call: DurableCall) -> bool:
     """Whether the entry was recorded in the call's branch."""
     return bool(entry.notes.get("branch", "") == call.branch)
 
@@ -508,7 +508,7 @@ def _is_data(value: Any) -> bool:
     return kind is dict or hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_fields")
 
 
-def repeated_across_checkpoints(call: Call) -> str:
+def repeated_across_checkpoints(call: DurableCall) -> str:
     return (
         f"{call.title} is called with the same inputs before and after a checkpoint, so a replay cannot tell which "
         "iteration a record belongs to. Pass the iteration number as key= or to ctx.scope, or save the checkpoint with "

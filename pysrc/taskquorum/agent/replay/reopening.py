@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from taskquorum.agent.replay.call import Call, Outcome
+from taskquorum.agent.replay.call import DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.step_errors import failures
 
@@ -25,7 +25,7 @@ class Reopening:
         """With `despite_cleanup`, the step that failed the attempt runs again even if a cleanup step has reacted to its error."""
         self.entries: dict[Entry, None] = {}
         """The journal entries whose errors or cancellations will be removed, so that their calls run again."""
-        self.cleaned_up: list[tuple[Call, Call]] = []
+        self.cleaned_up: list[tuple[DurableCall, DurableCall]] = []
         """Pairs each step whose error failed the attempt with the first call that was made because of that error."""
         self.standing: list[Outcome] = []
         """The step errors that stay recorded because the function continued after them, although they may have caused its
@@ -58,7 +58,7 @@ class Reopening:
             if outcome.is_cancellation and self.entry_of(outcome.call).cancelled_after is not None:
                 self._decide_cancellation(outcome, reopened_orders, timed_out)
 
-    def entry_of(self, call: Call) -> Entry:
+    def entry_of(self, call: DurableCall) -> Entry:
         assert call.id is not None
         return self._recorded[call.id]
 
@@ -112,7 +112,7 @@ class Reopening:
             if self._despite_cleanup:
                 self.entries[self.entry_of(outcome.call)] = None
 
-    def _responses(self, outcome: Outcome) -> list[Call]:
+    def _responses(self, outcome: Outcome) -> list[DurableCall]:
         """Returns the calls that started because of the outcome, either directly or after a sleep, latest first."""
         orders = {outcome.order}
         for call in self._sleeps:
@@ -121,7 +121,7 @@ class Reopening:
         # A branch that only got the semaphore which the failed one has released does not react to the error.
         return [call for call in self._later(outcome) if call.called_after in orders and not call.was_queued]
 
-    def _later(self, outcome: Outcome) -> Iterator[Call]:
+    def _later(self, outcome: Outcome) -> Iterator[DurableCall]:
         """Yields the calls that started after the outcome, latest first."""
         for call in reversed(self._began):
             if call.sequence < outcome.sequence:
@@ -130,7 +130,7 @@ class Reopening:
             if not call.is_inside(outcome.call) and not has_failed_too:
                 yield call
 
-    def _is_finished_inside(self, call: Call) -> bool:
+    def _is_finished_inside(self, call: DurableCall) -> bool:
         """Whether the call was made inside a step that has completed, and therefore never runs again."""
         outer = call.outer
         while outer is not None and not (outer.id in self._recorded and self.entry_of(outer).status == "completed"):

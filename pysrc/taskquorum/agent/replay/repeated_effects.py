@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any, Final
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, Group, History
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.step_inputs.digests import short_digest
@@ -29,7 +29,7 @@ class RepeatedEffects:
                     self._earlier["single", entry.group].append(entry)
                 self._earlier["group", entry.group].append(entry)
 
-    def may_repeat(self, call: Call) -> bool:
+    def may_repeat(self, call: DurableCall) -> bool:
         """Returns whether a call without a record may have been made before. Each earlier record counts for one call."""
         if call.kind not in KINDS:
             return False
@@ -47,11 +47,11 @@ class RepeatedEffects:
                     return True
         return False
 
-    def _is_forgotten(self, call: Call) -> bool:
+    def _is_forgotten(self, call: DurableCall) -> bool:
         forgotten = self._history.notes.get("forgotten")
         return bool(forgotten and not call.extra_notes["saved"] and set(_marks(call.group, call.notes())).intersection(forgotten))
 
-    def can_verify(self, call: Call) -> bool:
+    def can_verify(self, call: DurableCall) -> bool:
         """Returns whether `verify` can find the earlier call. It cannot if a deleted step has given that call other arguments."""
         if call.work is None or call.work.verify is None:
             return False

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from taskquorum.agent.replay.call import Call, ElasticEstimate, Work
+from taskquorum.agent.replay.call import DurableCall, ElasticEstimate, Work
 from taskquorum.agent.replay.journal import Journal
 
 ROOM_WAIT_MS, LOAN_WAIT_MS = 5_000, 200
@@ -30,7 +30,7 @@ class Reservations:
 
     def __init__(self, journal: Journal, check_held: Callable[[], None]) -> None:
         self._journal, self._check_held = journal, check_held
-        self._holders: dict[Call, Mapping[str, int]] = {}
+        self._holders: dict[DurableCall, Mapping[str, int]] = {}
         """The steps that hold a reservation or are requesting one."""
         self._released = asyncio.Event()
         self._queue = asyncio.Lock()
@@ -41,13 +41,13 @@ class Reservations:
         calls = list(self._holders)
         return any(one.work and isinstance(one.work.estimate, ElasticEstimate) and not one.inner for one in calls)
 
-    def release(self, call: Call) -> None:
+    def release(self, call: DurableCall) -> None:
         if self._holders.pop(call, None) is not None:
             released, self._released = self._released, asyncio.Event()
             released.set()
 
     async def take(
-        self, call: Call, work: Work, round_: int, loan: contextlib.AsyncExitStack, *, polls: bool
+        self, call: DurableCall, work: Work, round_: int, loan: contextlib.AsyncExitStack, *, polls: bool
     ) -> Mapping[str, Any]:
         """Waits until the step may run, or until only other tasks can make room in the budget. Returns the last response.
 
@@ -90,7 +90,9 @@ class Reservations:
                 else:
                     return response
 
-    async def _request(self, call: Call, work: Work, body: dict[str, Any], takes_rest: bool, wait_ms: int) -> Mapping[str, Any]:
+    async def _request(
+        self, call: DurableCall, work: Work, body: dict[str, Any], takes_rest: bool, wait_ms: int
+    ) -> Mapping[str, Any]:
         estimate = work.estimate or {}
         fields = {**body, "estimate": dict(estimate)}
         if isinstance(estimate, ElasticEstimate) and estimate.ceiling:
@@ -105,11 +107,11 @@ class Reservations:
             self._holders[call] = estimate.reserved or estimate
         return response
 
-    def _working(self, call: Call) -> bool:
+    def _working(self, call: DurableCall) -> bool:
         """Returns whether another step holds a reservation, and will release it without waiting for this one."""
         return any(one is not call and not _may_wait_for_steps(one) for one in self._holders)
 
-    async def _wait_for_siblings(self, call: Call, released: asyncio.Event) -> None:
+    async def _wait_for_siblings(self, call: DurableCall, released: asyncio.Event) -> None:
         for _ in range(round(PATIENCE_S / SIBLING_CHECK_S) + 1):
             if released.is_set() or not self._working(call):
                 return
@@ -118,5 +120,5 @@ class Reservations:
                     await released.wait()
 
 
-def _may_wait_for_steps(call: Call) -> bool:
+def _may_wait_for_steps(call: DurableCall) -> bool:
     return bool(call.inner) or (call.work is not None and call.work.is_block)

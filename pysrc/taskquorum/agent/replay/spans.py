@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final, Protocol
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.common.lease import Key
 
 _UNTRACED: Final = nullcontext()
@@ -20,7 +20,7 @@ class TracedAttempt(Protocol):
     trace: str | None
 
 
-def step_span(state: TracedAttempt, call: Call) -> AbstractContextManager[None]:
+def step_span(state: TracedAttempt, call: DurableCall) -> AbstractContextManager[None]:
     """Opens a span for one run of a step's function, beneath the span that was current when the step was called.
 
     A replayed step does not run its function, so it has no span.
@@ -40,7 +40,7 @@ def step_span(state: TracedAttempt, call: Call) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def _step_span(state: TracedAttempt, call: Call, parent: Any) -> Iterator[None]:
+def _step_span(state: TracedAttempt, call: DurableCall, parent: Any) -> Iterator[None]:
     from opentelemetry import trace
 
     about: dict[str, Any] = {
@@ -68,7 +68,7 @@ def _step_span(state: TracedAttempt, call: Call, parent: Any) -> Iterator[None]:
 
 
 @contextmanager
-def inside_step(call: Call) -> Iterator[None]:
+def inside_step(call: DurableCall) -> Iterator[None]:
     """Makes a step's span current in a block that runs outside the step's own asyncio task."""
     if call.span is None:
         yield

@@ -11,7 +11,7 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay.call import THREAD, Call, Outcome
+from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.journal import for_function
 from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
@@ -40,8 +40,8 @@ class Waits:
 
     def __init__(self, replay: Replay) -> None:
         self._replay, self._state = replay, replay.state
-        self._sleeps: dict[Call, None] = {}
-        self._others: dict[Call, None] = {}
+        self._sleeps: dict[DurableCall, None] = {}
+        self._others: dict[DurableCall, None] = {}
         self._asked: set[Entry] = set()
         self._used_old_answers: set[int] = set()
         self._polled_at = 0.0
@@ -72,21 +72,21 @@ class Waits:
         self._has_looked_ahead |= bool(answers) and not received
         return max(received or answers, key=lambda one: one.order, default=None)
 
-    def on_delivered(self, call: Call, entry: Entry) -> None:
+    def on_delivered(self, call: DurableCall, entry: Entry) -> None:
         if call.kind in ("question", "signal") and entry.status == "completed" and "closes" not in entry.notes:
             self._received = entry
             if self._has_looked_ahead:
                 reason = "ctx.input was read before the task's first question, so a replay gets a later answer from it"
                 self._state.caution("input_changed", f"{reason}. Use the value that ctx.ask returns.")
 
-    def add(self, call: Call) -> None:
+    def add(self, call: DurableCall) -> None:
         (self._sleeps if call.kind == "sleep" else self._others)[call] = None
 
-    def discard(self, call: Call) -> None:
+    def discard(self, call: DurableCall) -> None:
         self._sleeps.pop(call, None)
         self._others.pop(call, None)
 
-    def fits(self, call: Call, entry: Entry) -> bool:
+    def fits(self, call: DurableCall, entry: Entry) -> bool:
         """Returns whether a recorded entry can belong to this kind of call. A completed entry fits any kind, as in earlier
         releases.
         """
@@ -100,14 +100,14 @@ class Waits:
 
     # ---- starting -------------------------------------------------------------------------------
 
-    def start(self, call: Call) -> None:
+    def start(self, call: DurableCall) -> None:
         wire = {**self._replay.execution.record_of(call, _STATUS[call.kind]), **call.request}
         if call.kind == "child" and len(encode(wire["task"], "task")) > PAYLOAD_BYTES_MAX:
             self._replay.execution.start_work(call, self._offload_and_write(call, wire))
         else:
             self._write(call, wire)
 
-    async def _offload_and_write(self, call: Call, wire: dict[str, Any]) -> None:
+    async def _offload_and_write(self, call: DurableCall, wire: dict[str, Any]) -> None:
         blobs = self._state.blobs
         try:
             task = await persist(self._state, lambda: offload_member(blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX))
@@ -116,10 +116,10 @@ class Waits:
         else:
             self._write(call, wire | {"task": task})
 
-    def _write(self, call: Call, wire: dict[str, Any]) -> None:
+    def _write(self, call: DurableCall, wire: dict[str, Any]) -> None:
         self._replay.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
 
-    def _on_written(self, call: Call, status: str, done: asyncio.Future[None]) -> None:
+    def _on_written(self, call: DurableCall, status: str, done: asyncio.Future[None]) -> None:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
         if (error := done.exception()) is None or call.is_over:
             return
@@ -136,7 +136,7 @@ class Waits:
         else:
             self._replay.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
 
-    def answer_from_old(self, call: Call) -> bool:
+    def answer_from_old(self, call: DurableCall) -> bool:
         """Answers a question with the next unused answer of the same name that an earlier release stored outside the journal.
 
         Returns whether there was such an answer.
@@ -160,7 +160,7 @@ class Waits:
         replay.deliver(call, Entry(call.id, number=replay.recorded_until + 1, status="completed", result=result))
         return True
 
-    def _may_belong_to_other_steps(self, call: Call) -> bool:
+    def _may_belong_to_other_steps(self, call: DurableCall) -> bool:
         """Returns whether an answer from an earlier release may already have been used by another step with the same name.
 
         Such answers do not record which step asked for them, so it is safer to ask again.
@@ -207,7 +207,7 @@ class Waits:
             self._write(call, self._end_of(call))
         return None
 
-    def _end_of(self, sleep: Call) -> dict[str, Any]:
+    def _end_of(self, sleep: DurableCall) -> dict[str, Any]:
         if not sleep.is_time_limit:
             return self._replay.execution.record_of(sleep, "completed")
         sleep.raised = TimeoutError(
@@ -232,7 +232,7 @@ class Waits:
             for entry in sorted(outcomes, key=lambda one: one.order):
                 replay.write_before_outcomes({**entry.id.to_wire(), "status": "defer"})
 
-    def _until_us(self, call: Call) -> int:
+    def _until_us(self, call: DurableCall) -> int:
         assert call.id is not None
         return self._replay.history.entries[call.id].until_cluster_us
 
@@ -240,7 +240,7 @@ class Waits:
         if not self._others or self._replay.history.last_number == 0:
             return seconds
         interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._replay.moved_at) / 10))
-        if self._state.calls.has_stream and self._state.calls.machine_version >= CONSTRAINTS_VERSION:
+        if self._state.requests.has_stream and self._state.requests.machine_version >= CONSTRAINTS_VERSION:
             interval_s = POLL_BESIDE_STREAM_S
         self._polled_at = max(self._polled_at, self._replay.moved_at)
         if now >= self._polled_at + interval_s or self._replay.journal.announced > self._replay.history.last_number:
@@ -253,7 +253,7 @@ class Waits:
         replay = self._replay
         # Suspend sooner in two cases. A child task may need this task's slot. Or a thread is in a durable wait, and the coroutine
         # that looks busy is probably just waiting for that thread.
-        needs_slot = any(call.kind == "child" for call in self._others) and not self._state.calls.has_free_slot()
+        needs_slot = any(call.kind == "child" for call in self._others) and not self._state.requests.has_free_slot()
         has_threads = self._has_threads()
         latest = replay.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
         until = latest if has_threads else now
@@ -342,7 +342,7 @@ class Waits:
             return Suspended({name: value for name, value in question.items() if value is not None or name == "otherwise"})
         return Suspended({"await": conditions})
 
-    def pass_or_suspend(self, call: Call) -> None:
+    def pass_or_suspend(self, call: DurableCall) -> None:
         """Handles a question that is used as a bare statement without `await`.
 
         Such a question acts as a gate: the function continues if it has been answered, and is suspended otherwise.

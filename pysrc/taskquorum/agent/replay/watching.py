@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import orjson
 
-from taskquorum.agent.replay.call import Call
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.runtime.branches import Branch, Branches
 from taskquorum.agent.step_inputs import snapshots
@@ -33,7 +33,7 @@ class _Group:
     """The running steps that watch one value."""
 
     snapshot: Snapshot
-    running: set[Call] = field(default_factory=set)
+    running: set[DurableCall] = field(default_factory=set)
     last_writer: StepId | None = None
     is_parallel: bool = False
     is_mixed: bool = False
@@ -46,9 +46,9 @@ class Watching:
 
     def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
         self._branches, self._caution = branches, caution
-        self._groups: dict[tuple[int, Call | None], _Group] = {}
+        self._groups: dict[tuple[int, DurableCall | None], _Group] = {}
 
-    def _values(self, call: Call) -> Iterator[tuple[str, Any, tuple[int, Call | None]]]:
+    def _values(self, call: DurableCall) -> Iterator[tuple[str, Any, tuple[int, DurableCall | None]]]:
         return ((name, value, (id(value), call.outer)) for name, value in call.watched.items() if not is_scalar(value))
 
     def _around_timed_run(self, branch: Branch) -> Callable[[], None]:
@@ -64,7 +64,7 @@ class Watching:
 
         return compare
 
-    def begin(self, call: Call) -> None:
+    def begin(self, call: DurableCall) -> None:
         for _, value, key in self._values(call):
             if key not in self._groups:
                 self._groups[key] = _Group(Snapshot(value, self._branches.digests))
@@ -72,7 +72,7 @@ class Watching:
             self._groups[key].running.add(call)
             self._branches.around_timed_run = self._around_timed_run
 
-    def end(self, call: Call) -> None:
+    def end(self, call: DurableCall) -> None:
         for _, _, key in self._values(call):
             if (group := self._groups.get(key)) is not None:
                 group.running.discard(call)
@@ -82,7 +82,7 @@ class Watching:
             self._branches.around_timed_run = None
         call.watched = {}
 
-    def finish(self, call: Call) -> bytes | None:
+    def finish(self, call: DurableCall) -> bytes | None:
         """Returns the changes to store in an extra row, if there are any."""
         changes: dict[str, str] = {}
         for name, value, key in self._values(call):
@@ -109,7 +109,7 @@ class Watching:
         self.end(call)
         return orjson.dumps(changes) if changes else None
 
-    def restore(self, call: Call, entry: Entry, history: History) -> None:
+    def restore(self, call: DurableCall, entry: Entry, history: History) -> None:
         """Repeats the changes of a skipped step, once."""
         values, call.watched = call.watched, {}
         try:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from taskquorum.agent.attempt.state import CAUTIONS, AttemptState
 from taskquorum.agent.exceptions import Suspended
-from taskquorum.agent.replay.call import THREAD, Call, title_of
+from taskquorum.agent.replay.call import THREAD, DurableCall, title_of
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.matching import Match
@@ -40,7 +40,7 @@ class CheckedReplay(Replay):
         """Cluster time stands still at `now_us`, so that no sleep or `ctx.timeout` expires at a breakpoint."""
         super().__init__(state)
         self.found: Found | None = None
-        self.held: list[Call] = []
+        self.held: list[DurableCall] = []
         """The calls that an agent would start now."""
         self.notes: list[str] = []
         self.is_setup_missing = False
@@ -74,14 +74,14 @@ class CheckedReplay(Replay):
             self.found = found
             self.end(Suspended({"await": {}}))
 
-    def _claim(self, call: Call, match: Match) -> None:
+    def _claim(self, call: DurableCall, match: Match) -> None:
         if match.entry in self.delivery._skipped and not match.doubt:
             self.note(f"{call.title} is now called later than in the recorded run. An agent would still reuse its record.")
         self._claiming = match.entry, call.line
         super()._claim(call, match)
         self._claiming = None, None
 
-    def _start(self, call: Call) -> None:
+    def _start(self, call: DurableCall) -> None:
         self._startable.pop(call, None)
         self.delivery.discard(call)
         self.held.append(call)
@@ -99,7 +99,7 @@ class CheckedReplay(Replay):
             yield entry.parent
             entry = self.history.entries[entry.parent]
 
-    def check_reached(self, first: Call | None, *, with_threads: bool) -> None:
+    def check_reached(self, first: DurableCall | None, *, with_threads: bool) -> None:
         """Leaves the check to `first_difference`, which runs when all calls that the function can reach have been made."""
 
     def _advance(self) -> float | None:
@@ -142,7 +142,7 @@ class CheckedReplay(Replay):
         instead = f"calls {new[0].title} where the recorded run called" if new else "no longer calls"
         return Found("replay_diverged", f"the function {instead} {title(left[0])}.", left[0], new[0].line if new else None)
 
-    def _with_other_inputs(self, call: Call) -> Entry | None:
+    def _with_other_inputs(self, call: DurableCall) -> Entry | None:
         matcher = self.matcher
         for entry in matcher._free(call, "turn", call.group, call.branch, call.turn):
             is_outdated = entry.is_reopened or matcher._has_other_data(entry) or matcher._is_stale(entry)

@@ -23,7 +23,7 @@ from taskquorum.agent.attempt.release import release_frames
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.runner.invocation import invoke
-from taskquorum.agent.runner.kept_functions import KeptFunctions, Run
+from taskquorum.agent.runner.kept_functions import FunctionRun, KeptFunctions
 from taskquorum.agent.runner.outcome import Ended, Stop, ended_by
 from taskquorum.agent.runner.replay_check import invoke_and_check
 from taskquorum.agent.runner.results import completed
@@ -228,13 +228,13 @@ class Executor:
         elif isolated:
             self._spawn(attempt, self._isolated(attempt))
         else:
-            run = Run(attempt)
+            run = FunctionRun(attempt)
             if self._keeps_functions:
                 context._state.keep = MethodType(self._keep, run)  # This binds the run like `functools.partial`, in less time.
             self._spawn(attempt, self._invoke(run, function, awaited))
             run.task = attempt.task
 
-    async def _invoke(self, run: Run, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
+    async def _invoke(self, run: FunctionRun, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
         context, data = run.attempt.context, run.attempt.assignment.get("task_data")
         call = invoke_and_check if context._state.checks_replay else invoke
         calls: set[object] = set()
@@ -264,13 +264,13 @@ class Executor:
         else:
             self._end(attempt, ended)
 
-    def _keep(self, run: Run, suspension: Suspended) -> None:
+    def _keep(self, run: FunctionRun, suspension: Suspended) -> None:
         """Suspends the attempt, but keeps its function in memory at the point where it is waiting."""
         self.kept.add(run)
         run.attempt.task = None
         self._end(run.attempt, ended_by(suspension))
 
-    def resume(self, attempt: Attempt, run: Run) -> None:
+    def resume(self, attempt: Attempt, run: FunctionRun) -> None:
         """Resumes a function that was kept in memory, as part of the task's next attempt."""
         attempt.context._state.start_needs_confirmation = True
         self.working.add(attempt.key)

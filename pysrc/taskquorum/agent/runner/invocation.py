@@ -56,7 +56,7 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
                 is_coroutine = is_async(function)
             result = function(context, data) if is_coroutine else await _call_in_thread(context, function, data)
             if is_coroutine or inspect.isawaitable(result):
-                loop = state.calls.loop
+                loop = state.requests.loop
                 state.root = asyncio.current_task(loop)
                 if state.is_cancel_pending and not state.is_replaying:
                     loop.call_soon(state.deliver_cancel)

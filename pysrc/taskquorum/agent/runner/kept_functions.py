@@ -34,7 +34,7 @@ FUNCTION_BYTES, COPIES = 128 << 10, 4
 
 
 @dataclass(slots=True, eq=False)
-class Run:
+class FunctionRun:
     """One run of a task's function, and the attempt that it currently belongs to."""
 
     attempt: Attempt
@@ -49,10 +49,10 @@ class KeptFunctions:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._runs: dict[str, Run] = {}
+        self._runs: dict[str, FunctionRun] = {}
         self._bytes = self.slots = 0
 
-    def add(self, run: Run) -> None:
+    def add(self, run: FunctionRun) -> None:
         task_id = run.attempt.key[0]
         self._evict(task_id)
         state = run.attempt.context._state
@@ -66,7 +66,7 @@ class KeptFunctions:
         self._runs[task_id] = run
         run.timer = self._loop.call_later(min(KEEP_S, HOLDING_S + HOLDING_S_PER_ENTRY * entries), self._review, run)
 
-    def _review(self, run: Run) -> None:
+    def _review(self, run: FunctionRun) -> None:
         """Evicts the function if it may be holding a resource, and keeps it for `KEEP_S` more seconds otherwise.
 
         Inspecting the function's frames is deferred until now, because most waits finish earlier.
@@ -77,7 +77,7 @@ class KeptFunctions:
         else:
             run.timer = self._loop.call_later(KEEP_S, self._evict, task_id)
 
-    def take(self, assignment: Mapping[str, Any]) -> Run | None:
+    def take(self, assignment: Mapping[str, Any]) -> FunctionRun | None:
         """Removes and returns the task's function if it was kept in memory and can continue in the newly assigned attempt."""
         run = self._runs.get(assignment["task_id"])
         if run is None:
@@ -99,7 +99,7 @@ class KeptFunctions:
         if (run := self._remove(task_id)) is not None:
             run.attempt.context._state.evict()
 
-    def _remove(self, task_id: str) -> Run | None:
+    def _remove(self, task_id: str) -> FunctionRun | None:
         run = self._runs.pop(task_id, None)
         if run is not None and run.timer is not None:
             run.timer.cancel()

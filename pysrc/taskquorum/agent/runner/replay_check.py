@@ -28,7 +28,7 @@ from taskquorum.client.task import Dag
 from taskquorum.common.json_values import decode
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import Calls
+    from taskquorum.agent.attempt.requests import AgentRequests
 
 CODE: Final = "replay_differs"
 SLACK_S: Final = 30.0
@@ -38,13 +38,13 @@ _REMEDY: Final = "Base the function only on the task's data and on the results o
 
 async def invoke_and_check(context: Context, function: Callable[..., Any], data: Any, is_coroutine: bool | None = None) -> Any:
     """Works like `invoke`, and then replays the function if it has recorded anything."""
-    state, began_at = context._state, context._state.calls.loop.time()
+    state, began_at = context._state, context._state.requests.loop.time()
     fresh_data, inputs, checkpoint = copy.deepcopy((data, context.inputs, state.assignment.get("checkpoint")))
     result = await invoke(context, function, data, is_coroutine)
     if state.replay is None or not state.replay.history.entries or state.replay.journal.older_server or state.is_interrupted:
         return result
     check = _Check(state, inputs, checkpoint if state.forgotten_at is None else decode(state.forgotten_at))
-    for found in await check.run(function, fresh_data, result, state.calls.loop.time() - began_at + SLACK_S):
+    for found in await check.run(function, fresh_data, result, state.requests.loop.time() - began_at + SLACK_S):
         message = found.message if found.line is None else f"at {found.line}, {found.message}"
         if state.fails_on_warnings:
             raise TaskFailed(found.code, message, retryable=False)
@@ -54,17 +54,19 @@ async def invoke_and_check(context: Context, function: Callable[..., Any], data:
 
 
 class _Check:
-    """One replay. It takes the place of the attempt's `Calls`, and passes on only reads and blob transfers."""
+    """One replay. It takes the place of the attempt's `AgentRequests`, and passes on only reads and blob transfers."""
 
     histories = None
 
     def __init__(self, state: AttemptState, inputs: Mapping[str, Any], checkpoint: Any) -> None:
-        real = state.calls
+        real = state.requests
         self.loop, self.agent_id, self.machine_version = real.loop, real.agent_id, real.machine_version
         self.has_stream = False
         self.request, self.read, self.blobs, self.start = real.request, real.read, real.blobs, real.start
         assignment = {**state.assignment, "has_steps": True, "checkpoint": checkpoint}
-        self._context = Context(assignment, inputs, state.lease, self._drop_report, cast("Calls", self), strict_replay=True)
+        self._context = Context(
+            assignment, inputs, state.lease, self._drop_report, cast("AgentRequests", self), strict_replay=True
+        )
         self._engine, self._is_cut_short = CheckedReplay(self._context._state, now_us=0), False
         self._engine.journal._send_batch = self._drop_writes  # type: ignore[method-assign]
         self._engine.journal.forget = self._cut_short  # type: ignore[method-assign]
@@ -117,7 +119,7 @@ class _Check:
                 write.done.set_result(None)
 
     def _drop_report(self) -> None:
-        if (report := self._context._state.journal.take()) is not None:
+        if (report := self._context._state.progress.take()) is not None:
             report.settle()
 
     def has_free_slot(self) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 from taskquorum.agent.context import Context
 from taskquorum.agent.runner.outcome import Stop
-from taskquorum.agent.worker.outbox import Entry
+from taskquorum.agent.worker.outbox import OutboxItem
 from taskquorum.common.lease import Key
 
 
@@ -30,7 +30,7 @@ class Attempt:
         "timer",
     )
 
-    def __init__(self, key: Key, assignment: Mapping[str, Any], context: Context, entry: Entry, started_at: float) -> None:
+    def __init__(self, key: Key, assignment: Mapping[str, Any], context: Context, entry: OutboxItem, started_at: float) -> None:
         self.key = key
         self.assignment = assignment
         self.context = context

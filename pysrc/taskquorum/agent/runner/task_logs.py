@@ -18,7 +18,7 @@ class TaskLogs(logging.Handler):
         if context is None or record.name.startswith("taskquorum."):
             return  # Skip records from outside a task, and the SDK's own records.
         try:
-            context._state.journal.log(self.format(record), record.levelname.lower())
+            context._state.progress.log(self.format(record), record.levelname.lower())
         except Exception:  # noqa: BLE001 — as every handler of logging does.
             self.handleError(record)
 

@@ -25,7 +25,7 @@ from taskquorum.agent.runtime.timers import Timer
 from taskquorum.agent.step_inputs.digests import Digests
 
 if TYPE_CHECKING:
-    from taskquorum.agent.replay.call import Call
+    from taskquorum.agent.replay.call import DurableCall
 
 WORKING_S: Final = 30.0
 """Maximum seconds to delay suspending a task while one of its coroutines awaits a timer, a thread or a stream.
@@ -43,7 +43,7 @@ BLOCKING_S: Final = 1.0
 QUIET_TURNS: Final = 4
 """A task function counts as idle when none of its coroutines has run for this many event loop iterations."""
 
-running_step: ContextVar[Call | None] = ContextVar("taskquorum_step", default=None)
+running_step: ContextVar[DurableCall | None] = ContextVar("taskquorum_step", default=None)
 """The step that the current code is running in."""
 
 

@@ -129,7 +129,7 @@ def step(
                 raise TypeError(f"@step takes a function as key=, got {key!r:.100}. Write key=lambda *arguments: ... instead.")
             own_key = None if key is None else key(*arguments, **named)
             matched = match(*arguments, **named) if callable(match) else match
-            blocks = not awaited and not (wraps_async and running_loop() is found._state.calls.loop)
+            blocks = not awaited and not (wraps_async and running_loop() is found._state.requests.loop)
             with _UNCHANGED if record_inputs is None else recorded_inputs.choosing(record_inputs):
                 return found._work("step", step_name, own_key, work, matched, returns() if typed else None, blocks=blocks)
 
@@ -143,7 +143,7 @@ def _may_belong_to_a_task() -> bool:
     loop = running_loop()
     if threading.current_thread() is threading.main_thread():
         return False
-    return any(one._state.calls.loop is not loop for one in list(invocation.running))
+    return any(one._state.requests.loop is not loop for one in list(invocation.running))
 
 
 def _marked_as_async(wrapper: Callable[..., Any]) -> Callable[..., Any]:

@@ -34,7 +34,7 @@ def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
     if entry is None or n > entry.notes["until"]:
         return _read_anew(state, key, place, _row(free_id, called_after))
     reads.replayed[place] = entry
-    return state.calls.start(_replay(state, key, place, n, entry))
+    return state.requests.start(_replay(state, key, place, n, entry))
 
 
 def _latest(history: History, place: str, n: int) -> tuple[Entry | None, StepId]:
@@ -55,7 +55,7 @@ def _read_anew(state: AttemptState, key: str, place: str, row: dict[str, Any]) -
         if not done.cancelled() and done.exception() is None:
             _keep(state, key, place, row, done.result())
 
-    reading = state.calls.read(state, key)
+    reading = state.requests.read(state, key)
     reading.add_done_callback(keep)
     return reading
 
@@ -82,7 +82,7 @@ async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entr
     history, writer = replay.history, entry.notes.get("writer")
     written = history.entries.get(StepId.from_wire(writer)) if writer else None
     if entry.id.n == n and not replay.is_local and (written is None or not written.has_outcome):
-        found = await asyncio.wrap_future(state.calls.read(state, key))
+        found = await asyncio.wrap_future(state.requests.read(state, key))
         if found[1] not in (entry.notes["revision"], history.written_revisions.get(key)):
             await _discard(state, key, place, entry, found[1])
             _keep(state, key, place, _row(_latest(history, place, n)[1], entry.called_after), found)

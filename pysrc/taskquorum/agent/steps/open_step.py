@@ -9,7 +9,7 @@ from collections.abc import Coroutine, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from taskquorum.agent.replay.call import Call, Outcome, Waiter, scope
+from taskquorum.agent.replay.call import DurableCall, Outcome, Waiter, scope
 from taskquorum.agent.replay.spans import inside_step
 from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import Caller, EngineFuture
@@ -37,7 +37,7 @@ class OpenStep(Generic[T]):
 
     def __init__(self, state: AttemptState, convert: Converter | None) -> None:
         self._state, self._convert = state, convert
-        self._call: Call
+        self._call: DurableCall
         self._waiter: Waiter | None = None
         """Set once the step is opened. The call drops its own reference when the task function ends."""
         self._ended: asyncio.Future[Any] | None = None

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from taskquorum.agent.replay import values
-from taskquorum.agent.replay.call import Call, skippable
+from taskquorum.agent.replay.call import DurableCall, skippable
 from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
 from taskquorum.agent.runtime.callers import EngineFuture, ThreadCaller, running_loop
@@ -128,7 +128,7 @@ class StateLog:
                         _settle(done, True)
 
         # Registering the work as running keeps the task from being suspended in the middle of it.
-        replay.execution.start_work(call := Call("log", self._name, KEY), run())
+        replay.execution.start_work(call := DurableCall("log", self._name, KEY), run())
         assert call.task is not None
         call.task.add_done_callback(lambda _: _settle(done, False))
         if not await done:

@@ -22,7 +22,7 @@ import aiohttp
 import orjson
 
 from taskquorum.agent.attempt.progress import Report
-from taskquorum.agent.worker.outbox import Answers, Batch, Entry
+from taskquorum.agent.worker.outbox import Answers, Batch, OutboxItem
 from taskquorum.client.transport import (
     CONNECT_S,
     Link,
@@ -355,7 +355,7 @@ class PollChannel:
         ]
         return answers
 
-    async def _save(self, entry: Entry, report: Report) -> dict[str, Any] | None:
+    async def _save(self, entry: OutboxItem, report: Report) -> dict[str, Any] | None:
         """Sends one report that has a checkpoint. Returns the error document if the server rejected it."""
         fields = _without_sequence(report.to_wire(entry.key))
         del fields["task_id"]

@@ -27,7 +27,7 @@ from typing import Any
 import orjson
 
 from taskquorum.agent.attempt.output import OutputSender
-from taskquorum.agent.attempt.requests import Calls
+from taskquorum.agent.attempt.requests import AgentRequests
 from taskquorum.agent.bidding import Bidding, BidFunction
 from taskquorum.agent.config import AgentConfig, Counts
 from taskquorum.agent.context import Context
@@ -41,7 +41,7 @@ from taskquorum.agent.runner.tracing import delivering
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.worker.channel import HeldAttempts
 from taskquorum.agent.worker.departure import Departure
-from taskquorum.agent.worker.outbox import Entry, Outbox
+from taskquorum.agent.worker.outbox import Outbox, OutboxItem
 from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.agent.worker.stop_confirmations import StopConfirmations
@@ -84,8 +84,8 @@ class Dispatcher:
         self._retirement, self._departure, self._on_unregistered = retirement, departure, on_unregistered
         self._loop = asyncio.get_running_loop()
         self._output = OutputSender(output_link, config.id, lambda key: key in self._attempts)
-        self._calls = Calls(self._link, config.id, self._output.emit)
-        self._calls.has_free_slot = lambda: len(self._attempts) < config.slots and self._retirement.has_room()
+        self._requests = AgentRequests(self._link, config.id, self._output.emit)
+        self._requests.has_free_slot = lambda: len(self._attempts) < config.slots and self._retirement.has_room()
         self._outbox = Outbox(self._lease)
         self._bidding = Bidding(bidders, self._wake)
         self._processes = Processes(config, types, self._lease, self._output)
@@ -112,17 +112,17 @@ class Dispatcher:
 
     def begin_registration(self, machine_version: int, on_start: Callable[[], None]) -> Reporter:
         """Prepares for a new registration, and returns its reporter. `on_start` is called whenever an attempt starts."""
-        self._on_start, self._calls.machine_version = on_start, machine_version
+        self._on_start, self._requests.machine_version = on_start, machine_version
         self._is_registered = True
         self._executor.kept.evict_all()
-        if self._calls.histories is not None:
-            self._calls.histories.clear()
+        if self._requests.histories is not None:
+            self._requests.histories.clear()
         self._reporter = Reporter(
             self._outbox,
             self._lease,
             self._bidding,
             self._counts,
-            blobs=self._calls.blobs,
+            blobs=self._requests.blobs,
             on_settled=self._note_idle,
             on_lost=self._on_revoked,
             on_rejected=self._confirm_stop,
@@ -153,7 +153,7 @@ class Dispatcher:
         await self._executor.close()
         await self._processes.close()
         await self._output.close()
-        self._calls.steps.close()
+        self._requests.steps.close()
 
     def _note_idle(self) -> None:
         if not self._attempts and not self._outbox.unsettled:
@@ -201,7 +201,7 @@ class Dispatcher:
                 attempt.interrupt(None)
 
     def on_stream(self, is_open: bool) -> None:
-        self._calls.has_stream = is_open
+        self._requests.has_stream = is_open
 
     def on_steps(self, key: Key, last_number: int) -> None:
         if (attempt := self._attempts.get(key)) is not None:
@@ -209,11 +209,11 @@ class Dispatcher:
 
     def on_calls(self, calls: Sequence[Mapping[str, Any]]) -> None:
         if calls:
-            self._bidding.has_fractions = self._calls.machine_version >= CONSTRAINTS_VERSION
+            self._bidding.has_fractions = self._requests.machine_version >= CONSTRAINTS_VERSION
             self._bidding.on_calls(calls)
 
     def on_heartbeat(self, reply: Mapping[str, Any]) -> None:
-        self._calls.machine_version = max(self._calls.machine_version, reply.get("machine_version", 0))
+        self._requests.machine_version = max(self._requests.machine_version, reply.get("machine_version", 0))
         for command in reply.get("commands") or ():
             self.on_command(command)
         for item in reply.get("stopping", ()):
@@ -231,7 +231,7 @@ class Dispatcher:
         for key in keys:
             self._lose(key, "the cluster no longer assigns it to this agent")
 
-    def _on_revoked(self, entry: Entry, reason: str) -> None:
+    def _on_revoked(self, entry: OutboxItem, reason: str) -> None:
         if entry.result is not None:
             self._counts.lost += 1
             log.warning(
@@ -262,24 +262,24 @@ class Dispatcher:
         self._note_idle()
 
     def _confirm_stop(self, key: Key) -> None:
-        if self._is_registered and self._calls.machine_version >= CONSTRAINTS_VERSION:
+        if self._is_registered and self._requests.machine_version >= CONSTRAINTS_VERSION:
             self._stops.add(key)
 
     # ---- attempts -------------------------------------------------------------------------------
 
-    def _start(self, key: Key, assignment: Mapping[str, Any], predecessors: tuple[Entry, ...] = ()) -> None:
+    def _start(self, key: Key, assignment: Mapping[str, Any], predecessors: tuple[OutboxItem, ...] = ()) -> None:
         self._retirement.note_start()
-        wake = MethodType(self._on_journal, key)  # This binds the key like `functools.partial`, in less time.
+        wake = MethodType(self._on_progress, key)  # This binds the key like `functools.partial`, in less time.
         kept = self._executor.kept.take(assignment)
         if kept is None:
             given, config = assignment.get("inputs"), self._config
             inputs = {name: entry.get("result") for name, entry in given.items()} if given else {}
-            context = Context(assignment, inputs, self._lease, wake, self._calls, config.strict_replay)
+            context = Context(assignment, inputs, self._lease, wake, self._requests, config.strict_replay)
             config.apply_to(context)
         else:
             context = kept.attempt.context
             context._state.resume(assignment, wake)
-        entry = self._outbox.open(key, context._state.journal, predecessors)
+        entry = self._outbox.open(key, context._state.progress, predecessors)
         entry.tenant = context._state.tenant
         attempt = self._attempts[key] = Attempt(key, assignment, context, entry, self._loop.time())
         if assignment.get("confirm_start"):
@@ -324,17 +324,17 @@ class Dispatcher:
                 del self._prefetched[key]
                 self._start(key, assignment, self._outbox.ended_among(before))
 
-    def _on_journal(self, key: Key) -> None:
+    def _on_progress(self, key: Key) -> None:
         """Called, from any thread, when an attempt has something to report."""
         with contextlib.suppress(RuntimeError):  # The event loop has been closed.
-            self._loop.call_soon_threadsafe(self._note_journal, key)
+            self._loop.call_soon_threadsafe(self._note_progress, key)
 
-    def _note_journal(self, key: Key) -> None:
+    def _note_progress(self, key: Key) -> None:
         entry = self._outbox.entry(key)
         if entry is None or self._reporter is None:
             return
         self._outbox.mark_ready(entry)
-        if entry.journal.urgent:
+        if entry.progress.urgent:
             self._reporter.wake()
         else:
             self._reporter.wake_later()
@@ -411,7 +411,7 @@ class Dispatcher:
 
     def _log_failure(self, attempt: Attempt, ended: Ended) -> None:
         if ended.trace:
-            attempt.context._state.journal.log_traceback(ended.trace)
+            attempt.context._state.progress.log_traceback(ended.trace)
             log.error("%s failed: %s\n%s", _title(attempt), ended.reason, ended.trace.rstrip())
         elif attempt.stop is Stop.CANCEL:
             log.info("%s was cancelled: %s", _title(attempt), ended.reason)

@@ -19,7 +19,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
 
-from taskquorum.agent.attempt.progress import Journal, Report
+from taskquorum.agent.attempt.progress import Progress, Report
 from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.protocol import DEFAULT_TENANT
 
@@ -33,17 +33,17 @@ PROXY_BYTES_MIN = 32 << 10
 """The smallest value to which `BYTES_MAX` is reduced when a proxy rejects large requests."""
 
 
-class Entry:
+class OutboxItem:
     """The items that one attempt still has to report."""
 
     __slots__ = (
         "begun",
         "delivered",
         "in_flight",
-        "journal",
         "key",
         "on_begun",
         "predecessors",
+        "progress",
         "report",
         "result",
         "send_alone",
@@ -51,10 +51,10 @@ class Entry:
         "tenant",
     )
 
-    def __init__(self, key: Key, journal: Journal, predecessors: tuple[Entry, ...] = ()) -> None:
+    def __init__(self, key: Key, progress: Progress, predecessors: tuple[OutboxItem, ...] = ()) -> None:
         self.key = key
         self.tenant = DEFAULT_TENANT
-        self.journal = journal
+        self.progress = progress
         self.predecessors = predecessors
         """The attempts that freed the slot for this one. Their results must be sent first."""
         self.begun = False
@@ -77,10 +77,10 @@ class Entry:
 class Batch:
     """The items that are sent in one request."""
 
-    entries: list[Entry] = field(default_factory=list)
-    begun: list[Entry] = field(default_factory=list)
-    reports: list[tuple[Entry, Report]] = field(default_factory=list)
-    results: list[Entry] = field(default_factory=list)
+    entries: list[OutboxItem] = field(default_factory=list)
+    begun: list[OutboxItem] = field(default_factory=list)
+    reports: list[tuple[OutboxItem, Report]] = field(default_factory=list)
+    results: list[OutboxItem] = field(default_factory=list)
     bids: list[dict[str, Any]] = field(default_factory=list)
 
     def __bool__(self) -> bool:
@@ -105,25 +105,25 @@ class Outbox:
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
         self._bytes_max = BYTES_MAX
-        self._entries: dict[Key, Entry] = {}
-        self._ready: dict[Entry, None] = {}
+        self._entries: dict[Key, OutboxItem] = {}
+        self._ready: dict[OutboxItem, None] = {}
         """The entries that may have something to send, oldest first."""
-        self._ended: dict[str, Entry] = {}
+        self._ended: dict[str, OutboxItem] = {}
         """Finished attempts whose results have not been acknowledged, by task id."""
         self._sequences: dict[Key, int] = {}
         """The last report sequence number of each abandoned attempt, so that numbering continues if it is assigned again."""
 
-    def open(self, key: Key, journal: Journal, predecessors: tuple[Entry, ...] = ()) -> Entry:
-        entry = self._entries[key] = Entry(key, journal, predecessors)
-        journal.sequence = self._sequences.pop(key, 0)
+    def open(self, key: Key, progress: Progress, predecessors: tuple[OutboxItem, ...] = ()) -> OutboxItem:
+        entry = self._entries[key] = OutboxItem(key, progress, predecessors)
+        progress.sequence = self._sequences.pop(key, 0)
         return entry
 
-    def mark_ready(self, entry: Entry) -> None:
+    def mark_ready(self, entry: OutboxItem) -> None:
         """Marks the attempt as having something to send."""
         if not entry.in_flight and self._entries.get(entry.key) is entry:
             self._ready[entry] = None
 
-    def end(self, entry: Entry, wire: dict[str, Any], size: int) -> None:
+    def end(self, entry: OutboxItem, wire: dict[str, Any], size: int) -> None:
         """Queues the outcome of a finished attempt. `wire` is the outcome in the API's format."""
         entry.result, entry.size = wire, size
         self._ended[entry.key[0]] = entry
@@ -134,7 +134,7 @@ class Outbox:
         """Number of finished attempts whose results no server has acknowledged yet."""
         return len(self._ended)
 
-    def entry(self, key: Key) -> Entry | None:
+    def entry(self, key: Key) -> OutboxItem | None:
         return self._entries.get(key)
 
     def ended(self) -> list[Key]:
@@ -144,11 +144,11 @@ class Outbox:
     def is_ready(self) -> bool:
         return bool(self._ready)
 
-    def ended_among(self, task_ids: Sequence[str]) -> tuple[Entry, ...]:
+    def ended_among(self, task_ids: Sequence[str]) -> tuple[OutboxItem, ...]:
         """Returns the finished attempts of these tasks whose results have not been acknowledged."""
         return tuple(self._ended[task_id] for task_id in task_ids if task_id in self._ended)
 
-    def drop(self, entry: Entry) -> None:
+    def drop(self, entry: OutboxItem) -> None:
         """Removes an attempt whose result was acknowledged or that the agent no longer holds. Nothing more is sent for it."""
         if self._entries.get(entry.key) is entry:
             del self._entries[entry.key]
@@ -157,11 +157,11 @@ class Outbox:
         self._ready.pop(entry, None)
         if entry.report is not None:
             entry.report.drop()
-        entry.journal.close()
-        if entry.result is None and entry.journal.sequence:
+        entry.progress.close()
+        if entry.result is None and entry.progress.sequence:
             if len(self._sequences) >= SEQUENCES_MAX:
                 self._sequences.pop(next(iter(self._sequences)))
-            self._sequences[entry.key] = entry.journal.sequence
+            self._sequences[entry.key] = entry.progress.sequence
 
     def clear(self) -> None:
         """Removes all attempts. Called when the registration has ended."""
@@ -169,14 +169,14 @@ class Outbox:
             self.drop(entry)
         self._sequences.clear()
 
-    def flush(self, entry: Entry) -> Future[None] | None:
+    def flush(self, entry: OutboxItem) -> Future[None] | None:
         """Returns a future that completes when the cluster has everything the attempt has reported, or None if it already has."""
         self.mark_ready(entry)
-        if (flushed := entry.journal.flush()) is not None:
+        if (flushed := entry.progress.flush()) is not None:
             return flushed
         return None if entry.report is None else entry.report.follow()
 
-    def take(self, now: float) -> tuple[Batch, list[Entry]]:
+    def take(self, now: float) -> tuple[Batch, list[OutboxItem]]:
         """Returns the batch that can be sent now, and the attempts that were found to be lost."""
         batch, lost, size = Batch(), [], 0
         for entry in list(self._ready):
@@ -190,7 +190,7 @@ class Outbox:
             if entry.send_alone and batch.entries:
                 break
             if entry.report is None:
-                entry.report = entry.journal.take()
+                entry.report = entry.progress.take()
             size += entry.size + (entry.report.size if entry.report is not None else 0)
             if batch.entries and size > self._bytes_max:
                 break
@@ -202,14 +202,14 @@ class Outbox:
                 break
         return batch, lost
 
-    def _is_blocked(self, entry: Entry, batch: Batch) -> bool:
+    def _is_blocked(self, entry: OutboxItem, batch: Batch) -> bool:
         """Returns whether the attempt's items must wait, because the result of an earlier attempt in its slot has to be sent
         first.
         """
         entry.predecessors = tuple(other for other in entry.predecessors if self._entries.get(other.key) is other)
         return any(other not in batch.results for other in entry.predecessors)
 
-    def _add(self, batch: Batch, entry: Entry) -> None:
+    def _add(self, batch: Batch, entry: OutboxItem) -> None:
         entry.in_flight = True
         batch.entries.append(entry)
         if entry.begun and entry.result is None:
@@ -217,7 +217,7 @@ class Outbox:
         if entry.report is not None:
             batch.reports.append((entry, entry.report))
         # Hold the result back if the attempt has further progress or log lines to report, because they must arrive first.
-        if entry.result is not None and not entry.journal.is_open:
+        if entry.result is not None and not entry.progress.is_open:
             batch.results.append(entry)
 
     def requeue(self, batch: Batch, *, separately: bool = False) -> None:
@@ -244,5 +244,5 @@ class Outbox:
         """Marks a batch as no longer in flight, so that retried items and items added in the meantime can be sent."""
         for entry in batch.entries:
             entry.in_flight = entry.send_alone = False
-            if entry.begun or entry.report is not None or entry.result is not None or entry.journal.is_open:
+            if entry.begun or entry.report is not None or entry.result is not None or entry.progress.is_open:
                 self.mark_ready(entry)

@@ -23,8 +23,8 @@ from taskquorum.agent.worker.channel import ends_registration
 from taskquorum.agent.worker.outbox import (
     Answers,
     Batch,
-    Entry,
     Outbox,
+    OutboxItem,
 )
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.transport import backoff_s, may_repeat
@@ -72,7 +72,7 @@ class Reporter:
         *,
         blobs: Callable[[str], BlobAccess],
         on_settled: Callable[[], None],
-        on_lost: Callable[[Entry, str], None],
+        on_lost: Callable[[OutboxItem, str], None],
         on_rejected: Callable[[Key], None],
         on_unregistered: Callable[[ProblemError], None],
     ) -> None:
@@ -187,7 +187,7 @@ class Reporter:
                 if not is_too_large_for_proxy(problem) or len(batch.entries) != 1 or not await self._shrink(batch.entries[0]):
                     raise
 
-    async def _shrink(self, entry: Entry) -> bool:
+    async def _shrink(self, entry: OutboxItem) -> bool:
         """Makes an attempt's report smaller, and returns False if that is not possible.
 
         Depending on which part is largest, it drops half of the log lines, or moves the checkpoint or the result into a blob.
@@ -253,7 +253,7 @@ class Reporter:
         self._results_answered(batch.results, answers.results)
         self._outbox.complete(batch)
 
-    def _begin_answered(self, entry: Entry, answer: Mapping[str, Any] | None) -> None:
+    def _begin_answered(self, entry: OutboxItem, answer: Mapping[str, Any] | None) -> None:
         problem = _problem(answer)
         if self._is_deferred(problem):
             return
@@ -263,7 +263,7 @@ class Reporter:
         if entry.on_begun is not None:
             entry.on_begun(problem is None)
 
-    def _report_answered(self, entry: Entry, report: Any, answer: Mapping[str, Any] | None) -> None:
+    def _report_answered(self, entry: OutboxItem, report: Any, answer: Mapping[str, Any] | None) -> None:
         problem = _problem(answer)
         if self._is_deferred(problem):
             return
@@ -278,12 +278,12 @@ class Reporter:
             report.settle(problem)
             self._report_refused(entry, problem)
 
-    def _report_refused(self, entry: Entry, problem: ProblemError) -> None:
+    def _report_refused(self, entry: OutboxItem, problem: ProblemError) -> None:
         """Logs that a report was rejected, both in the agent's log and in the task's log."""
         log.warning("the cluster rejected the progress, checkpoint or log lines of task %s (epoch %d): %s", *entry.key, problem)
-        entry.journal.log(f"the cluster rejected the task's progress, checkpoint or log lines: {problem}", "error")
+        entry.progress.log(f"the cluster rejected the task's progress, checkpoint or log lines: {problem}", "error")
 
-    def _results_answered(self, entries: Sequence[Entry], answers: Sequence[Mapping[str, Any]] | None) -> None:
+    def _results_answered(self, entries: Sequence[OutboxItem], answers: Sequence[Mapping[str, Any]] | None) -> None:
         finished = []
         try:
             for at, entry in enumerate(entries):
@@ -296,7 +296,7 @@ class Reporter:
         finally:
             self._lease.finish(*finished)
 
-    def _handle_rejection(self, entry: Entry, problem: ProblemError) -> bool:
+    def _handle_rejection(self, entry: OutboxItem, problem: ProblemError) -> bool:
         """Handles the rejection of a result. Returns False if the result will be sent again, or was replaced with a failure."""
         if self._is_deferred(problem):
             return False
@@ -308,7 +308,7 @@ class Reporter:
         log.warning("the cluster rejected the result of task %s (epoch %d): %s", *entry.key, problem)
         return True
 
-    def _result_refused(self, entry: Entry, problem: ProblemError) -> None:
+    def _result_refused(self, entry: OutboxItem, problem: ProblemError) -> None:
         """Replaces a result that the cluster cannot store with a failure that gives the reason."""
         refused = entry.result is not None and entry.result["status"] == "failed"
         log.warning("the cluster cannot store the result of task %s (epoch %d): %s", *entry.key, problem)
@@ -326,7 +326,7 @@ class Reporter:
         self._deferred = True
         return True
 
-    def _lose(self, entry: Entry, problem: ProblemError) -> None:
+    def _lose(self, entry: OutboxItem, problem: ProblemError) -> None:
         self._on_lost(entry, problem.detail)
 
 

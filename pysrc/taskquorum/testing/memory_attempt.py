@@ -29,7 +29,7 @@ from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing.step_store import WAITING, EntryId, entry_id
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import Calls
+    from taskquorum.agent.attempt.requests import AgentRequests
     from taskquorum.agent.attempt.state import AttemptState
     from taskquorum.client.transport import Link
     from taskquorum.testing.simulated_task import SimulatedTask
@@ -48,8 +48,8 @@ This gives a timeout that expired during the skipped time the chance to cancel t
 """
 
 
-class MemoryCalls:
-    """The in-memory replacement for `Calls`. The methods that `Context` uses are thread-safe, and the rest must run on `loop`."""
+class MemoryAttempt:
+    """Replaces `AgentRequests` in memory. The methods that `Context` uses are thread-safe, and the rest must run on `loop`."""
 
     agent_id = "test"
 
@@ -72,7 +72,7 @@ class MemoryCalls:
             self.environment.strict_replay or self.environment.fail_on_warnings,
         )
         self.machine_version, self.has_stream = CONSTRAINTS_VERSION, False
-        self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("Calls", self), strict)
+        self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("AgentRequests", self), strict)
         self.state = self.context._state
         self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay
         self.state.pause = self._skip_backoff  # type: ignore[method-assign]
@@ -82,7 +82,7 @@ class MemoryCalls:
     def end(self) -> None:
         """Finishes the attempt. Anything that the function does afterwards has no effect."""
         self.is_over = True
-        self.state.journal.close()
+        self.state.progress.close()
         self.state.lose("the attempt has finished")
 
     def crash(self, where: str) -> None:
@@ -213,7 +213,7 @@ class MemoryCalls:
 
     def _report(self) -> None:
         with self._lock:
-            if (report := self.state.journal.take()) is None:
+            if (report := self.state.progress.take()) is None:
                 return
             self.environment.logs += [line["text"] for line in report.log]
             if report.progress is not None:
@@ -290,7 +290,7 @@ class _MemoryHold(Hold):
         return math.inf if self.token else 0.0
 
     async def acquire(self) -> None:
-        calls = cast(MemoryCalls, self.link)
+        calls = cast(MemoryAttempt, self.link)
         calls.state.check_held()
         if self.name in calls.environment.held_locks:
             raise ConflictError(
