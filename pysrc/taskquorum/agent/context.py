@@ -24,6 +24,7 @@ from taskquorum.agent.attempt.state import AttemptState, enforces_budget
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Work, scope
+from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
@@ -442,7 +443,7 @@ class Context:
         )
         return self._work("effect", name, key, work._replace(verify=verify), match, returns)
 
-    def _work(self, kind: str, name: str, key: Key, work: Work, match: Any, returns: Any, *, blocks: bool | None = None) -> Any:
+    def _work(self, kind: Kind, name: str, key: Key, work: Work, match: Any, returns: Any, *, blocks: bool | None = None) -> Any:
         convert = entries.converter_for(returns)
         call = entries.draw(self._state, kind, name, key, (work.arguments, work.keywords), match, work)
         return entries.perform_one(self._state, call, convert, blocks=blocks)
@@ -914,7 +915,7 @@ class Context:
 
     def _question(
         self,
-        kind: str,
+        kind: Kind,
         question: dict[str, Any],
         deadline: datetime | str | None,
         otherwise: Any,

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2b
 from itertools import compress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, cast
 
 from taskquorum.agent.replay.history import Group, StepId
+from taskquorum.agent.replay.records import Kind, Mark, Notes, Status
 from taskquorum.agent.runtime.callers import Caller
 from taskquorum.agent.step_inputs.digests import BRANCH, Traits, Value, differing
 from taskquorum.agent.step_inputs.fingerprint import Stable
@@ -115,7 +116,8 @@ class CallCounts:
 class DurableCall:
     """One call of a step, effect, sleep, child, question or signal wait."""
 
-    kind: str
+    kind: Kind | Literal["checkpoint"]
+    """`checkpoint` is never stored. It names a call of `save_checkpoint` in messages."""
     name: str
     key: str
     """The call's key, prefixed with the enclosing steps and scopes."""
@@ -192,7 +194,7 @@ class DurableCall:
     called_after: int = 0
     sequence: int = 0
     """A counter value that orders the calls, outcomes and cancellations of one attempt."""
-    extra_notes: dict[str, Any] = field(default_factory=dict)
+    extra_notes: Notes = field(default_factory=Notes)
     follows_error: bool = False
     is_started: bool = False
     is_in_doubt: bool = False
@@ -242,13 +244,13 @@ class DurableCall:
     def title(self) -> str:
         return title_of(self.kind, self.name, self.key)
 
-    def notes(self) -> dict[str, Any]:
+    def notes(self) -> Notes:
         """Returns the data that is stored with the call's record so that a replay can recognise the call. Empty fields are
         omitted.
         """
-        notes = {
+        notes: Notes = {
             "fingerprint": self.fingerprint,
-            "stable": self.stable and list(self.stable),
+            "stable": None if self.stable is None else list(self.stable),
             "shape": self.shape,
             "inputs": self.inputs,
             "timed": self.is_timed and bool(self.inputs),
@@ -266,21 +268,23 @@ class DurableCall:
             "in_thread": self._is_inside_threaded_step(),
             **self.extra_notes,
         }
-        return dict(compress(notes.items(), notes.values()))
+        return cast(Notes, dict(compress(notes.items(), notes.values())))
 
     def _is_inside_threaded_step(self) -> bool:
         """Returns whether an enclosing step was started from a thread of the user's own, whose timing a replay cannot control."""
         return self.outer is not None and (self.outer.branch == THREAD or self.outer._is_inside_threaded_step())
 
     def note_model(self, model: str, input_tokens: int | None, output_tokens: int | None) -> None:
-        tokens = {"input_tokens": input_tokens, "output_tokens": output_tokens}
         self.extra_notes["model"] = printable(str(model), MODEL_NAME_MAX)
-        self.extra_notes |= {name: int(count) for name, count in tokens.items() if count is not None}
+        if input_tokens is not None:
+            self.extra_notes["input_tokens"] = int(input_tokens)
+        if output_tokens is not None:
+            self.extra_notes["output_tokens"] = int(output_tokens)
 
-    def count_in_notes(self, name: str, amount: int) -> None:
+    def count_in_notes(self, name: Literal["retries", "waited_ms"], amount: int) -> None:
         self.extra_notes[name] = self.extra_notes.get(name, 0) + amount
 
-    def to_wire(self, status: str) -> dict[str, Any]:
+    def to_wire(self, status: Status | Mark) -> dict[str, Any]:
         """Returns the journal record that sets the call's entry to `status`.
 
         `kind` comes first, so that an older server rejects the record with an "unknown field" error for that field.
@@ -346,10 +350,10 @@ class Outcome:
 def title_of(kind: str, name: str, key: str) -> str:
     """Returns a description of a call or journal entry for use in messages, such as "the step 'fetch'"."""
     key = key.removesuffix("?").strip("/")
-    return f"the {kind or 'step'} {name!r}" + (f" (key {key!r})" if key else "")
+    return f"the {'step' if kind == 'legacy' else kind} {name!r}" + (f" (key {key!r})" if key else "")
 
 
-def new_call(kind: str, name: str, key: object, outer: DurableCall | None) -> DurableCall:
+def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> DurableCall:
     """Validates the name and key, and creates a call whose key includes the enclosing step and scopes."""
     if not isinstance(name, str) or not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or "\0" in name:
         raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from taskquorum.agent.exceptions import Suspended
 from taskquorum.agent.replay.call import DurableCall, Outcome, Waiter
+from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.runtime.callers import EngineFuture
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ class Cancellations:
     def is_inside_unwinding(self, call: DurableCall) -> bool:
         return bool(self.unwinding) and any(call.is_inside(step) for step in self.unwinding)
 
-    def _mark_cancelled(self, call: DurableCall, after: int, timing: dict[str, int]) -> None:
+    def _mark_cancelled(self, call: DurableCall, after: int, timing: Notes) -> None:
         replay = self._replay
         if call.kind == "sleep" and (call.is_time_limit or not timing["woken"]):
             # The cancellation need not be recorded, because a replay cancels the sleep at the same point, before it can finish.
@@ -97,9 +98,10 @@ class Cancellations:
         if call.kind == "question" and entry in replay.waits.late:
             replay.state.warn("answer_too_late", f"{call.title} was answered after its time limit, so the answer was not used.")
         if entry is None or entry.cancelled_after is None:
-            call.extra_notes |= {name: max(value, call.extra_notes.get(name, 0)) for name, value in timing.items()}
+            call.extra_notes["at_ms"] = max(timing["at_ms"], call.extra_notes.get("at_ms", 0))
+            call.extra_notes["woken"] = timing["woken"] or call.extra_notes.get("woken", False)
             wire = replay.execution.record_of(call, "cancel") | {"cancelled_after": after}
-            if entry is not None and entry.kind and entry.has_outcome:
+            if entry is not None and not entry.is_legacy and entry.has_outcome:
                 wire["notes"] = {**entry.notes, **timing} if timing["woken"] else entry.notes
             replay.write_first(wire | ({"cancel_child": True} if call.cancels_child else {}))
 

@@ -59,7 +59,7 @@ class Delivery:
         """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
         if entry.cancelled_after is not None:
             self._push(entry.cancelled_after, Event.CANCEL, entry)
-        if entry.kind and self._replay.history.is_ordered(entry):
+        if not entry.is_legacy and self._replay.history.is_ordered(entry):
             self._push(entry.called_after, Event.CALL, entry)
 
     def offer(self, entry: Entry) -> None:

@@ -25,6 +25,7 @@ from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
 from taskquorum.agent.replay.pace import Pace
+from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.watching import Watching
@@ -131,7 +132,9 @@ class Replay:
         self.state.rest_on(history.reads)
         self.begin()
         self.is_loaded, self.began_at, self.moved_at = True, self.loop.time(), self.loop.time()
-        if "ordered_after" not in history.notes and any(not one.kind and not one.has_outcome for one in history.entries.values()):
+        if "ordered_after" not in history.notes and any(
+            one.is_legacy and not one.has_outcome for one in history.entries.values()
+        ):
             self.journal.note(ordered_after=history.last_number)
 
     @property
@@ -140,7 +143,7 @@ class Replay:
         if self.is_caught_up or not self.is_loaded:
             return not self.is_loaded
         matcher = self.matcher
-        if any(one.id in matcher.unclaimed and (not one.kind or matcher.is_expected(one)) for one in self._last_called):
+        if any(one.id in matcher.unclaimed and (one.is_legacy or matcher.is_expected(one)) for one in self._last_called):
             return True
         return self.delivered < self._last_recorded and bool(self.pending) and self.state.resumed_from is None
 
@@ -203,7 +206,7 @@ class Replay:
         """Returns the time that is recorded for people to read. A replay does not depend on it."""
         return time.time_ns() // 1_000_000
 
-    def timing(self, call: DurableCall) -> dict[str, int]:
+    def timing(self, call: DurableCall) -> Notes:
         """Returns the timing data that is recorded with a call: the elapsed time, and whether a timer or I/O triggered the call.
 
         A replay uses it to decide how long to wait for the same call.
@@ -254,7 +257,7 @@ class Replay:
         self.delivery.on_claimed(call, entry)
         if "start_ms" in entry.notes and not entry.is_reopened:
             call.extra_notes["start_ms"] = entry.notes["start_ms"]
-        if entry.kind and (entry.has_outcome or entry.status != "open" or entry.id in self.matcher.enclosing):
+        if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.matcher.enclosing):
             call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
         if match.doubt and call.has_match and call.kind == "effect":
             self.refuse(

@@ -21,6 +21,7 @@ from taskquorum.agent.replay import doubts, effect_threads, values
 from taskquorum.agent.replay.call import CallCounts, DurableCall, ElasticEstimate, ModelWork, Work, new_call, scope
 from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
+from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.reservations import Reservations
 from taskquorum.agent.replay.spans import step_span
 from taskquorum.agent.runtime.branches import Branch, running_step
@@ -69,7 +70,7 @@ class Execution:
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return spawn(self._replay.loop, work)
 
-    def record_of(self, call: DurableCall, status: str) -> dict[str, Any]:
+    def record_of(self, call: DurableCall, status: Status | Mark) -> dict[str, Any]:
         """Returns the journal record for a call. Enclosing steps are recorded first, so that they keep their identity in a
         replay.
         """
@@ -407,7 +408,7 @@ class Execution:
             journal.mark(_extra_row(call, "cost", key, 0) | {"cost": cost})
 
     async def _record(
-        self, call: DurableCall, status: str, round_: int, more: Mapping[str, Any], result: bytes | None = None
+        self, call: DurableCall, status: Status | Mark, round_: int, more: Mapping[str, Any], result: bytes | None = None
     ) -> None:
         replay, call.is_held_back = self._replay, False
         if call.is_unwinding:

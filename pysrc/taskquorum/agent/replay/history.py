@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from taskquorum.agent.replay.legacy import current_row
+from taskquorum.agent.replay.records import EntryKind, Notes, Status, TaskNotes
 from taskquorum.agent.step_inputs.digests import BRANCH
 from taskquorum.common.json_values import encode
 from taskquorum.common.rewind import GENERATIONS_PER_REWIND, is_detail_row, is_input_row
@@ -57,17 +59,15 @@ class Entry:
 
     id: StepId
     number: int = 0
-    status: str = "open"
-    kind: str = ""
-    """The kind of call. It is empty for an entry written by an earlier SDK release, and such an entry has no notes."""
+    status: Status = "open"
+    kind: EntryKind = "legacy"
     epoch: int = 0
     order: int = 0
     called_after: int = 0
     cancelled_after: int | None = None
     is_reopened: bool = False
     parent: StepId | None = None
-    notes: Mapping[str, Any] = field(default_factory=dict)
-    """The information that a replay uses to recognise the call. See `DurableCall.notes`."""
+    notes: Notes = field(default_factory=Notes)
     result: bytes = b"null"
     """The result, kept as JSON so that each attempt decodes its own copy."""
     error: Mapping[str, Any] | None = None
@@ -85,13 +85,17 @@ class Entry:
         return str(self.notes.get("inputs", {}).get(BRANCH, ""))
 
     @property
+    def is_legacy(self) -> bool:
+        return self.kind == "legacy"
+
+    @property
     def has_outcome(self) -> bool:
         return self.status in ("completed", "failed")
 
     def describe(self, wire: Mapping[str, Any]) -> None:
         """Copies the fields that describe the call from a row, or from a record that the cluster has accepted."""
         if "kind" in wire:
-            self.kind, self.called_after, self.notes = wire["kind"], wire.get("called_after", 0), wire.get("notes") or {}
+            self.kind, self.called_after, self.notes = wire["kind"], wire.get("called_after", 0), wire.get("notes") or Notes()
             self.parent = StepId.from_wire(wire["parent"]) if wire.get("parent") else None
 
 
@@ -109,8 +113,7 @@ class History:
         """For each of those keys, the number of the first row that was recorded after the read."""
         self.written_revisions: Mapping[str, int] = {}
         """The revision of the task's own last write to each key."""
-        self.notes: dict[str, Any] = {}
-        """Notes that the replay engine keeps about the task as a whole."""
+        self.notes: TaskNotes = {}
         self.last_number = 0
         self.generation = 0
         self.submit_revision = 0
@@ -143,7 +146,7 @@ class History:
 
         The order is unknown for calls made from threads and for entries written by earlier releases.
         """
-        if entry.kind:
+        if not entry.is_legacy:
             return "unordered" not in entry.notes
         return bool(entry.order > self.notes.get("ordered_after", entry.order))
 
@@ -174,7 +177,7 @@ class History:
     def add(self, page: Mapping[str, Any]) -> list[Entry]:
         """Merges a page of rows into the history, and returns the entries that changed."""
         changed = []
-        for item in page["items"]:
+        for item in map(current_row, page["items"]):
             for key, revision in item.get("read_revisions", {}).items():
                 self.reads.setdefault(key, revision)
                 self.read_numbers.setdefault(key, item["number"])
@@ -187,7 +190,7 @@ class History:
             entry = self.entry(StepId.from_wire(item))
             entry.describe(item)
             entry.number, entry.status, entry.epoch = item["number"], item["status"], item["epoch"]
-            entry.order = item.get("order") or (entry.number if entry.has_outcome else 0)
+            entry.order = item.get("order") or 0
             entry.cancelled_after, entry.is_reopened = item.get("cancelled_after"), item.get("reopened", False)
             entry.error = item.get("error") if entry.status == "failed" else None
             entry.child_id, entry.until_cluster_us = item.get("child_id"), item.get("until_cluster_us", 0)

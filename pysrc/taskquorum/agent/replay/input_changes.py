@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.runtime.branches import Branches
 from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, shown
 from taskquorum.agent.step_inputs.value_walk import ATOMS
@@ -56,7 +57,7 @@ class InputChanges:
                 *(new.digest for old, new in pairs if any(old is one for one in changed)),
             ]
 
-    def on_replayed(self, call: DurableCall, notes: Mapping[str, Any], delivered: int) -> None:
+    def on_replayed(self, call: DurableCall, notes: Notes, delivered: int) -> None:
         """Warns if an input that changed during the recorded step lacks that change now, because then the step had made it."""
         changed, (finished_at, *afterwards) = notes["changed"], notes.get("changed_to", [-1])
         suspects = [one for one in call.values if one.name[:NAME_BYTES_MAX] in changed and one.digest != ANY]

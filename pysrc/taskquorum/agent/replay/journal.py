@@ -11,13 +11,14 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Unpack
 
 import orjson
 
 from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, TaskFailed
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.older_servers import OlderServer, is_refusal_of_older_server
+from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runtime.callers import EngineFuture, spawn
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
@@ -121,9 +122,9 @@ class Journal:
         if isinstance(error := done.exception(), Exception):
             self.on_error(error)
 
-    def note(self, **notes: Any) -> None:
+    def note(self, **notes: Unpack[TaskNotes]) -> None:
         """Updates the task's replay notes. The change is sent with the next request."""
-        self.history.notes = self._extras["notes"] = {**self.history.notes, **notes}
+        self.history.notes = self._extras["notes"] = self.history.notes | notes
         self._send_soon()
 
     def warn(self, code: str, message: str) -> None:
@@ -162,7 +163,7 @@ class Journal:
                 return await self.begin({name: one for name, one in fields.items() if name != "borrows"}, wait_ms)
             raise for_function(error) from error
 
-    async def forget(self, checkpoint: bytes, notes: Mapping[str, Any]) -> None:
+    async def forget(self, checkpoint: bytes, notes: TaskNotes) -> None:
         """Replaces the journal with a checkpoint, and the task's replay notes with `notes`."""
         await self.flush()
         await self._prepare()
@@ -254,7 +255,11 @@ class Journal:
         return None if wire is None else Write(wire, None, _encode_record(wire, None), child.done)
 
     def _falls_back(self, error: Exception) -> bool:
-        if self.older_server or not is_refusal_of_older_server(error) or any(one.kind for one in self.history.entries.values()):
+        if (
+            self.older_server
+            or not is_refusal_of_older_server(error)
+            or any(not one.is_legacy for one in self.history.entries.values())
+        ):
             return False
         self.older_server = OlderServer()
         return True
@@ -344,7 +349,7 @@ class Journal:
             if page["next_after"] is None:
                 break
         if is_first:
-            self.history.notes = page.get("notes") or {}
+            self.history.notes = page.get("notes") or TaskNotes()
         else:
             self._on_change(changed)
         return changed

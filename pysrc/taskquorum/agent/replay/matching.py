@@ -66,7 +66,7 @@ class Matcher:
 
     def add(self, entry: Entry) -> None:
         self.unclaimed[entry.id] = entry
-        if not entry.kind:
+        if entry.is_legacy:
             return
         self.enclosing.add(entry.parent)
         group, notes = entry.group, entry.notes
@@ -83,7 +83,7 @@ class Matcher:
             if entry not in self._index[key][-1:]:
                 self._index[key].append(entry)
         if fingerprint is not None:
-            stable = Stable(*notes.get("stable", [fingerprint]))
+            stable = Stable(*(notes.get("stable") or [fingerprint]))
             self._by_stable.setdefault((group, stable.digest), {})[fingerprint] = stable
         if "gist" in notes:
             self._by_gist[group, notes["gist"]].add(fingerprint)
@@ -109,7 +109,7 @@ class Matcher:
         if not self.unclaimed and call.outer is None:
             return None
         old = self.unclaimed.get(StepId(call.name, call.key, call.position))
-        if old is not None and not old.kind:
+        if old is not None and old.is_legacy:
             return Match(old)
         own, may_move = self._own(call), self._goes_by_digests(call)
         if (entry := next((one for one in own if not (may_move and differing(call.inputs, one.notes))), None)) is not None:
@@ -416,7 +416,7 @@ class Matcher:
     def is_before_checkpoint(self, entry: Entry) -> bool:
         """Whether the entry was recorded before the checkpoint from which the function resumed, and so may be skipped."""
         resumed_from = self._resumed_from()
-        if resumed_from is None or not entry.kind or entry.parent is not None or entry.notes.get("checkpoint") == resumed_from:
+        if resumed_from is None or entry.is_legacy or entry.parent is not None or entry.notes.get("checkpoint") == resumed_from:
             return False
         return entry.called_after <= self._first_call_after.get(resumed_from, entry.called_after)
 
@@ -445,7 +445,7 @@ class Matcher:
         """Returns whether a function that takes the same path as before must make the call for this entry."""
         if "optional" in entry.notes:
             return False
-        if not entry.kind or entry.is_reopened or self._has_other_data(entry) or self._is_stale(entry):
+        if entry.is_legacy or entry.is_reopened or self._has_other_data(entry) or self._is_stale(entry):
             return False
         if self._superseded_from is not None and entry.called_after >= self._superseded_from:
             return False

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
 from typing import Any, Final
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, Group, History
 from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.records import Notes, TaskNotes
 from taskquorum.agent.step_inputs.digests import short_digest
 
 KINDS: Final = ("effect", "child")
@@ -57,7 +57,7 @@ class RepeatedEffects:
             return False
         return not self._is_forgotten(call) or _marks(call.group, call.notes())[-1] in self._history.notes["forgotten"]
 
-    def notes_to_keep(self) -> dict[str, Any]:
+    def notes_to_keep(self) -> TaskNotes:
         """Returns the notes by which a later attempt recognises these calls after `forget_steps` has deleted their records."""
         found = [
             _marks(one.group, one.notes) for one in self._history.entries.values() if one.kind in KINDS and one.status != "open"
@@ -69,7 +69,7 @@ class RepeatedEffects:
         return {"forgotten": marks} if marks else {}
 
 
-def _marks(group: Group, notes: Mapping[str, Any]) -> list[str]:
+def _marks(group: Group, notes: Notes) -> list[str]:
     """Returns digests that a repetition of a call may share with it. The last one stands for exactly the same inputs."""
     same_inputs = group, notes.get("fingerprint"), sorted(notes.get("inputs", {}).items())
     marks: list[object] = [group, (group[0], notes["site"]), same_inputs] if "site" in notes else [group[0], same_inputs]

@@ -14,6 +14,7 @@ from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFai
 from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.journal import for_function
+from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
 from taskquorum.agent.runtime.interpreter import broken_probes
 from taskquorum.agent.runtime.persistence import persist
@@ -32,7 +33,7 @@ POLL_BESIDE_STREAM_S = 5.0
 KEEP_FROM_ENTRIES = 16
 """With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
 
-_STATUS: Final = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
+_STATUS: Final[dict[str, Status]] = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
 
 
 class Waits:
@@ -96,7 +97,7 @@ class Waits:
 
     def is_old_and_over(self, entry: Entry) -> bool:
         """Returns whether the entry is an expired sleep from an earlier release, which did not record when sleeps finished."""
-        return not entry.kind and entry.status == "sleeping" and entry.until_cluster_us <= self._replay.journal.cluster_us()
+        return entry.is_legacy and entry.status == "sleeping" and entry.until_cluster_us <= self._replay.journal.cluster_us()
 
     # ---- starting -------------------------------------------------------------------------------
 
@@ -119,7 +120,7 @@ class Waits:
     def _write(self, call: DurableCall, wire: dict[str, Any]) -> None:
         self._replay.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
 
-    def _on_written(self, call: DurableCall, status: str, done: asyncio.Future[None]) -> None:
+    def _on_written(self, call: DurableCall, status: Status | Mark, done: asyncio.Future[None]) -> None:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
         if (error := done.exception()) is None or call.is_over:
             return
@@ -168,7 +169,7 @@ class Waits:
         if call.outer is None or self._replay.journal.older_server is not None:
             return False
         entries = self._replay.history.entries.values()
-        return any(not one.kind and one.has_outcome and one.id.name == call.outer.name for one in entries)
+        return any(one.is_legacy and one.has_outcome and one.id.name == call.outer.name for one in entries)
 
     # ---- suspending -----------------------------------------------------------------------------
 

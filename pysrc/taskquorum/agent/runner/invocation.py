@@ -20,6 +20,7 @@ from taskquorum.agent.mistakes import add_advice
 from taskquorum.agent.replay import effect_threads, reopening
 from taskquorum.agent.replay.call import scope, title_of
 from taskquorum.agent.replay.engine import UNWINDING_S, Replay
+from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
@@ -270,7 +271,7 @@ def _reopen(replay: Replay, error: BaseException) -> None:
         )
         decided.entries |= dict.fromkeys(decided.entry_of(one.call) for one in decided.standing)
     now = {entry for entry in decided.entries if is_last_resort or (is_retried and not reopening.is_lasting(entry))}
-    notes: dict[str, Any] = {"cost_counted_until": state.cost_counted_until(), "has_failed": True}
+    notes: TaskNotes = {"cost_counted_until": state.cost_counted_until(), "has_failed": True}
     if decided.causes or history.notes.get("raised_by"):
         notes["raised_by"] = _raised_by(decided, state.key[1])
     stale = decided.consequences()

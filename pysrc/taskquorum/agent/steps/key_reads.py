@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Future
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import load
@@ -45,7 +46,7 @@ def _latest(history: History, place: str, n: int) -> tuple[Entry | None, StepId]
     return entry, identity
 
 
-def _row(identity: StepId, called_after: int, **notes: Any) -> dict[str, Any]:
+def _row(identity: StepId, called_after: int, **notes: Unpack[Notes]) -> dict[str, Any]:
     notes |= {"optional": True, "unordered": True}
     return {"kind": "step", **identity.to_wire(), "status": "completed", "called_after": called_after, "notes": notes}
 

@@ -128,7 +128,7 @@ class StateLog:
                         _settle(done, True)
 
         # Registering the work as running keeps the task from being suspended in the middle of it.
-        replay.execution.start_work(call := DurableCall("log", self._name, KEY), run())
+        replay.execution.start_work(call := DurableCall("step", self._name, KEY), run())
         assert call.task is not None
         call.task.add_done_callback(lambda _: _settle(done, False))
         if not await done:

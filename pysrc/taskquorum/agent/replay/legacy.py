@@ -1,0 +1,19 @@
+"""Converts the journal rows of releases before machine version 7 when they are loaded.
+
+Such a row has no kind, notes or order. It becomes an entry of the kind `legacy`, which is matched by name and count alone.
+legacy_answers.py has the answers of those releases, and older_servers.py writes their format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from taskquorum.common.rewind import OUTCOMES
+
+
+def current_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Returns the row with a kind, and with an order if it has an outcome."""
+    if "kind" not in row:
+        row = {**row, "kind": "legacy", "called_after": 0, "notes": {}, "parent": None}
+    return {**row, "order": row["number"]} if row["status"] in OUTCOMES and not row.get("order") else row

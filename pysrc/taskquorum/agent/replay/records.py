@@ -1,0 +1,104 @@
+"""The types of what a journal stores. Stored journals must stay readable, so never rename or reuse a value."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, TypeAlias, TypedDict
+
+Kind: TypeAlias = Literal["step", "effect", "sleep", "child", "question", "signal"]
+EntryKind: TypeAlias = Kind | Literal["legacy"]
+"""`legacy` is never stored. It stands for an entry from before machine version 7, which has no kind (see legacy.py)."""
+
+Status: TypeAlias = Literal["open", "begun", "sleeping", "called", "asked", "completed", "failed"]
+"""An effect is `begun` before it runs. Waits are `sleeping`, `called` or `asked`. The last two statuses are outcomes."""
+Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
+"""An instruction that a record sends in place of a status."""
+
+
+class Notes(TypedDict, total=False):
+    """The SDK's data in one entry. An empty, false or zero value is not stored, so a flag is tested with `in`."""
+
+    # The call's inputs (step_inputs/).
+    fingerprint: str | None
+    stable: list[str] | None  # The fingerprint without fields at their defaults, and marks for those fields.
+    shape: str | None  # The fingerprint without UUIDs and timestamps.
+    inputs: Mapping[str, str]  # A short digest of each argument and captured value.
+    traits: dict[str, str]
+    gist: str  # For a model call, the fingerprint without the system prompt and settings.
+    version: str  # For a model call, a digest of the agent's version.
+    data_version: int  # Counts the retries that have changed the task's data.
+
+    # The call's place in the function. `DurableCall` has fields of the same names.
+    branch: str
+    inline: bool  # `asyncio.wait_for` did not count as a branch.
+    position: int
+    turn: int
+    offset: int
+    site: str | None
+    checkpoint: str | None
+    saved: bool  # The run had saved a checkpoint before the call.
+    resumed: bool  # The run had read an earlier attempt's checkpoint.
+    in_loop: bool  # The call is in a loop that saves checkpoints.
+    in_outer_loop: bool  # The call is in a loop around that loop.
+
+    # What a replay may expect of the call.
+    at_ms: int  # The time from the start of the run to the call or its cancellation.
+    woken: bool  # A timer or I/O triggered the call or its cancellation.
+    timed: bool  # The call's branch has no fixed order.
+    ambiguous: bool  # An identical call has no fixed order either.
+    unordered: bool  # The outcome is not delivered in journal order.
+    in_thread: bool  # An enclosing step was called from one of the function's own threads.
+    optional: bool  # A replay need not repeat the call.
+
+    # What happened besides the outcome.
+    absorbed: bool  # The step's function caught a cancellation.
+    replaced: bool  # A retry or fork has supplied the result.
+    changed: dict[str, str]  # The earlier digests of the inputs that changed during the step.
+    changed_to: list[Any]  # The position of the last outcome at the step's end, followed by the new digests.
+    patch: list[Any]  # The key of the extra row with the changes to watched values, and that position.
+    error_key: str  # The key of the extra row with a large error.
+    stream_key: str  # The key of the extra row with an unfinished stream.
+    lost: str  # The parts of an error that could not be stored.
+    job: list[Any]  # The key of a provider's background job, and what has been charged for it.
+
+    # Questions and signals.
+    opens_effect: bool  # The wait is the first call of an effect's function.
+    closes: bool  # The wait closes the task's queue of signals.
+    old_answer: int  # The number, from 1, of the legacy answer that was used.
+
+    # Rows that are not calls: extra rows, and the values of `ctx.read` (steps/key_reads.py).
+    is_input: bool  # Marks every extra row.
+    bytes: int
+    revision: int
+    until: int  # The last of the consecutive reads that share this row.
+    writer: dict[str, Any] | None  # The step that has overwritten the key.
+    reread: dict[str, int]
+
+    # For people. docs/reference/replay.md describes them, and a replay ignores them.
+    start_ms: int
+    duration_ms: int
+    waited_ms: int
+    retries: int
+    model: str
+    input_tokens: int
+    output_tokens: int
+    input: Any
+    input_cut: bool
+    input_key: str
+
+
+class TaskNotes(TypedDict, total=False):
+    """The SDK's data about the task as a whole, which one attempt leaves for the next."""
+
+    exact: list[list[str]]  # The names and keys of calls that must not be matched by position.
+    equal_inputs: list[str]  # The names of calls that may take only records with equal digests.
+    ordered_after: int  # The position from which legacy entries are delivered in journal order.
+    forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
+    stale: dict[str, Any]  # The positions whose calls followed an error that has been reopened.
+    cost_counted_until: int  # The position up to which `ctx.add_cost` has been charged.
+    shown_question: Sequence[int]  # The number of a question in an asyncio timeout, and the end of its suspension.
+    running_effects: list[str]  # The effects whose threads have outlasted an attempt.
+    locks_in_doubt: list[str]
+    has_failed: bool
+    raised_by: dict[str, Any] | None  # The call whose error has failed the last attempt.
+    last_resorts: int  # How often handled errors have been reopened.
