@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from grimp import ImportGraph, build_graph
+from grimp import ImportGraph
 from importlinter import Contract, ContractCheck, fields, output
 
 
@@ -37,33 +36,16 @@ class AllowedContract(_LineContract):
 
 
 class AcyclicContract(_LineContract):
-    """Forbids import cycles between modules, including those that exist only for typing.
-
-    `typing_only` lists imports that may close a cycle, each as `importer -> imported`. Such an import must be under
-    `if TYPE_CHECKING:`, and must be removed from the list once no cycle needs it.
-    """
-
-    typing_only: Any = fields.ListField(subfield=fields.StringField(), required=False)
+    """Forbids import cycles between modules, including those that exist only for typing."""
 
     def check(self, graph: ImportGraph, verbose: bool, **kwargs: Any) -> ContractCheck:
-        allowed = {(importer, imported) for importer, imported in (line.split(" -> ") for line in self.typing_only or ())}
-        at_run_time = build_graph(*self.session_options["root_packages"], exclude_type_checking_imports=True, cache_dir=None)
-        wrong = [" <- ".join(cycle) for cycle in (find_cycle(graph, allowed), find_cycle(at_run_time, ())) if cycle]
-        if not wrong:
-            wrong = [
-                f"{' -> '.join(pair)} closes no cycle. Remove it from typing_only"
-                for pair in sorted(allowed)
-                if not find_cycle(graph, allowed - {pair})
-            ]
-        return ContractCheck(kept=not wrong, metadata={"wrong": wrong})
+        cycle = find_cycle(graph)
+        return ContractCheck(kept=not cycle, metadata={"wrong": [" <- ".join(cycle)] if cycle else []})
 
 
-def find_cycle(graph: ImportGraph, ignored: Collection[tuple[str, str]]) -> list[str]:
-    """Returns the modules of one import cycle that uses none of the `ignored` imports, or an empty list."""
-    imports = {
-        module: {imported for imported in graph.find_modules_directly_imported_by(module) if (module, imported) not in ignored}
-        for module in graph.modules
-    }
+def find_cycle(graph: ImportGraph) -> list[str]:
+    """Returns the modules of one import cycle, or an empty list."""
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     try:
         TopologicalSorter(imports).prepare()
     except CycleError as error:

@@ -73,9 +73,9 @@ def _question_outside_its_step(draw: Any, state: AttemptState, kind: str, name: 
 
 
 def _deliver_in_order_of_calls(offer: Any, delivery: Delivery, entry: Any) -> None:
-    replay = delivery._replay
-    if entry.number <= replay.recorded_until:
-        replay.deliver(replay.matcher.claims[entry.id], entry)
+    replay = delivery._engine
+    if entry.number <= replay.ledger.recorded_until:
+        replay.deliver(replay.ledger.matcher.claims[entry.id], entry)
     else:
         offer(delivery, entry)
 
@@ -97,8 +97,8 @@ def _reopen_every_error(decide: Any, decided: reopening.Reopening, outcome: Any)
 
 
 def _start_after_the_end(register: Any, replay: Replay, calls: Any) -> Any:
-    if not replay.is_closed:
-        replay.ending = None
+    if not replay.ledger.is_closed:
+        replay.ledger.ending = None
     return register(replay, calls)
 
 

@@ -147,7 +147,8 @@ class CurrentSdk(Sdk):
         context._state.ask_to_stop()
 
     def is_suspended_for_wait(self, context: Any) -> bool:
-        conditions = getattr(getattr(context._state.replay, "ending", None), "question", {}).get("await", {})
+        ledger = getattr(context._state.replay, "ledger", context._state.replay)
+        conditions = getattr(getattr(ledger, "ending", None), "question", {}).get("await", {})
         return "until_cluster_us" in conditions or "calls_ended" in conditions
 
     def keeping_every_function(self) -> contextlib.AbstractContextManager[Any]:

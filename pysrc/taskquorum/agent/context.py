@@ -16,11 +16,11 @@ from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
 from taskquorum.agent.attempt.emitting import custom_event
 from taskquorum.agent.attempt.requests import for_attempt
-from taskquorum.agent.attempt.state import AttemptState, enforces_budget
+from taskquorum.agent.attempt.state import AttemptRequests, AttemptState, enforces_budget
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Work, scope
@@ -44,9 +44,6 @@ from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
 from taskquorum.common.protocol import CLOSE_SIGNAL, CONSTRAINTS_VERSION, OFFLOADED_BYTES_MAX, READS_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
-
-if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import AgentRequests
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -83,7 +80,7 @@ class Context:
         inputs: Mapping[str, Any],
         lease: Lease,
         wake: Callable[[], None],
-        calls: AgentRequests | None = None,
+        calls: AttemptRequests | None = None,
         strict_replay: bool = False,
     ) -> None:
         self._state = AttemptState(assignment, lease, wake, calls, strict_replay)
@@ -599,7 +596,7 @@ class Context:
         steps start in another order.
         """
         step = self._state.step
-        return None if step is None else self._state.ensure_replay().matcher.identity_of(step)
+        return None if step is None else self._state.ensure_replay().ledger.matcher.identity_of(step)
 
     @property
     def is_replaying(self) -> bool:
@@ -933,7 +930,7 @@ class Context:
         state, replay = self._state, self._state.ensure_replay()
         call = entries.draw(state, kind, question["name"], key, question.get("prompt"), match)
         call.request = request
-        if running_loop() is replay.loop and replay.is_loaded and discards_result(caller):
+        if running_loop() is replay.loop and replay.ledger.is_loaded and discards_result(caller):
             replay.waits.pass_or_suspend(call)
             return None  # type: ignore[return-value]
         return entries.perform_one(state, call)  # type: ignore[no-any-return]
@@ -987,12 +984,12 @@ class Context:
 
     async def _forget_steps(self, checkpoint: bytes) -> None:
         state, replay = self._state, self._state.ensure_replay()
-        if not replay.is_loaded:
+        if not replay.ledger.is_loaded:
             await replay.load()
         replay.warn_about_lossy_errors()
-        if replay.ending is not None or replay.is_closed:
-            raise replay.interruption()
-        if state.step is not None or replay.pending or any(not call.is_over for call in replay.running):
+        if replay.ledger.ending is not None or replay.ledger.is_closed:
+            raise replay.ledger.interruption()
+        if state.step is not None or replay.ledger.pending or any(not call.is_over for call in replay.ledger.running):
             raise RuntimeError(
                 "save_checkpoint(forget_steps=True) cannot be used while a step is in progress. Call it outside any step, "
                 "and await all other steps first."
@@ -1000,8 +997,8 @@ class Context:
         if state.is_resuming_from(checkpoint):
             return  # An earlier attempt made this same call, and the journal holds the steps that followed it.
         replay.catch_up()
-        if state.ensure_replay().ending is not None:
-            raise replay.interruption()
+        if state.ensure_replay().ledger.ending is not None:
+            raise replay.ledger.interruption()
         await replay.execution.spawn(replay.journal.forget(checkpoint, replay.repeats.notes_to_keep()))
         state.begin_anew(checkpoint)
         replay.begin()

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from datetime import timedelta
 from itertools import islice, tee
-from typing import Any, Final, NamedTuple, get_args
+from typing import Any, Final, NamedTuple, cast, get_args
 
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import TaskFunction
@@ -422,7 +422,7 @@ class TaskEnvironment:
 
 
 async def _make_child(parent: SimulatedTask, submitted: Mapping[str, Any]) -> SimulatedTask:
-    environment, kind = parent.environment, submitted["task_type"]
+    environment, kind = cast(TaskEnvironment, parent.environment), submitted["task_type"]
     if kind not in environment.children:
         raise MissingChild(
             f"the task awaits a child task of the type {kind!r}, which the test has not defined. Pass its function or "

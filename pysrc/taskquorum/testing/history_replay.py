@@ -202,7 +202,7 @@ class _Run:
         return functools.update_wrapper(awaited if is_async(self._function) else plain, self._function, (), ())
 
     def _report(self, engine: CheckedReplay, result: Any, error: BaseException | None) -> ReplayReport:
-        is_suspended = isinstance(engine.ending, Suspended)
+        is_suspended = isinstance(engine.ledger.ending, Suspended)
         found = engine.first_difference()
         ending: Ending = "completed" if error is None else "failed"
         if is_suspended:
@@ -212,7 +212,7 @@ class _Run:
         place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else None
         difference = self._difference(engine, found, ending, result, error, place)
         missing = [*self._missing, *(f"the blob {sha256}" for sha256 in self._environment.blobs.missed)]
-        replayed = sum(call not in engine.held for call in engine.matcher.claims.values())
+        replayed = sum(call not in engine.held for call in engine.ledger.matcher.claims.values())
         verdict: Verdict = "same" if difference is None else "different"
         if engine.is_setup_missing:
             verdict, difference = "incomplete", None
@@ -230,7 +230,7 @@ class _Run:
             summary = f"The code matches all {replayed} records that were replayed. {self._continuation(engine, ending, error)}"
         if verdict == "same" and error is not None and (recorded := self._other_message(error)):
             engine.note(f"the error has the recorded type, but the recorded message was {recorded[:_SHOWN_MAX]!r}.")
-        if skipped := sum(map(engine.matcher.is_before_checkpoint, engine.matcher.unclaimed.values())):
+        if skipped := sum(map(engine.ledger.matcher.is_before_checkpoint, engine.ledger.matcher.unclaimed.values())):
             engine.note(f"the function resumed from the task's checkpoint, and so skipped {skipped} earlier records.")
         notes = (*engine.notes, *(f"the history does not contain {one}." for one in missing[:3] if verdict == "same"))
         task_id = self._history.task["id"]

@@ -4,31 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from taskquorum.agent.step_errors.failures import RAISED
 from taskquorum.testing.exceptions import Crashed
+from taskquorum.testing.roles import TestedAttempt, TestedTask
 from taskquorum.testing.step_store import WAITING, EntryId
-
-if TYPE_CHECKING:
-    from taskquorum.testing.memory_attempt import MemoryAttempt
-    from taskquorum.testing.simulated_task import SimulatedTask
 
 
 class Interference:
     """Hooks that are called for every change to a task's journal. This base class does not interfere with the task."""
 
-    def before_write(self, attempt: MemoryAttempt, body: dict[str, Any]) -> bool:
+    def before_write(self, attempt: TestedAttempt, body: dict[str, Any]) -> bool:
         """Called before a journal write. Returns whether the hook has modified the request."""
         return False
 
-    def after_write(self, attempt: MemoryAttempt, body: Mapping[str, Any]) -> None:
+    def after_write(self, attempt: TestedAttempt, body: Mapping[str, Any]) -> None:
         pass
 
-    def end_child(self, task: SimulatedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
+    def end_child(self, task: TestedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
         task.memory.store.end_call(entry, outcome)
 
-    def while_waiting(self, task: SimulatedTask) -> None:
+    def while_waiting(self, task: TestedTask) -> None:
         """Called before the task's children start and its questions are answered."""
 
 
@@ -40,21 +37,21 @@ class AtNames(Interference):
     crash_during: str | None = None
     cancel_after: str | None = None
 
-    def before_write(self, attempt: MemoryAttempt, body: dict[str, Any]) -> bool:
+    def before_write(self, attempt: TestedAttempt, body: dict[str, Any]) -> bool:
         records = body.get("steps", [])
         if lost := [position for position, record in enumerate(records) if _settles(record, self.crash_during)]:
             attempt.task.memory.store.record({**body, "steps": records[: lost[0]]})
             attempt.crash(f"during {self.crash_during!r}")
         return False
 
-    def after_write(self, attempt: MemoryAttempt, body: Mapping[str, Any]) -> None:
+    def after_write(self, attempt: TestedAttempt, body: Mapping[str, Any]) -> None:
         for record in body.get("steps", ()):
             if _settles(record, self.crash_after):
                 attempt.crash(f"after {self.crash_after!r}")
             elif _settles(record, self.cancel_after) and record["status"] != "sleeping":
                 attempt.task.cancel()
 
-    def end_child(self, task: SimulatedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
+    def end_child(self, task: TestedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
         super().end_child(task, entry, outcome)
         if entry[0] == self.crash_after:
             raise Crashed(
@@ -62,7 +59,7 @@ class AtNames(Interference):
                 "resume it."
             )
 
-    def while_waiting(self, task: SimulatedTask) -> None:
+    def while_waiting(self, task: TestedTask) -> None:
         rows = task.memory.store.rows.values() if self.cancel_after is not None else ()
         if any(row["name"] == self.cancel_after and row["status"] in WAITING for row in rows):
             task.cancel()

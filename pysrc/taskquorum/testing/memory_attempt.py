@@ -6,9 +6,9 @@ import asyncio
 import math
 import threading
 from collections import Counter
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import BudgetExhausted, Suspended
@@ -26,13 +26,14 @@ from taskquorum.common.output import Event
 from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
+from taskquorum.testing.clock import Clock
+from taskquorum.testing.interference import Interference
+from taskquorum.testing.roles import TestedTask
 from taskquorum.testing.step_store import WAITING, EntryId, entry_id
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import AgentRequests
     from taskquorum.agent.attempt.state import AttemptState
     from taskquorum.client.transport import Link
-    from taskquorum.testing.simulated_task import SimulatedTask
 
 T = TypeVar("T")
 
@@ -48,13 +49,25 @@ This gives a timeout that expired during the skipped time the chance to cancel t
 """
 
 
+class _Task(TestedTask, Protocol):
+    """A `SimulatedTask`, as its attempt sees it."""
+
+    clock: Clock
+    interference: Interference
+    on_request: Callable[[], None]
+    settled_cost: Counter[str]
+    sleeps: list[float]
+
+    def limits(self) -> Iterator[tuple[TestedTask, str, Mapping[str, int]]]: ...
+
+
 class MemoryAttempt:
     """Replaces `AgentRequests` in memory. The methods that `Context` uses are thread-safe, and the rest must run on `loop`."""
 
     agent_id = "test"
 
     def __init__(
-        self, task: SimulatedTask, assignment: Mapping[str, Any], loop: asyncio.AbstractEventLoop, histories: HistoryCache | None
+        self, task: _Task, assignment: Mapping[str, Any], loop: asyncio.AbstractEventLoop, histories: HistoryCache | None
     ) -> None:
         self.loop, self.histories, self.task, self.environment = loop, histories, task, task.environment
         self.crashed = ""
@@ -72,7 +85,7 @@ class MemoryAttempt:
             self.environment.strict_replay or self.environment.fail_on_warnings,
         )
         self.machine_version, self.has_stream = CONSTRAINTS_VERSION, False
-        self.context = Context(assignment, inputs, _EndlessLease(), self._report, cast("AgentRequests", self), strict)
+        self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)
         self.state = self.context._state
         self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay
         self.state.pause = self._skip_backoff  # type: ignore[method-assign]
@@ -90,14 +103,14 @@ class MemoryAttempt:
         self.crashed, replay = where, self.state.ensure_replay()
         replay.end(Suspended({"await": {}}))  # Suspended is not an `Exception`, so the function's `except` blocks do not run.
         self.end()
-        for task in (*(call.task for call in replay.running), self.state.root):
+        for task in (*(call.task for call in replay.ledger.running), self.state.root):
             if task is not None:
                 task.cancel()
 
     def raise_in_waits(self, error: BaseException, kinds: tuple[str, ...] = ("sleep", "child", "question", "signal")) -> None:
         """Raises the error in the calls of these kinds that the function is waiting for."""
         replay = self.state.ensure_replay()
-        for call in [call for call in replay.pending if call.kind in kinds and not call.is_time_limit]:
+        for call in [call for call in replay.ledger.pending if call.kind in kinds and not call.is_time_limit]:
             replay.deliver_unrecorded(call, error)
 
     # ---- waiting without a suspension -------------------------------------------------------------
@@ -106,15 +119,21 @@ class MemoryAttempt:
     def is_busy(self) -> bool:
         """Whether the function has a durable call in progress."""
         replay = self.state.replay
-        return not self.is_over and replay is not None and (bool(replay.pending) or replay.journal.is_busy)
+        return not self.is_over and replay is not None and (bool(replay.ledger.pending) or replay.journal.is_busy)
 
     @property
     def is_resting(self) -> bool:
         """Whether the function is waiting for a sleep, a child task or an answer, but has not been suspended yet."""
         replay = self.state.replay
-        if replay is None or replay.ending is not None or replay.is_closed or replay.journal.is_busy or replay.pace.is_settling:
+        if (
+            replay is None
+            or replay.ledger.ending is not None
+            or replay.ledger.is_closed
+            or replay.journal.is_busy
+            or replay.pace.is_settling
+        ):
             return False
-        awaited = [replay.history.entries.get(call.id) for call in replay.pending if call.id and not call.is_time_limit]
+        awaited = [replay.history.entries.get(call.id) for call in replay.ledger.pending if call.id and not call.is_time_limit]
         return any(entry is not None and entry.status in WAITING for entry in awaited)
 
     @property
@@ -124,20 +143,23 @@ class MemoryAttempt:
         """
         replay = self.state.ensure_replay()
         entries = replay.history.entries
-        if any(call.id in entries and entries[call.id].has_outcome for call in replay.pending if call.id):
+        if any(call.id in entries and entries[call.id].has_outcome for call in replay.ledger.pending if call.id):
             return True  # The function is about to get an outcome.
-        if replay.is_working or any(one.patience_s or one.expires_at for _, one in replay.pace.blocked_branches()):
+        if replay.ledger.is_working or any(one.patience_s or one.expires_at for _, one in replay.pace.blocked_branches()):
             return True
-        return any(call.branch == THREAD for call in replay.pending) and self.loop.time() < replay.moved_at + THREADS_QUIET_S
+        return (
+            any(call.branch == THREAD for call in replay.ledger.pending)
+            and self.loop.time() < replay.ledger.moved_at + THREADS_QUIET_S
+        )
 
     def awaited_rows(self) -> list[Mapping[str, Any]]:
         """The entries that the function is waiting for."""
         rows = self.task.memory.store.rows
-        return [rows[call.id] for call in self.state.ensure_replay().pending if call.id is not None and call.id in rows]
+        return [rows[call.id] for call in self.state.ensure_replay().ledger.pending if call.id is not None and call.id in rows]
 
     def refresh(self) -> None:
         """Makes the replay engine read new outcomes and the current time. Thread-safe."""
-        if self.state.replay is not None and self.state.replay.is_loaded and not self.is_over:
+        if self.state.replay is not None and self.state.replay.ledger.is_loaded and not self.is_over:
             call_on(self.loop, self.state.replay.journal.refresh)
 
     async def _skip_backoff(self, seconds: float) -> None:
@@ -202,7 +224,7 @@ class MemoryAttempt:
         for record in records:
             if (
                 record["status"] == "sleeping"
-                and not self.state.ensure_replay().matcher.claims[StepId.from_wire(record)].is_time_limit
+                and not self.state.ensure_replay().ledger.matcher.claims[StepId.from_wire(record)].is_time_limit
             ):
                 left_us = memory.store.rows[entry_id(record)]["until_cluster_us"] - response["cluster_us"]
                 self.task.sleeps.append(record["sleep_ms"] / 1000 if "sleep_ms" in record else max(0, left_us) / 1e6)

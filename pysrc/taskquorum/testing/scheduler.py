@@ -63,12 +63,12 @@ class Scheduler:
         if ended := next((task for task, running in self._running.items() if running.done()), None):
             await self._end_attempt(ended, self._running.pop(ended).result())
             return
-        awake = [attempt for task in {self._root, *self._running} if (attempt := task.live_attempt) is not None]
+        awake = {attempt: task for task in {self._root, *self._running} if (attempt := task.live_attempt) is not None}
         if any(task.live_attempt is None for task in self._running) or not all(attempt.is_resting for attempt in awake):
             await self._pause()
             return
-        for attempt in awake:
-            await self._serve(attempt.task)
+        for task in awake.values():
+            await self._serve(task)
         ready = next(
             (task for task in self._root.family() if task not in self._running and task.memory.advance() == "ready"), None
         )

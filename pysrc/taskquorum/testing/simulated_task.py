@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.exceptions import Suspended, TaskFailed
@@ -19,36 +19,22 @@ from taskquorum.agent.runtime.callers import call_on
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode
 from taskquorum.common.wrapped_floats import encode_wrapped
+from taskquorum.testing.clock import Clock
 from taskquorum.testing.exceptions import Crashed
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.memory_attempt import MemoryAttempt, as_json
 from taskquorum.testing.memory_task import MemoryTask
+from taskquorum.testing.roles import Scenario
 from taskquorum.testing.step_store import EntryId, seconds_of
-
-if TYPE_CHECKING:
-    from taskquorum.testing.environment import TaskEnvironment
 
 _NO_ANSWER: Final = object()
 _CANCELLED: Final = {"status": "failed", "error": {"code": "cancelled", "message": "the task was cancelled"}}
 
 
-class Clock:
-    """A clock that shows real time plus all skipped time. A task and its descendants share one clock."""
-
-    def __init__(self) -> None:
-        self._offset_s = time.time() - time.monotonic()
-
-    def __call__(self) -> float:
-        return time.monotonic() + self._offset_s
-
-    def skip_to(self, moment: float) -> None:
-        self._offset_s += max(0.0, moment - self()) + 1e-5
-
-
 class SimulatedTask:
     """The private state behind a `TaskEnvironment`."""
 
-    def __init__(self, environment: TaskEnvironment, task_type: str, quota: str | None, first_attempt: int) -> None:
+    def __init__(self, environment: Scenario, task_type: str, quota: str | None, first_attempt: int) -> None:
         self.environment, self.root, self.clock = environment, self, Clock()
         self.memory = MemoryTask(lambda: self.clock(), uuid7(), task_type)
         self.memory.attempt = self.memory.store.epoch = first_attempt - 1

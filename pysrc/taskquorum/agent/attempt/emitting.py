@@ -7,20 +7,19 @@ sends the stream to the cluster (see docs/guides/streaming.md).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import orjson
 
 from taskquorum.agent.attempt.output import REPLAYING
+from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.engine import Replay
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.json_values import encode_bounded, printable
+from taskquorum.common.lease import Key
 from taskquorum.common.output import EVENT_BYTES_MAX, Event
-
-if TYPE_CHECKING:
-    from taskquorum.agent.attempt.state import AttemptState
-    from taskquorum.agent.replay.call import DurableCall
 
 KIND_CHARACTERS_MAX: Final = 100
 WAIT_SHOWN_AFTER_S: Final = 0.5
@@ -36,12 +35,23 @@ def custom_event(kind: str, value: Any) -> Event:
     return Event("custom", data.replace(MEMBER_BYTES, b"$blob"))
 
 
+class _Attempt(Protocol):
+    key: Key
+    replay: Replay | None
+
+    @property
+    def step(self) -> DurableCall | None: ...
+    @property
+    def is_replaying(self) -> bool: ...
+    def ensure_replay(self) -> Replay: ...
+
+
 class Emitter:
     """Labels a task function's output with the step that emitted it. `emit` is thread-safe."""
 
-    def __init__(self, state: AttemptState, assignment: Mapping[str, Any]) -> None:
+    def __init__(self, state: _Attempt, send: Callable[..., None], assignment: Mapping[str, Any]) -> None:
         """`assignment` is that of the attempt in which the task function was called."""
-        self._state = state
+        self._state, self._send = state, send
         self._is_rerun = int(assignment.get("attempt") or 1) > 1
         # Without steps or a checkpoint the function starts from the beginning, and its output replaces that of earlier attempts.
         self._starts_over = self._is_rerun and not assignment.get("has_steps") and assignment.get("checkpoint") is None
@@ -53,25 +63,25 @@ class Emitter:
             self._emit_outside_steps(item)
         elif item:
             begins, step.has_emitted = not step.has_emitted, True
-            state.requests.emit(state.key, item, self._label(step), begins)
+            self._send(state.key, item, self._label(step), begins)
         elif self._is_rerun and not step.has_emitted:
-            state.requests.emit(state.key, _DISCARD, self._label(step))
+            self._send(state.key, _DISCARD, self._label(step))
 
     def _emit_outside_steps(self, item: str | Event) -> None:
         state = self._state
         if self._starts_over:
             self._starts_over = False
-            state.requests.emit(state.key, _DISCARD)
-        if state.replay is None or not (state.replay.is_loaded and state.is_replaying):
-            state.requests.emit(state.key, item)
+            self._send(state.key, _DISCARD)
+        if state.replay is None or not (state.replay.ledger.is_loaded and state.is_replaying):
+            self._send(state.key, item)
         elif isinstance(item, str):
-            state.requests.emit(state.key, item, REPLAYING)
+            self._send(state.key, item, REPLAYING)
 
     def discard(self, step: DurableCall) -> None:
         """Sends a `discard` event, so that clients drop the output that this step emitted before it failed."""
         if step.has_emitted:
             step.has_emitted = False
-            self._state.requests.emit(self._state.key, _DISCARD, self._label(step))
+            self._send(self._state.key, _DISCARD, self._label(step))
 
     @contextmanager
     def waiting(self, step: DurableCall, reason: str, name: str | None = None) -> Iterator[None]:
@@ -95,7 +105,7 @@ class Emitter:
             self._report_wait()
 
     def _report_wait(self) -> None:
-        self._state.requests.emit(self._state.key, next(iter(self._waits.values()), Event("wait")))
+        self._send(self._state.key, next(iter(self._waits.values()), Event("wait")))
 
     def _label(self, step: DurableCall) -> str:
         assert step.id is not None

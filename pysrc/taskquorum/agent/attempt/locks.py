@@ -145,7 +145,7 @@ class _AttemptHold(Hold):
         Returns True if an earlier attempt has left such a note, False if this call wrote it, or None if no note is needed.
         """
         state = self._state
-        if not state.strict_replay or state.replay is None or state.replay.is_caught_up or self.name in self._locks.broken:
+        if not state.strict_replay or state.replay is None or state.replay.ledger.is_caught_up or self.name in self._locks.broken:
             return None
         in_doubt = state.replay.history.notes.get("locks_in_doubt", [])
         if self.name in in_doubt:
@@ -156,7 +156,7 @@ class _AttemptHold(Hold):
 
     def _clear_doubt(self) -> None:
         replay = self._state.ensure_replay()
-        if replay.ending is None and not replay.is_closed:
+        if replay.ledger.ending is None and not replay.ledger.is_closed:
             replay.journal.note(
                 locks_in_doubt=[one for one in replay.history.notes.get("locks_in_doubt", ()) if one != self.name]
             )

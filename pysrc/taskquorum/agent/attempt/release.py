@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 def release_steps(replay: Replay) -> None:
     """Drops the results, arguments and errors of the function's durable calls, as soon as the last step is recorded."""
-    if replay.running or replay.journal.is_busy:
+    if replay.ledger.running or replay.journal.is_busy:
         replay.execution.spawn(_release_later(replay))
         return
-    errors = [replay.ending, *(outcome.exception for outcome in replay.outcomes)]
-    for call in replay.calls:
+    errors = [replay.ledger.ending, *(outcome.exception for outcome in replay.ledger.outcomes)]
+    for call in replay.ledger.calls:
         errors.append(call.raised)
         if call.waiter is not None and call.waiter.future.done() and not call.waiter.future.cancelled():
             errors.append(call.waiter.future.exception())
@@ -35,7 +35,7 @@ def release_steps(replay: Replay) -> None:
 
 
 async def _release_later(replay: Replay) -> None:
-    if tasks := [call.task for call in replay.running if call.task is not None]:
+    if tasks := [call.task for call in replay.ledger.running if call.task is not None]:
         await asyncio.wait(tasks)
     await replay.journal.flush()
     release_steps(replay)

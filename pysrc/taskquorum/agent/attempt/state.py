@@ -8,9 +8,9 @@ import contextvars
 import logging
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 from taskquorum.agent.attempt.emitting import Emitter
 from taskquorum.agent.attempt.progress import Progress
@@ -18,6 +18,7 @@ from taskquorum.agent.attempt.release import release_steps
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.host import Requests
 from taskquorum.agent.runtime.branches import Branches, running_step
 from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.agent.step_inputs.fingerprint import Inputs
@@ -29,8 +30,10 @@ from taskquorum.common.protocol import CONSTRAINTS_VERSION, DEFAULT_TENANT
 from taskquorum.errors import ProblemError
 
 if TYPE_CHECKING:
-    from taskquorum.agent.attempt.requests import AgentRequests
     from taskquorum.agent.replay.call import DurableCall
+    from taskquorum.client.locks import Lock
+    from taskquorum.client.task import Submitted
+    from taskquorum.common.output import Event
 
 T = TypeVar("T")
 
@@ -54,6 +57,18 @@ enforces_budget: contextvars.ContextVar[bool] = contextvars.ContextVar("taskquor
 """True inside a `ctx.enforce_budget` block."""
 
 log = logging.getLogger("taskquorum.agent")
+
+
+class AttemptRequests(Requests, Protocol):
+    """All requests of a `Context`. `AgentRequests` documents them, and the test tools have stand-ins."""
+
+    def expand(self, state: AttemptState, body: dict[str, Any]) -> Future[Submitted]: ...
+    def blobs(self, tenant: str) -> BlobAccess: ...
+    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]: ...
+    def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]: ...
+    def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]: ...
+    def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None: ...
+    def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock: ...
 
 
 class _OnFirstUse(Generic[T]):
@@ -161,7 +176,7 @@ class AttemptState:
         assignment: Mapping[str, Any],
         lease: Lease,
         wake: Callable[[], None],
-        requests: AgentRequests | None,
+        requests: AttemptRequests | None,
         strict_replay: bool,
     ) -> None:
         self.lease, self.strict_replay, self._requests = lease, strict_replay, requests
@@ -185,7 +200,7 @@ class AttemptState:
         """
 
     @property
-    def requests(self) -> AgentRequests:
+    def requests(self) -> AttemptRequests:
         if self._requests is None:
             raise RuntimeError(
                 "this Context is not connected to an agent. Use the ctx that is passed to the task function, or "
@@ -198,7 +213,7 @@ class AttemptState:
         """Created on first use, because it refers back to this state, which then needs the garbage collector to be freed."""
         if self._emitter is None:
             with self.lock:
-                self._emitter = self._emitter or Emitter(self, self._first_assignment)
+                self._emitter = self._emitter or Emitter(self, self.requests.emit, self._first_assignment)
         return self._emitter
 
     @property
@@ -244,7 +259,7 @@ class AttemptState:
 
     @property
     def is_suspending(self) -> bool:
-        return self.replay is not None and isinstance(self.replay.ending, Suspended)
+        return self.replay is not None and isinstance(self.replay.ledger.ending, Suspended)
 
     @property
     def replayed_count(self) -> int:
@@ -253,7 +268,9 @@ class AttemptState:
     def is_alone(self) -> bool:
         """Returns whether nothing runs concurrently with the caller: no step, and no other asyncio task of the task function."""
         replay = self.replay
-        if self.step is not None or (replay is not None and (replay.running or replay.pending or replay.journal.is_busy)):
+        if self.step is not None or (
+            replay is not None and (replay.ledger.running or replay.ledger.pending or replay.journal.is_busy)
+        ):
             return False
         if self.root is None:
             return threading.current_thread() is self.main_thread
@@ -264,7 +281,7 @@ class AttemptState:
 
         The replay has caught up just before the first new journal entry starts or the attempt finishes.
         """
-        if self.replay is None or self.replay.is_caught_up:
+        if self.replay is None or self.replay.ledger.is_caught_up:
             callback()
         else:
             self._on_caught_up.append(callback)
@@ -281,13 +298,12 @@ class AttemptState:
         """Handles the cluster's notice that the task's journal has reached this number. Call it on the agent's event loop."""
         if self.replay is not None:
             self.replay.journal.announced = last_number
-            if self.replay.is_loaded and last_number > self.replay.history.last_number:
+            if self.replay.ledger.is_loaded and last_number > self.replay.history.last_number:
                 self.replay.wake()
 
     def restart(self) -> None:
         """Finishes the attempt without a failure, so that the next attempt starts immediately."""
-        replay = self.ensure_replay()
-        replay.end(replay.waits.suspension({}))
+        self.ensure_replay().suspend({})
 
     def warn(self, code: str, message: str) -> None:
         """Attaches a warning to the task. Thread-safe."""
@@ -318,7 +334,7 @@ class AttemptState:
 
         Calls made before an error or a cancellation are ignored unless `even_excused` is true.
         """
-        errors = len(self.ensure_replay().outcomes)
+        errors = len(self.ensure_replay().ledger.outcomes)
         call = next((call for call, seen in list(self.unawaited.items()) if seen == errors or even_excused), None)
         return "" if call is None else f"{call.title} was never awaited, so it did not run. Put `await` before the call"
 
@@ -363,7 +379,7 @@ class AttemptState:
             assignment = {**assignment, "checkpoint": self.assignment.get("checkpoint")}
         self._take_attempt(assignment, wake)
         self.is_kept = self.is_over_budget = self._has_confirmed_start = False
-        self.replay.moved_at = self.requests.loop.time()
+        self.replay.ledger.moved_at = self.requests.loop.time()
         self.replay.journal.refresh()
 
     def evict(self) -> None:
@@ -398,7 +414,7 @@ class AttemptState:
             return False
         replay = self.ensure_replay()
         following = [one for one in replay.history.entries.values() if "saved" in one.notes or "in_loop" in one.notes]
-        return bool(following) and all(one.id in replay.matcher.unclaimed for one in following)
+        return bool(following) and all(one.id in replay.ledger.matcher.unclaimed for one in following)
 
     def begin_anew(self, checkpoint: bytes) -> None:
         """Resets the state after `forget_steps` has replaced the journal with a checkpoint."""
@@ -415,7 +431,7 @@ class AttemptState:
         """Returns the stable digest of a checkpoint, unless an earlier release has recorded steps under its fingerprint."""
         inputs = Inputs(checkpoint)
         fingerprint, stable = inputs.fingerprint, inputs.stable
-        is_recorded = self.replay is not None and self.replay.matcher.has_checkpoint(fingerprint)
+        is_recorded = self.replay is not None and self.replay.ledger.matcher.has_checkpoint(fingerprint)
         return fingerprint if stable is None or is_recorded else stable.digest
 
     def pending_report(self) -> Future[None] | None:
@@ -476,9 +492,9 @@ class AttemptState:
         work really was done again.
         """
         replay = self.replay
-        if replay is None or (self.resumed_from is not None and not replay.delivered):
+        if replay is None or (self.resumed_from is not None and not replay.ledger.delivered):
             return False
-        was_passed: bool = replay.delivered <= replay.history.notes.get("cost_counted_until", -1)
+        was_passed: bool = replay.ledger.delivered <= replay.history.notes.get("cost_counted_until", -1)
         if was_passed and self.has_done_io and replay.is_replaying:
             reason = "ctx.add_cost was counted again during a replay, because it follows I/O or a timer outside a step"
             self.warn("cost_repeated", f"{reason}. Move the paid call and its add_cost into a step")
@@ -486,7 +502,7 @@ class AttemptState:
 
     def cost_counted_until(self) -> int:
         replay = self.ensure_replay()
-        return int(max(replay.delivered, replay.history.notes.get("cost_counted_until", 0)))
+        return int(max(replay.ledger.delivered, replay.history.notes.get("cost_counted_until", 0)))
 
     def enforce_budget(self, error: BaseException) -> None:
         """Ends the attempt if the error reports an exhausted budget inside a `ctx.enforce_budget` block. Thread-safe."""
@@ -553,7 +569,7 @@ class AttemptState:
         elif (
             self.replay is not None
             and not self.watches_cancel
-            and any(not one.is_started or not one.work or one.is_held_back for one in self.replay.pending)
+            and any(not one.is_started or not one.work or one.is_held_back for one in self.replay.ledger.pending)
         ):
             self._has_raised_cancel = True
             self.replay.cancel_waits()

@@ -12,14 +12,16 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from taskquorum.agent.replay.call import DurableCall, Preview
 from taskquorum.agent.replay.history import Entry, Group
+from taskquorum.agent.replay.host import Stopping
+from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.pace import Pace
+from taskquorum.agent.replay.waits import Waits
+from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_inputs.digests import BRANCH
-
-if TYPE_CHECKING:
-    from taskquorum.agent.replay.engine import Replay
 
 CALL_SLACK_S: Final = 10.0
 """Seconds that a replay waits for the function to repeat a recorded call, in addition to the time that it originally took."""
@@ -36,17 +38,23 @@ class Event(IntEnum):
     CALL = 3
 
 
+class _Engine(Protocol):
+    """The methods of `Replay` that this part may call."""
+
+    def deliver(self, call: DurableCall, entry: Entry) -> bool: ...
+    def is_deliverable(self, call: DurableCall, entry: Entry) -> bool: ...
+    def match_loosely(
+        self, calls: Iterable[DurableCall], allowed: Callable[[Entry], bool], *, only_one: bool = False
+    ) -> bool: ...
+    def write_first(self, wire: dict[str, object], result: bytes | None = None) -> None: ...
+
+
 class Delivery:
     """The delivery queue of one run of a task function, and the calls that have not been matched with a record yet."""
 
-    def __init__(self, replay: Replay) -> None:
-        self.is_holding = False
-        """True while the replay delays outcomes, because it is waiting for the function to repeat a call or a cancellation.
-
-        The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
-        """
+    def __init__(self, ledger: Ledger, state: Stopping, engine: _Engine, pace: Pace, waits: Waits) -> None:
         self.unmatched: dict[DurableCall, None] = {}
-        self._replay = replay
+        self._ledger, self._state, self._engine, self._pace, self._waits = ledger, state, engine, pace, waits
         self._queue: list[tuple[int, Event, int, int, Entry]] = []
         self._unmatched_by_group: defaultdict[Group, dict[DurableCall, None]] = defaultdict(dict)
         self._skipped: set[Entry] = set()
@@ -59,7 +67,7 @@ class Delivery:
         """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
         if entry.cancelled_after is not None:
             self._push(entry.cancelled_after, Event.CANCEL, entry)
-        if not entry.is_legacy and self._replay.history.is_ordered(entry):
+        if not entry.is_legacy and self._ledger.history.is_ordered(entry):
             self._push(entry.called_after, Event.CALL, entry)
 
     def offer(self, entry: Entry) -> None:
@@ -80,7 +88,7 @@ class Delivery:
         heapq.heappush(self._queue, (order, event, entry.number, next(self._serial), entry))
 
     def add_unmatched(self, call: DurableCall) -> None:
-        if self._skipped and self._replay.match_loosely([call], self._skipped.__contains__):
+        if self._skipped and self._engine.match_loosely([call], self._skipped.__contains__):
             return
         self.unmatched[call] = self._unmatched_by_group[call.group][call] = None
 
@@ -90,15 +98,15 @@ class Delivery:
             return
         if entry in self._skipped and entry.cancelled_after is not None:
             self._push(entry.cancelled_after, Event.CANCEL, entry)
-        if entry in self._queued and 0 < entry.order < self._replay.delivered:
-            self._replay.state.warn(
+        if entry in self._queued and 0 < entry.order < self._ledger.delivered:
+            self._state.warn(
                 "order_changed",
                 "a semaphore has held back a recorded call, so the replay gets its outcome later than the first attempt did. If "
                 "the order matters, acquire the semaphore inside the step, or use a quota.",
             )
         if entry in self._overdue:
             reason = "was called much later than in the recorded attempt, so outcomes may have arrived in a different order"
-            self._replay.state.doubt("replay_diverged", f"{call.title} {reason}. Move the I/O that precedes it into a step.")
+            self._state.doubt("replay_diverged", f"{call.title} {reason}. Move the I/O that precedes it into a step.")
 
     def discard(self, call: DurableCall) -> None:
         if call in self.unmatched:
@@ -110,27 +118,29 @@ class Delivery:
         Returns 0 if the function has something to react to, the number of seconds for which outcomes are held back, or None if
         the queue is empty.
         """
-        replay, self.is_holding = self._replay, False
-        while self._queue and replay.ending is None:
+        ledger, self._ledger.is_holding = self._ledger, False
+        while self._queue and ledger.ending is None:
             order, event, _, serial, entry = self._queue[0]
             if event is Event.PREVIEW:
                 heapq.heappop(self._queue)
                 self._previews.pop(serial)()
                 return 0
-            call = replay.matcher.claims.get(entry.id)
+            call = ledger.matcher.claims.get(entry.id)
             if call is None:
                 if (hold_s := self._await_call(entry, now)) is not None:
                     return hold_s
             elif not call.is_over and event is Event.CANCEL and entry.cancelled_after == order:
                 if (hold_s := self._await_cancel(call, entry, now)) is not None:
                     return hold_s
-            elif not call.is_over and event is Event.OUTCOME and entry.order == order and replay.is_deliverable(call, entry):
-                if entry.arrived_cluster_us and replay.waits.is_late(entry):
+            elif (
+                not call.is_over and event is Event.OUTCOME and entry.order == order and self._engine.is_deliverable(call, entry)
+            ):
+                if entry.arrived_cluster_us and self._waits.is_late(entry):
                     waiting = {one for _, kind, _, _, one in self._queue if kind is Event.OUTCOME and one.arrived_cluster_us}
-                    replay.waits.put_timers_first(waiting)
+                    self._waits.put_timers_first(waiting)
                     return float("inf")
                 heapq.heappop(self._queue)
-                if replay.deliver(call, entry):
+                if self._engine.deliver(call, entry):
                     return 0
                 continue
             heapq.heappop(self._queue)
@@ -141,26 +151,26 @@ class Delivery:
 
         Returns None to skip the record, 0 if a waiting call was matched with it, or the number of seconds to wait for the call.
         """
-        replay = self._replay
-        if entry in self._skipped or replay.history.entries.get(entry.id) is not entry:
+        ledger = self._ledger
+        if entry in self._skipped or ledger.history.entries.get(entry.id) is not entry:
             return None
         calls = self._unmatched_by_group.get(entry.group, {})
-        is_expected, branch = replay.matcher.is_expected(entry), entry.notes.get("branch", "")
+        is_expected, branch = ledger.matcher.is_expected(entry), entry.notes.get("branch", "")
         # Keep the record for the coroutine that originally made the call, as long as that coroutine may still make it again.
-        is_reserved = bool(calls) and is_expected and replay.pace.has_branch(branch)
+        is_reserved = bool(calls) and is_expected and self._pace.has_branch(branch)
         first_choice = (
             (one for one in calls if one.branch == branch or one.inputs.get(BRANCH) == entry.origin) if is_reserved else calls
         )
-        if replay.match_loosely(first_choice, lambda one: one is entry, only_one=True):
+        if self._engine.match_loosely(first_choice, lambda one: one is entry, only_one=True):
             return 0
         if is_expected and (hold_s := self._hold_s(entry, now, CALL_SLACK_S)) is not None:
             return hold_s
-        if is_expected and (queued := replay.queueing()).paths:
+        if is_expected and (queued := queueing(self._state.branches)).paths:
             if queued.is_shared and not queued.holds_one:
-                self.is_holding = True
+                self._ledger.is_holding = True
                 return CANCEL_SLACK_S
             self._queued.add(entry)  # To wait for this call could be a deadlock.
-        if is_reserved and replay.match_loosely(calls, lambda one: one is entry, only_one=True):
+        if is_reserved and self._engine.match_loosely(calls, lambda one: one is entry, only_one=True):
             return 0
         self._skipped.add(entry)
         return None
@@ -172,22 +182,32 @@ class Delivery:
         """
         if (hold_s := self._hold_s(entry, now, CANCEL_SLACK_S)) is not None:
             return hold_s
-        self._replay.cancellations.reopen(call)
+        self._reopen(call)
         return None
 
     def _hold_s(self, entry: Entry, now: float, slack_s: float) -> float | None:
-        replay = self._replay
-        outer = None if entry.parent is None else replay.matcher.claims.get(entry.parent)
-        if not replay.pending or (outer is not None and outer in replay.running and not outer.inner):
+        ledger = self._ledger
+        outer = None if entry.parent is None else ledger.matcher.claims.get(entry.parent)
+        if not ledger.pending or (outer is not None and outer in ledger.running and not outer.inner):
             # Wait without a timeout. Either the function is not waiting for any outcome yet, or the enclosing step is still
             # running and has not reached this call.
             return float("inf")
-        if "woken" not in entry.notes and not replay.pace.may_move_by_itself():
+        if "woken" not in entry.notes and not self._pace.may_move_by_itself():
             return None
-        left_s: float = replay.moved_at + entry.notes.get("at_ms", 0) / 1000 + slack_s - now
+        left_s: float = ledger.moved_at + entry.notes.get("at_ms", 0) / 1000 + slack_s - now
         if left_s <= 0:
-            replay.pace.ignore_background_branches()
+            self._pace.ignore_background_branches()
             self._overdue.add(entry)
             return None
-        self.is_holding = True
+        self._ledger.is_holding = True
         return left_s
+
+    def _reopen(self, call: DurableCall) -> None:
+        """Removes the cancellation mark from a call that an earlier attempt cancelled but this attempt did not."""
+        assert call.id is not None
+        if self._ledger.matcher.unreached() and not self._state.is_cancel_pending:
+            reason = f"an earlier attempt cancelled {call.title}, but the replay did not"
+            self._state.doubt("replay_diverged", f"{reason}. Base decisions only on the task's data and on the results of steps.")
+        if self._ledger.ending is not None:
+            return
+        self._engine.write_first({**call.id.to_wire(), "status": "reopen"})

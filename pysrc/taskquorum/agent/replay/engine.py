@@ -13,16 +13,19 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
-from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork, Outcome, Positions, Preview, Waiter, ambiguity, title_of
+from taskquorum.agent.exceptions import Cancelled, LeaseLost, TaskFailed
+from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork, Outcome, Preview, Waiter, ambiguity, title_of
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.replay.host import Host
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.legacy_answers import LegacyAnswers
 from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Notes
@@ -31,12 +34,8 @@ from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Turn
 from taskquorum.agent.runtime.callers import EngineFuture
-from taskquorum.agent.runtime.semaphores import Queueing, queueing
+from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_errors.error_details import CUT
-
-if TYPE_CHECKING:
-    from taskquorum.agent.attempt.state import AttemptState
-    from taskquorum.agent.steps.state_log import StateLog
 
 UNWINDING_S: Final = 1.0
 """Maximum seconds for which the rest of the task function is paused while a cancelled step cleans up."""
@@ -58,59 +57,45 @@ class Replay:
     notes_lines = False
     """Whether each call notes the line that has made it."""
 
-    def __init__(self, state: AttemptState) -> None:
+    def __init__(self, state: Host) -> None:
         self.state, self.loop = state, state.requests.loop
         self.journal = Journal(state, self._on_entries)
         self.journal.on_error = self._on_journal_error
-        self.ending: BaseException | None = None
-        """The reason why the attempt is stopping, or None while it continues."""
-        self.is_closed = False
-        """True once the task function has returned or raised."""
-        self.pending: dict[DurableCall, None] = {}
-        self.running: dict[DurableCall, None] = {}
-        """The steps and effects that have started and are not recorded yet."""
-        self.replayed_count = 0
-        self.began_at = self.moved_at = self.loop.time()
-        self.is_loaded = not state.assignment.get("has_steps")
-        self.dropped_call = ""
-        """The error message for a call that the function has discarded without awaiting it."""
+        self.ledger = Ledger(self.loop, self.journal, has_steps=bool(state.assignment.get("has_steps")))
         self.call_dropped_after_error = ""
         """The error message for a call that was never awaited, if an error in between may explain why. It is reported more
         leniently.
         """
-        self.execution, self.cancellations, self.pace = Execution(self), Cancellations(self), Pace(self, self._advance)
-        self.wake = self.pace.wake
-        self._loading: asyncio.Future[None] | None = None
-        self._sequence = self._holds = self._barriers = 0
-        self._follows_error = False
-        self._lossy_errors: list[str] = []
+        self.replayed_count = 0
         self.changes = InputChanges(state.branches, lambda code, message: state.caution(code, message))
         self.watching = Watching(state.branches, lambda code, message: state.caution(code, message))
-        self.calls: list[DurableCall] = []
+        self.pace = Pace(self.ledger, state, self._advance, self.end)
+        self.execution = Execution(self.ledger, state, self, self.changes, self.watching)
+        self.cancellations = Cancellations(self.ledger, state, self, self.pace, self.changes)
+        self.wake = self.pace.wake
+        self._loading: asyncio.Future[None] | None = None
+        self._holds = self._barriers = 0
+        self._follows_error = False
+        self._lossy_errors: list[str] = []
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
 
     def begin(self) -> None:
         """Resets the replay to start from the entries that are now in `history`."""
-        self.positions, self.delivery, self.waits = Positions(), Delivery(self), Waits(self)
-        self.matcher = Matcher(self.history, lambda: self.state.resumed_from, self.state.branches.origins, self.pace.has_branch)
-        self.repeats = RepeatedEffects(self.history, self.matcher)
-        for call in self.calls:
-            if call.is_over and call not in self.running:
-                call.release()
-        self.calls = []
-        self.logs: dict[str, StateLog] = {}
-        self.outcomes: list[Outcome] = []
-        self.delivered = 0
-        """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
-        self.recorded_until = self.history.last_number
-        self.is_caught_up = not self.history.entries
+        ledger, state = self.ledger, self.state
+        ledger.begin(Matcher(self.history, lambda: state.resumed_from, state.branches.origins, self.pace.has_branch))
+        self.waits = Waits(ledger, state, self, self.pace, self.execution)
+        self.delivery = Delivery(ledger, state, self, self.pace, self.waits)
+        self._legacy_answers = LegacyAnswers(ledger, self, lambda: state.old_answers)
+        self.repeats = RepeatedEffects(self.history, self.ledger.matcher)
+        self.logs: dict[str, Any] = {}
+        """The open `StateLog` for each name."""
         self._startable: dict[DurableCall, None] = {}
         entries = list(self.history.entries.values())
         for entry in entries:
             self.delivery.expect(entry)
             self.waits.observe(entry)
-        self.state.branches.inlines_wait_for = not self.matcher.has_old_branches
+        self.state.branches.inlines_wait_for = not self.ledger.matcher.has_old_branches
         visible = [one for one in entries if one.parent is None and not one.is_reopened]
         newest = max((one.called_after for one in visible), default=0)
         self._last_called = [one for one in visible if one.called_after == newest]
@@ -131,7 +116,7 @@ class Replay:
         history, self.written_by = self.history, self.history.version
         self.state.rest_on(history.reads)
         self.begin()
-        self.is_loaded, self.began_at, self.moved_at = True, self.loop.time(), self.loop.time()
+        self.ledger.is_loaded, self.ledger.began_at, self.ledger.moved_at = True, self.loop.time(), self.loop.time()
         if "ordered_after" not in history.notes and any(
             one.is_legacy and not one.has_outcome for one in history.entries.values()
         ):
@@ -140,42 +125,44 @@ class Replay:
     @property
     def is_replaying(self) -> bool:
         """Whether an earlier attempt is known to have got further than the function is now. Thread-safe."""
-        if self.is_caught_up or not self.is_loaded:
-            return not self.is_loaded
-        matcher = self.matcher
+        if self.ledger.is_caught_up or not self.ledger.is_loaded:
+            return not self.ledger.is_loaded
+        matcher = self.ledger.matcher
         if any(one.id in matcher.unclaimed and (one.is_legacy or matcher.is_expected(one)) for one in self._last_called):
             return True
-        return self.delivered < self._last_recorded and bool(self.pending) and self.state.resumed_from is None
+        return self.ledger.delivered < self._last_recorded and bool(self.ledger.pending) and self.state.resumed_from is None
 
     # ---- calls ----------------------------------------------------------------------------------
 
     def register(self, calls: list[DurableCall]) -> Waiter:
         """Registers calls that the function has started to wait for, and matches them with their records."""
-        if self.dropped_call and sys.exc_info()[0] is None:
-            self.refuse("not_awaited", self.dropped_call)
-        if self.ending is None and not self.is_closed:
+        if self.ledger.dropped_call and sys.exc_info()[0] is None:
+            self.refuse("not_awaited", self.ledger.dropped_call)
+        if self.ledger.ending is None and not self.ledger.is_closed:
             self.warn_about_lossy_errors()
-            if (owner := next(filter(self.matcher.was_given_away, calls), None)) is not None and self.require_equal_inputs(owner):
+            if (owner := next(filter(self.ledger.matcher.was_given_away, calls), None)) is not None and self.require_equal_inputs(
+                owner
+            ):
                 self.state.restart()
-        if self.ending is not None or self.is_closed:
+        if self.ledger.ending is not None or self.ledger.is_closed:
             calls[0].cut_off_outer_steps()
-            raise self.interruption()
-        waiter, self.moved_at = Waiter(calls, EngineFuture(loop=self.loop)), self.loop.time()
+            raise self.ledger.interruption()
+        waiter, self.ledger.moved_at = Waiter(calls, EngineFuture(loop=self.loop)), self.loop.time()
         now_ms = self.wall_ms()
         for call in calls:
-            call.waiter, call.called_after, call.sequence = waiter, self.delivered, self.next_sequence()
+            call.waiter, call.called_after, call.sequence = waiter, self.ledger.delivered, self.ledger.next_sequence()
             if call.is_resumed:
-                call.called_after = max(call.called_after, self.matcher.checkpoint_order)
+                call.called_after = max(call.called_after, self.ledger.matcher.checkpoint_order)
             call.follows_error = self._follows_error
             call.extra_notes |= {"data_version": self.history.data_version, "start_ms": now_ms, **self.timing(call)}
-            self.pending[call] = None
-            self.calls.append(call)
+            self.ledger.pending[call] = None
+            self.ledger.calls.append(call)
             if call.outer is not None:
                 call.outer.inner.add(call)
-            if (match := self.matcher.at_own_place(call)) is not None:
+            if (match := self.ledger.matcher.at_own_place(call)) is not None:
                 self._claim(call, match)
         for call in calls:
-            if call.id is None and not self.waits.answer_from_old(call) and call.is_ordered:
+            if call.id is None and not self._legacy_answers.answer(call) and call.is_ordered:
                 self.delivery.add_unmatched(call)
         if unordered := [call for call in calls if call.id is None and not call.is_ordered]:
             self.match_loosely(unordered, lambda entry: True)
@@ -198,10 +185,6 @@ class Replay:
         while self._lossy_errors:
             self.state.caution("error_not_recorded", self._lossy_errors.pop(0))
 
-    def next_sequence(self) -> int:
-        self._sequence += 1
-        return self._sequence
-
     def wall_ms(self) -> int:
         """Returns the time that is recorded for people to read. A replay does not depend on it."""
         return time.time_ns() // 1_000_000
@@ -211,7 +194,10 @@ class Replay:
 
         A replay uses it to decide how long to wait for the same call.
         """
-        return {"at_ms": round((self.loop.time() - self.began_at) * 1000), "woken": self.pace.is_woken and call.outer is None}
+        return {
+            "at_ms": round((self.loop.time() - self.ledger.began_at) * 1000),
+            "woken": self.pace.is_woken and call.outer is None,
+        }
 
     async def wait(self, waiter: Waiter) -> None:
         """Waits until the waiter's future completes. If the function cancels the wait, the cancellation is recorded."""
@@ -230,7 +216,7 @@ class Replay:
         """
         found, left = False, []
         for call in calls:
-            if (match := self.matcher.by_inputs(call, allowed)) is None:
+            if (match := self.ledger.matcher.by_inputs(call, allowed)) is None:
                 left.append(call)
                 continue
             self._claim(call, match)
@@ -238,13 +224,13 @@ class Replay:
                 return True
             found = True
         for call in left:
-            if (not self.state.strict_replay or "gist" in call.extra_notes) and self.matcher.misplaced(call):
+            if (not self.state.strict_replay or "gist" in call.extra_notes) and self.ledger.matcher.misplaced(call):
                 # An earlier call was wrongly given this call's record. Restart the function, and match calls with this name only
                 # by their inputs. The restart is safe, because no new work has started yet.
                 self.journal.note(exact=[*self.history.notes.get("exact", ()), list(call.group)][-EXACT_NAMES_MAX:])
                 self.state.restart()
                 return True
-            if (match := self.matcher.by_position(call, allowed)) is not None:
+            if (match := self.ledger.matcher.by_position(call, allowed)) is not None:
                 self._claim(call, match)
                 if only_one:
                     return True
@@ -253,11 +239,11 @@ class Replay:
 
     def _claim(self, call: DurableCall, match: Match) -> None:
         entry = match.entry
-        self.matcher.claim(call, entry)
+        self.ledger.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
         if "start_ms" in entry.notes and not entry.is_reopened:
             call.extra_notes["start_ms"] = entry.notes["start_ms"]
-        if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.matcher.enclosing):
+        if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.ledger.matcher.enclosing):
             call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
         if match.doubt and call.has_match and call.kind == "effect":
             self.refuse(
@@ -268,21 +254,23 @@ class Replay:
         elif match.doubt:
             self.state.doubt("step_changed", match.doubt)
         elif match.is_by_gist:
-            if entry.has_outcome and not self.matcher.is_edited_by_deploy(call, entry):
+            if entry.has_outcome and not self.ledger.matcher.is_edited_by_deploy(call, entry):
                 self.state.caution(
                     "input_changed",
                     f"{call.title} got its recorded response, although its system prompt, model or settings are different now. "
                     "If you have edited them, give each deploy its own agent version. If they identify the call, use ctx.scope.",
                 )
-        elif (entry.status != "open" or entry.id in self.matcher.enclosing) and (how := self.matcher.difference(call, entry)):
+        elif (entry.status != "open" or entry.id in self.ledger.matcher.enclosing) and (
+            how := self.ledger.matcher.difference(call, entry)
+        ):
             self.state.caution(
                 "input_changed",
                 f"{call.title} was matched with its record, although {how}. If the result depends on that, pass the value as "
                 "an argument of plain data. Otherwise pass match=.",
             )
-        elif call.kind != "sleep" and self.matcher.has_other_site(call, entry):
+        elif call.kind != "sleep" and self.ledger.matcher.has_other_site(call, entry):
             self.state.caution("step_ambiguous", repeated_across_checkpoints(call))
-        if entry.has_outcome and self.matcher.is_guess(call):
+        if entry.has_outcome and self.ledger.matcher.is_guess(call):
             self.state.caution("step_ambiguous", ambiguity(call))
         if not self.waits.fits(call, entry):
             self.refuse(
@@ -302,7 +290,7 @@ class Replay:
 
     def _follow(self, call: DurableCall, entry: Entry) -> None:
         """Advances a call according to the current state of its entry."""
-        if call.is_over or self.ending is not None or entry.cancelled_after is not None:
+        if call.is_over or self.ledger.ending is not None or entry.cancelled_after is not None:
             return
         if entry.has_outcome or self.waits.is_old_and_over(entry):
             self.waits.discard(call)
@@ -318,17 +306,17 @@ class Replay:
         elif entry.status in ("sleeping", "called", "asked"):
             call.is_started = True
             self.waits.add(call)
-        elif not call.is_started and entry.id in self.matcher.enclosing:
+        elif not call.is_started and entry.id in self.ledger.matcher.enclosing:
             self._start(call)  # Start the step now, because later outcomes may depend on the entries nested in it.
         elif not call.is_started:
             self._startable[call] = None
 
     def _on_entries(self, entries: Sequence[Entry]) -> None:
-        if not self.is_loaded:
+        if not self.ledger.is_loaded:
             return
         for entry in entries:
             self.waits.observe(entry)
-            if (call := self.matcher.claims.get(entry.id)) is not None:
+            if (call := self.ledger.matcher.claims.get(entry.id)) is not None:
                 self._follow(call, entry)
         self.wake()
 
@@ -355,16 +343,16 @@ class Replay:
             if "patch" in entry.notes:
                 self.watching.restore(call, entry, self.history)
             if "changed" in entry.notes:
-                self.changes.on_replayed(call, entry.notes, self.delivered)
-            if self.ending is not None:
+                self.changes.on_replayed(call, entry.notes, self.ledger.delivered)
+            if self.ledger.ending is not None:
                 return True
         if not self.cancellations.is_inside_unwinding(call):
-            self.delivered = max(self.delivered, entry.order)
+            self.ledger.delivered = max(self.ledger.delivered, entry.order)
         self.waits.on_delivered(call, entry)
-        self.replayed_count += entry.number <= self.recorded_until and not call.task
-        outcome = Outcome(call, self.next_sequence(), entry.order, entry.result, entry.error, entry.child_id)
+        self.replayed_count += entry.number <= self.ledger.recorded_until and not call.task
+        outcome = Outcome(call, self.ledger.next_sequence(), entry.order, entry.result, entry.error, entry.child_id)
         if entry.error is not None:
-            self.outcomes.append(outcome)
+            self.ledger.outcomes.append(outcome)
             self._complete_error(outcome, entry)
         self._follows_error, self.pace.is_woken, self.state.has_done_io = entry.error is not None, False, False
         return self._complete(call, outcome)
@@ -383,7 +371,7 @@ class Replay:
 
     def _deliver_unordered(self, call: DurableCall, entry: Entry) -> None:
         self._holds -= 1
-        if not call.is_over and self.ending is None:
+        if not call.is_over and self.ledger.ending is None:
             self.deliver(call, entry)
         self.wake()
 
@@ -392,7 +380,7 @@ class Replay:
         if isinstance(error, LeaseLost):
             self.end(error)
         elif not call.is_over:
-            self._complete(call, Outcome(call, self._sequence, 0, exception=error))
+            self._complete(call, Outcome(call, self.ledger.sequence, 0, exception=error))
             self.wake()
 
     def _complete(self, call: DurableCall, outcome: Outcome) -> bool:
@@ -409,9 +397,9 @@ class Replay:
         return waiter.left == 0
 
     def retire(self, call: DurableCall) -> None:
-        call.is_over, call.values, self.moved_at = True, [], self.loop.time()
+        call.is_over, call.values, self.ledger.moved_at = True, [], self.loop.time()
         self.pace.activity += 1
-        self.pending.pop(call, None)
+        self.ledger.pending.pop(call, None)
         self._startable.pop(call, None)
         self.delivery.discard(call)
         self.waits.discard(call)
@@ -467,63 +455,57 @@ class Replay:
             ]:
                 self._start(call)
             if any(step.inner for step in self.cancellations.unwinding):
-                return self.waits.rest(now)
-            if now < self.moved_at + UNWINDING_S:
-                return self.moved_at + UNWINDING_S - now
-        if (hold_s := self.delivery.advance(now)) is not None or self.ending is not None:
+                return self.waits.suspend_if_idle(now)
+            if now < self.ledger.moved_at + UNWINDING_S:
+                return self.ledger.moved_at + UNWINDING_S - now
+        if (hold_s := self.delivery.advance(now)) is not None or self.ledger.ending is not None:
             return hold_s
-        self.matcher.is_last_chance = True
-        has_matched = bool(self.matcher.unclaimed) and self.match_loosely(list(self.delivery.unmatched), lambda entry: True)
-        self.matcher.is_last_chance = False
+        self.ledger.matcher.is_last_chance = True
+        has_matched = bool(self.ledger.matcher.unclaimed) and self.match_loosely(
+            list(self.delivery.unmatched), lambda entry: True
+        )
+        self.ledger.matcher.is_last_chance = False
         if has_matched:
             return 0
-        if self.state.is_cancel_pending and (self.pending or not self.is_replaying):
+        if self.state.is_cancel_pending and (self.ledger.pending or not self.is_replaying):
             self.state.deliver_cancel()
             return 0
         if self._barriers:
             return None
         if self.delivery.unmatched or self._startable:
             new = sorted((*self.delivery.unmatched, *self._startable), key=_SEQUENCE)
-            for call in () if self.is_caught_up else new:
-                self.matcher.note_superseded(call)
+            for call in () if self.ledger.is_caught_up else new:
+                self.ledger.matcher.note_superseded(call)
             self.catch_up(new[0])
             for call in new:
                 self._start(call)
-            self.moved_at = now
-        return None if self.ending is not None else self.waits.rest(now)
-
-    def queueing(self) -> Queueing:
-        return queueing(self.state.branches)
-
-    @property
-    def is_working(self) -> bool:
-        """Whether any step is running that is not just waiting for a nested call."""
-        return any(not call.inner for call in self.running)
+            self.ledger.moved_at = now
+        return None if self.ledger.ending is not None else self.waits.suspend_if_idle(now)
 
     # ---- new work -------------------------------------------------------------------------------
 
     def catch_up(self, first: DurableCall | None = None) -> None:
         """Marks the replay as finished. `first` is the new call that is about to start, if there is one."""
-        if not self.is_caught_up:
-            left = self.matcher.unreached() if first is not None and self.state.saved_checkpoint is None else []
-            if left and all(map(self.matcher.is_ahead_of_resumption, left)):
+        if not self.ledger.is_caught_up:
+            left = self.ledger.matcher.unreached() if first is not None and self.state.saved_checkpoint is None else []
+            if left and all(map(self.ledger.matcher.is_ahead_of_resumption, left)):
                 return
-            if left and ((queued := self.queueing()).is_shared or left[0].notes.get("branch") in queued.paths):
+            if left and ((queued := queueing(self.state.branches)).is_shared or left[0].notes.get("branch") in queued.paths):
                 return  # The recorded calls follow when their branches get the semaphore.
-            self.is_caught_up = True
+            self.ledger.is_caught_up = True
             if not self.state.is_interrupted and (first is None or first.branch != THREAD):
                 self.check_reached(first, with_threads=False)
         self.state.note_caught_up()
 
     def check_reached(self, first: DurableCall | None, *, with_threads: bool) -> None:
-        left = self.matcher.unreached()
+        left = self.ledger.matcher.unreached()
         if not with_threads:
             left = [entry for entry in left if entry.notes.get("branch") != THREAD and "in_thread" not in entry.notes]
         if not left:
             return
         missed = title_of(left[0].kind, left[0].id.name, left[0].id.key)
         entry = self.history.entries.get(first.id) if first and first.id else None
-        if first is not None and entry is not None and entry.is_reopened and entry.number <= self.recorded_until:
+        if first is not None and entry is not None and entry.is_reopened and entry.number <= self.ledger.recorded_until:
             reason = f"{first.title} is about to run again after an error, but {missed} may have depended on that error"
             self.state.doubt("replay_diverged", f"{reason}. Give the failing step retry=, or retry the task from that step.")
             return
@@ -535,7 +517,7 @@ class Replay:
         self.state.doubt("replay_diverged", f"the replay did not reach the record of {missed}{instead}. {remedy}")
 
     def create(self, call: DurableCall) -> None:
-        doubt = self.matcher.create(call)
+        doubt = self.ledger.matcher.create(call)
         self.delivery.on_claimed(call, None)
         if doubt:
             self.state.doubt("step_changed", doubt)
@@ -551,7 +533,7 @@ class Replay:
                     f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen "
                     "only once, skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
                 )
-        if self.ending is None and not call.is_over:
+        if self.ledger.ending is None and not call.is_over:
             call.is_started = True
             if call.work is None:
                 self.waits.start(call)
@@ -559,13 +541,16 @@ class Replay:
                 self.execution.start(call)
 
     def on_step_ended(self, call: DurableCall) -> None:
-        self.running.pop(call, None)
-        self.moved_at = self.loop.time()
-        if self.ending is not None or self.is_closed:
+        self.ledger.running.pop(call, None)
+        self.ledger.moved_at = self.loop.time()
+        if self.ledger.ending is not None or self.ledger.is_closed:
             self.interrupt_callers()
         self.wake()
 
     # ---- the end of the attempt -----------------------------------------------------------------
+
+    def suspend(self, conditions: dict[str, Any]) -> None:
+        self.end(self.waits.suspension(conditions))
 
     def refuse(self, code: str, message: str) -> None:
         self.end(TaskFailed(code, message, retryable=False))
@@ -574,17 +559,11 @@ class Replay:
         """Stops the attempt with this cause. Running steps are allowed to finish and are recorded first, unless the attempt is
         lost.
         """
-        if self.ending is None:
-            self.ending = cause
+        if self.ledger.ending is None:
+            self.ledger.ending = cause
             for branch in self.state.branches.live:
-                branch.interrupt_gather(self.interruption())
+                branch.interrupt_gather(self.ledger.interruption())
             self.interrupt_callers()
-
-    def interruption(self) -> BaseException:
-        """Returns the exception that unwinds the function. It does not derive from `Exception` unless the attempt is lost."""
-        if isinstance(self.ending, LeaseLost):
-            return self.ending
-        return Suspended(self.ending.question if isinstance(self.ending, Suspended) else {"await": {}})
 
     def check_not_ending(self) -> None:
         """Raises the exception that stops the attempt again, if the task function has caught it and carried on.
@@ -593,8 +572,8 @@ class Replay:
         Cleanup code that runs while the exception is still propagating is allowed to do both.
         """
         error = sys.exc_info()[1]
-        if self.ending is not None and (error is None or isinstance(error, Exception)):
-            raise self.interruption()
+        if self.ledger.ending is not None and (error is None or isinstance(error, Exception)):
+            raise self.ledger.interruption()
 
     def interrupt_callers(self) -> None:
         """Interrupts the code that is waiting for steps or other durable calls, because the attempt is stopping.
@@ -602,21 +581,21 @@ class Replay:
         Top-level calls are interrupted only after the running steps have finished, because those steps may use connections that
         the task function would close.
         """
-        for call in list(self.running):
+        for call in list(self.ledger.running):
             if call.task is not None and (call.work and call.work.is_block) == call.is_executing and not call.inner:
                 self.execution.stop_waiting(call)
-        waits_for_steps = bool(self.running) and not isinstance(self.ending, LeaseLost)
-        for call in list(self.pending):
-            if waits_for_steps and (call in self.running or call.outer is None):
+        waits_for_steps = bool(self.ledger.running) and not isinstance(self.ledger.ending, LeaseLost)
+        for call in list(self.ledger.pending):
+            if waits_for_steps and (call in self.ledger.running or call.outer is None):
                 continue
             self.retire(call)
             call.cut_off_outer_steps()
             if call.waiter is not None and not call.waiter.future.done():
-                call.waiter.future.set_exception(self.interruption())
+                call.waiter.future.set_exception(self.ledger.interruption())
 
     def cancel_waits(self) -> None:
         """Raises Cancelled in the pending calls that would otherwise suspend a task that is being cancelled."""
-        for call in [one for one in self.pending if one.work is None or not one.is_started or one.is_held_back]:
+        for call in [one for one in self.ledger.pending if one.work is None or not one.is_started or one.is_held_back]:
             if not call.is_time_limit:
                 self.deliver_unrecorded(call, Cancelled(f"task {self.state.key[0]} was cancelled"))
                 if call.is_held_back:

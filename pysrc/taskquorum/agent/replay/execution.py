@@ -12,18 +12,22 @@ import contextvars
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import orjson
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
 from taskquorum.agent.replay import doubts, effect_threads, values
-from taskquorum.agent.replay.call import CallCounts, DurableCall, ElasticEstimate, ModelWork, Work, new_call, scope
+from taskquorum.agent.replay.call import CallCounts, DurableCall, ElasticEstimate, ModelWork, Waiter, Work, new_call, scope
 from taskquorum.agent.replay.history import StepId
+from taskquorum.agent.replay.host import Executing
+from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
+from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.reservations import Reservations
 from taskquorum.agent.replay.spans import step_span
+from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import is_async, spawn
 from taskquorum.agent.runtime.persistence import persist
@@ -34,9 +38,6 @@ from taskquorum.common.json_values import decode, printable
 from taskquorum.common.offloading import offload
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, STEPS_MAX
 from taskquorum.errors import TaskquorumError
-
-if TYPE_CHECKING:
-    from taskquorum.agent.replay.engine import Replay
 
 T = TypeVar("T")
 
@@ -56,30 +57,30 @@ class _Unrecorded(BaseException):
     """Carries an error to the caller of a step without making it the step's outcome."""
 
 
+class _Engine(Protocol):
+    """The methods of `Replay` that this part may call."""
+
+    def deliver_unrecorded(self, call: DurableCall, error: BaseException) -> None: ...
+    def on_step_ended(self, call: DurableCall) -> None: ...
+    def refuse(self, code: str, message: str) -> None: ...
+    def register(self, calls: list[DurableCall]) -> Waiter: ...
+    def suspend(self, conditions: dict[str, Any]) -> None: ...
+    async def wait(self, waiter: Waiter) -> None: ...
+    def wall_ms(self) -> int: ...
+
+
 class Execution:
     """Runs the steps of one run of a task function."""
 
-    def __init__(self, replay: Replay) -> None:
-        self._replay, self._state = replay, replay.state
+    def __init__(self, ledger: Ledger, state: Executing, engine: _Engine, changes: InputChanges, watching: Watching) -> None:
+        self._ledger, self._state, self._engine, self._changes, self._watching = ledger, state, engine, changes, watching
         self._permits: dict[int, asyncio.Semaphore] = {}
-        self.reservations = Reservations(replay.journal, replay.state.check_held)
+        self.reservations = Reservations(ledger.journal, self._state.check_held)
         self._has_reached_all = False
-        self._opened: set[DurableCall] = set()
         self._recording: set[DurableCall] = set()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        return spawn(self._replay.loop, work)
-
-    def record_of(self, call: DurableCall, status: Status | Mark) -> dict[str, Any]:
-        """Returns the journal record for a call. Enclosing steps are recorded first, so that they keep their identity in a
-        replay.
-        """
-        outer = call.outer
-        if outer is not None and outer not in self._opened:
-            self._opened.add(outer)
-            if outer.id not in self._replay.history.entries:
-                self._replay.journal.mark(self.record_of(outer, "open"))
-        return call.to_wire(status)
+        return spawn(self._ledger.loop, work)
 
     def start(self, call: DurableCall) -> None:
         context = contextvars.Context() if call.context is None else call.context.copy()
@@ -89,9 +90,9 @@ class Execution:
 
     def start_work(self, call: DurableCall, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Starts the work of a call in an asyncio task. The cluster task is not suspended until this work has finished."""
-        self._replay.running[call] = None
-        call.task = spawn(self._replay.loop, work, context)
-        call.task.add_done_callback(lambda _: self._replay.on_step_ended(call))
+        self._ledger.running[call] = None
+        call.task = spawn(self._ledger.loop, work, context)
+        call.task.add_done_callback(lambda _: self._engine.on_step_ended(call))
 
     def stop_waiting(self, call: DurableCall) -> None:
         """Cancels a step that is waiting for quota capacity or for its next retry, because the attempt is stopping."""
@@ -104,35 +105,35 @@ class Execution:
             await self._run_until_recorded(call, call.work)
         except asyncio.CancelledError:
             # The step itself was not cancelled, but its function awaited something that was. Pass the cancellation to the caller.
-            if call.waiter is not None and not call.is_over and not call.is_unwinding and self._replay.ending is None:
+            if call.waiter is not None and not call.is_over and not call.is_unwinding and self._ledger.ending is None:
                 call.waiter.future.cancel()
         except GeneratorExit:
             raise
         except Suspended:
             pass
         except BaseException as error:  # noqa: BLE001 — the caller receives it.
-            self._replay.deliver_unrecorded(call, error.args[0] if isinstance(error, _Unrecorded) else error)
+            self._engine.deliver_unrecorded(call, error.args[0] if isinstance(error, _Unrecorded) else error)
         finally:
             self.reservations.release(call)
             if call.watched:
-                self._replay.watching.end(call)
+                self._watching.end(call)
             # Release the arguments, which may be large, because the `DurableCall` object outlives the step.
             call.work = _RELEASED[call.work.is_block]
             call.context = call.input = None
 
     async def _run_until_recorded(self, call: DurableCall, work: Work) -> None:
-        replay, entries = self._replay, self._replay.history.entries
+        ledger, entries = self._ledger, self._ledger.history.entries
         if len(entries) >= STEPS_MAX and call.id not in entries:
             way_out = "Save a checkpoint with forget_steps=True, or move part of the work to a child task."
             raise TaskFailed(
                 "too_many_steps", f"the task has reached the limit of {STEPS_MAX} recorded steps. {way_out}", retryable=False
             )
-        if replay.journal.is_tenant_full and call.outer is None:
+        if ledger.journal.is_tenant_full and call.outer is None:
             reason = "the steps of the tenant's live tasks exceed twice its limit"
             raise TaskFailed("too_many_steps", f"{reason}. Raise max_bytes, and retry the task.", retryable=False)
         if call.input is not None:
             self._note_input(call, call.input)
-        if (replacement := replay.history.replacement) is not None and replacement.id == call.id:
+        if (replacement := ledger.history.replacement) is not None and replacement.id == call.id:
             # A new call gets the first free id, which can be that of the deleted step after a checkpoint or a change of data.
             if replacement.fingerprint == call.fingerprint or (replacement.position == call.position and not call.is_resumed):
                 call.extra_notes["replaced"] = True
@@ -145,14 +146,14 @@ class Execution:
         if call.extra_notes.get("woken") and call.kind == "step" and call.id not in entries:
             # A timer or I/O triggered this step, so a replay might not reach it at the same moment. Record its start now, so that
             # a replay takes the same path even if the agent dies during the step.
-            await replay.journal.write(self.record_of(call, "open"))
-        is_in_doubt, round_, failed, refused = doubts.is_in_doubt(replay.history, call, replay.state.caution), 0, 0, 0
-        is_cleanup, runs = self._state.is_cancelled, replay.changes.before_run(call)
+            await ledger.journal.write(self._ledger.record_of(call, "open"))
+        is_in_doubt, round_, failed, refused = doubts.is_in_doubt(ledger.history, call, self._state.caution), 0, 0, 0
+        is_cleanup, runs = self._state.is_cancelled, self._changes.before_run(call)
         if call.watched:
-            replay.watching.begin(call)
+            self._watching.begin(call)
         while True:
             try:
-                value = await _resolve_doubt(replay, call, self._verifier(call, work)) if is_in_doubt else doubts.NOT_DONE
+                value = await self._resolve_doubt(call, self._verifier(call, work)) if is_in_doubt else doubts.NOT_DONE
             except Exception as error:  # noqa: BLE001 — the caller receives it, and the effect stays in doubt.
                 raise _Unrecorded(error) from None
             try:
@@ -169,12 +170,12 @@ class Execution:
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
-                may_repeat = not (work.is_block or call.is_unwinding or replay.ending or replay.is_closed)
+                may_repeat = not (work.is_block or call.is_unwinding or ledger.ending or ledger.is_closed)
                 may_repeat &= is_cleanup or not self._state.is_cancelled or self._state.watches_cancel
                 may_repeat &= work.retry is None or work.retry.is_repeatable is None or work.retry.is_repeatable()
-                if isinstance(work.estimate, ElasticEstimate) and work.estimate.has_grown and (may_repeat or replay.ending):
+                if isinstance(work.estimate, ElasticEstimate) and work.estimate.has_grown and (may_repeat or ledger.ending):
                     self._abandon(call, work, round_)
-                    if replay.ending is not None:
+                    if ledger.ending is not None:
                         return None
                     work.estimate.has_grown, round_ = False, round_ + 1
                     continue
@@ -186,7 +187,7 @@ class Execution:
                         continue
                 failed += 1
                 has_tries_left = work.retry is not None and failed < work.retry.attempts and _is_worth_retry(error, work)
-                if has_tries_left and (replay.ending is not None or replay.is_closed):
+                if has_tries_left and (ledger.ending is not None or ledger.is_closed):
                     # Retries remain, so do not record the error. The next attempt runs the step again.
                     return self._abandon(call, work, round_)
                 if has_tries_left and may_repeat and work.retry is not None:
@@ -203,26 +204,26 @@ class Execution:
                 return await self._record(call, "failed", round_, {"error": recorded})
             except BaseException as error:
                 if call.is_unwinding and isinstance(error, asyncio.CancelledError) and not self._state.is_interrupted:
-                    replay.changes.after_run(call, runs, -1)
+                    self._changes.after_run(call, runs, -1)
                     self._note_unfinished_stream(call, work.function)
                 if not isinstance(error, GeneratorExit):
                     self._abandon(call, work, round_)
                 raise
             if call.has_dropped_call:
-                replay.refuse("not_awaited", replay.dropped_call)
+                self._engine.refuse("not_awaited", ledger.dropped_call)
             if call.is_cut_off or call.has_dropped_call:
                 return self._abandon(call, work, round_)
             self._note_changes(call, runs)
             return await self._record(call, "completed", round_, {}, result)
 
     def _note_changes(self, call: DurableCall, runs: int) -> None:
-        replay = self._replay
-        if call.watched and replay.journal.older_server is None and (row := replay.watching.finish(call)) is not None:
-            call.extra_notes["patch"] = [self._write_details(call, "changes", row), replay.delivered]
-        replay.changes.after_run(call, runs, replay.delivered)
+        ledger = self._ledger
+        if call.watched and ledger.journal.older_server is None and (row := self._watching.finish(call)) is not None:
+            call.extra_notes["patch"] = [self._write_details(call, "changes", row), ledger.delivered]
+        self._changes.after_run(call, runs, ledger.delivered)
 
     def _note_unfinished_stream(self, call: DurableCall, function: object) -> None:
-        if isinstance(function, ModelWork) and self._replay.journal.older_server is None and (row := function.unfinished()):
+        if isinstance(function, ModelWork) and self._ledger.journal.older_server is None and (row := function.unfinished()):
             if len(row) <= PAYLOAD_BYTES_MAX:
                 call.extra_notes["stream_key"] = self._write_details(call, "stream", row)
             else:
@@ -231,7 +232,7 @@ class Execution:
 
     def _write_details(self, call: DurableCall, name: str, row: bytes) -> str:
         """Queues an extra row ahead of the step's own record, and returns its key. A replay copes with a missing row."""
-        journal, key = self._replay.journal, blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
+        journal, key = self._ledger.journal, blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
         if key not in journal.history.details:
             journal.write(_extra_row(call, name, key, len(row)), row).add_done_callback(lambda done: done.exception())
         return key
@@ -243,7 +244,7 @@ class Execution:
         while outer is not None:
             depth, outer = depth + bool(outer.work and (outer.work.quota or outer.work.estimate is not None)), outer.outer
         depth = min(depth, len(PERMITS) - 1)
-        call.is_held_back, held_since = True, self._replay.loop.time()
+        call.is_held_back, held_since = True, self._ledger.loop.time()
         async with self._permits.setdefault(depth, asyncio.Semaphore(PERMITS[depth])), contextlib.AsyncExitStack() as loan:
             with self._state.emitter.waiting(call, "quota", work.quota) if work.quota else contextlib.nullcontext():
                 await self._take_room(call, work, round_, loan)
@@ -251,27 +252,27 @@ class Execution:
             return await self._call(call, work)
 
     async def _take_room(self, call: DurableCall, work: Work, round_: int, loan: contextlib.AsyncExitStack) -> None:
-        replay, estimate, outer = self._replay, work.estimate or {}, call.outer
+        ledger, estimate, outer = self._ledger, work.estimate or {}, call.outer
         is_elastic = isinstance(estimate, ElasticEstimate)
         while outer is not None and outer.kind != "effect" and not (is_elastic and outer.work and outer.work.estimate):
             outer = outer.outer
         # A suspension would leave an enclosing effect in doubt or charge its estimate, and is refused after `ctx.expand`.
         response = await self.reservations.take(call, work, round_, loan, polls=outer is not None or self._state.has_expanded)
         if response["held_back"] is not None:
-            ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) and replay.journal.has_ceilings else None
-            replay.end(replay.waits.suspension({"needs": dict(estimate)} | ({"ceiling": ceiling} if ceiling else {})))
-            raise replay.interruption()
+            ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) and ledger.journal.has_ceilings else None
+            self._engine.suspend({"needs": dict(estimate)} | ({"ceiling": ceiling} if ceiling else {}))
+            raise ledger.interruption()
         if response["replayed"]:  # This attempt was assigned twice, and its first run has already recorded the step.
             self._state.restart()
-            raise replay.interruption()
+            raise ledger.interruption()
 
     async def _call(self, call: DurableCall, work: Work) -> Any:
         if call.kind == "effect":
-            self._opened.add(call)
-            await self._replay.journal.write(self.record_of(call, "begun"))
+            self._ledger.opened.add(call)
+            await self._ledger.journal.write(self._ledger.record_of(call, "begun"))
         await self._state.wait_until_held()
-        if self._replay.ending is not None:
-            raise self._replay.interruption()
+        if self._ledger.ending is not None:
+            raise self._ledger.interruption()
         call.has_emitted = call.has_made_call = False
         try:
             with step_span(self._state, call):
@@ -279,7 +280,7 @@ class Execution:
         except (Exception, asyncio.CancelledError) as error:
             # Discard the failed step's streamed output, unless the whole attempt is stopping. In that case the output stays
             # visible until the step runs again.
-            is_stopping = self._replay.ending is not None or self._state.is_cancelled or self._state.lost_reason
+            is_stopping = self._ledger.ending is not None or self._state.is_cancelled or self._state.lost_reason
             if not (is_stopping and isinstance(error, asyncio.CancelledError | Cancelled | LeaseLost)):
                 self._state.emitter.discard(call)
             raise
@@ -297,6 +298,34 @@ class Execution:
                 ) from error
             raise
 
+    async def _resolve_doubt(self, call: DurableCall, verify: Callable[[], Awaitable[Any]] | None) -> Any:
+        """Uses `verify` or asks a person to find out whether the effect happened. Returns its result, or `NOT_DONE`."""
+        ledger = self._ledger
+        task_id, call.is_in_doubt = self._state.key[0], True
+        may_be_running = call.name in ledger.history.notes.get("running_effects", ()) or await effect_threads.outlast(
+            task_id, call
+        )
+        done = None if verify is None else await verify()
+        if done is None or (done is False and may_be_running):
+            entry = ledger.history.entries.get(call.id) if call.id else None
+            # Include the epoch in which the effect started. If it is started and interrupted again, a person is then asked again,
+            # instead of the old answer being reused.
+            asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
+            question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
+            prompt = f"The effect {call.name!r} was begun, and its outcome was lost. Was it done? Answer true or false."
+            question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
+            question.extra_notes["optional"] = True
+            ledger.positions.count(question)
+            waiter = self._engine.register([question])
+            await self._engine.wait(waiter)
+            if (error := waiter.outcomes[question].exception) is not None:
+                raise error
+            done = decode(waiter.outcomes[question].result or b"null")
+            if done is False and effect_threads.names(task_id, call):
+                await effect_threads.outlast(task_id, call, has_limit=False)
+                done = False if verify is None or (found := await verify()) is None else found
+        return doubts.NOT_DONE if done is False else done
+
     def _verifier(self, call: DurableCall, work: Work) -> Callable[[], Coroutine[Any, Any, Any]] | None:
         return None if work.verify is None else functools.partial(self._invoke, call, work._replace(timeout_s=None), work.verify)
 
@@ -304,7 +333,7 @@ class Execution:
         bound = functools.partial(function, *work.arguments, **work.keywords)
         call.is_executing = True
         if call.kind == "effect":
-            effect_threads.observe(self._replay.loop)
+            effect_threads.observe(self._ledger.loop)
         try:
             if call.kind == "effect" and function is work.function and not is_async(function):
                 with effect_threads.tracking(self._state.key[0], call, bound) as tracked:
@@ -322,30 +351,30 @@ class Execution:
         self.reservations.release(call)
         if work.quota is None and work.estimate is None:
             self._state.add_unrecorded_cost(cost)
-        elif not isinstance(self._replay.ending, LeaseLost):
+        elif not isinstance(self._ledger.ending, LeaseLost):
             assert call.id is not None
             wire = {**call.id.to_wire(), "status": "abandoned", "round": round_, "cost": cost, "retry_after_ms": pause_ms}
-            if cost and "model" in call.extra_notes and self._replay.journal.older_server is None:
+            if cost and "model" in call.extra_notes and self._ledger.journal.older_server is None:
                 wire["notes"] = {"model": call.extra_notes["model"]}
             # Ignore a failed write. The quota and budget that the step reserved are then released when the attempt finishes.
-            self._replay.journal.write(wire).add_done_callback(lambda done: done.exception())
+            self._ledger.journal.write(wire).add_done_callback(lambda done: done.exception())
 
     async def _prepare_repetition(self, call: DurableCall, pause_s: float) -> None:
         """Prepares to retry a step's function, and waits for the backoff.
 
         The retry reuses the results of nested steps, but runs the nested steps whose errors caused the failure again.
         """
-        replay = self._replay
+        ledger = self._ledger
         if call.counts is not None:
-            await replay.journal.flush()
-            released = replay.matcher.release_inside(call)
+            await ledger.journal.flush()
+            released = ledger.matcher.release_inside(call)
             last_called_after = max((entry.called_after for entry in released), default=0)
             for entry in released:
                 has_ended_run = entry.error is not None and entry.error["code"].startswith(failures.RAISED)
                 if (has_ended_run and entry.order > last_called_after) or entry.cancelled_after is not None:
-                    await replay.journal.write({**entry.id.to_wire(), "status": "reopen"})
+                    await ledger.journal.write({**entry.id.to_wire(), "status": "reopen"})
             call.counts = CallCounts()
-        call.is_held_back, held_since = True, replay.loop.time()
+        call.is_held_back, held_since = True, ledger.loop.time()
         with self._state.emitter.waiting(call, "retry"):
             await self._state.pause(pause_s)
         self._end_holding_back(call, held_since)
@@ -353,11 +382,11 @@ class Execution:
 
     def _end_holding_back(self, call: DurableCall, since: float) -> None:
         call.is_held_back = False
-        call.count_in_notes("waited_ms", int((self._replay.loop.time() - since) * 1000))
+        call.count_in_notes("waited_ms", int((self._ledger.loop.time() - since) * 1000))
 
     def _note_input(self, call: DurableCall, given: recorded_inputs.RecordedInput) -> None:
         """Puts a small input into the step's notes, or else reserves the extra row that `_write_input` writes."""
-        history, size = self._replay.history, len(given.text)
+        history, size = self._ledger.history, len(given.text)
         call.extra_notes["input_cut"], call.input = given.is_cut, None
         if size <= recorded_inputs.INLINE_BYTES_MAX and size + len(orjson.dumps(call.notes())) <= NOTES_BYTES_MAX:
             call.extra_notes["input"] = orjson.loads(given.text)
@@ -374,16 +403,16 @@ class Execution:
 
     def _write_input(self, call: DurableCall) -> None:
         """Queues the extra row with a step's input, which is then sent in the same request as the step's own record."""
-        if call.input is None or call.id is None or self._replay.journal.older_server is not None:
+        if call.input is None or call.id is None or self._ledger.journal.older_server is not None:
             return
         text, call.input = call.input.text, None
         wire = _extra_row(call, "input", call.extra_notes["input_key"], len(text))
         # Ignore a failed write, because the task does not depend on the row.
-        self._replay.journal.write(wire, text).add_done_callback(lambda done: done.exception())
+        self._ledger.journal.write(wire, text).add_done_callback(lambda done: done.exception())
 
     async def _record_whole_error(self, call: DurableCall, error: Exception) -> None:
         """Notes which parts of an error cannot be stored. Details that are too large for the step's row get an extra row."""
-        journal, (whole, lost) = self._replay.journal, describe_whole(error)
+        journal, (whole, lost) = self._ledger.journal, describe_whole(error)
         if len(whole) > DETAILS_BYTES_MAX and call.id is not None and journal.older_server is None:
             key = call.extra_notes["error_key"] = blake2b(repr(call.id).encode() + whole, digest_size=16).hexdigest()
             wire = _extra_row(call, "error", key, len(whole))
@@ -401,7 +430,7 @@ class Execution:
 
     def charge_later(self, step: StepId, key: str, cost: Mapping[str, int]) -> None:
         """Charges a further cost of a recorded step. The cost has a row of its own, so it is charged once for each key."""
-        journal = self._replay.journal
+        journal = self._ledger.journal
         if key not in journal.history.input_rows and journal.older_server is None:
             journal.history.input_rows[key] = 0
             call = DurableCall("step", step.name, step.key, id=step, called_after=journal.history.entries[step].called_after)
@@ -410,11 +439,11 @@ class Execution:
     async def _record(
         self, call: DurableCall, status: Status | Mark, round_: int, more: Mapping[str, Any], result: bytes | None = None
     ) -> None:
-        replay, call.is_held_back = self._replay, False
+        ledger, call.is_held_back = self._ledger, False
         if call.is_unwinding:
             call.extra_notes["absorbed"] = True
-        call.extra_notes["duration_ms"] = max(0, replay.wall_ms() - call.extra_notes["start_ms"])
-        wire = {**self.record_of(call, status), **more, "round": round_} | ({"cost": call.cost} if call.cost else {})
+        call.extra_notes["duration_ms"] = max(0, self._engine.wall_ms() - call.extra_notes["start_ms"])
+        wire = {**self._ledger.record_of(call, status), **more, "round": round_} | ({"cost": call.cost} if call.cost else {})
         if status == "completed" and self._advances(call):
             wire["advances"] = True
         self._recording.add(call)
@@ -423,7 +452,7 @@ class Execution:
         try:
             if result is None or len(result) <= inline_bytes_max:
                 with contextlib.suppress(ProxyLimitError):
-                    written = replay.journal.write(wire, result)
+                    written = ledger.journal.write(wire, result)
                     self._write_input(call)
                     return await written
             await self.record_offloaded(wire, result)
@@ -435,7 +464,7 @@ class Execution:
 
     async def record_offloaded(self, wire: Mapping[str, Any], result: bytes | None) -> None:
         """Stores a step's result as a blob, because it is too large for the Raft log or for a proxy."""
-        journal = self._replay.journal
+        journal = self._ledger.journal
         for tries_left in (2, 1, 0):
             reference = result and await persist(self._state, lambda: offload(self._state.blobs, result, "step", 0))
             try:
@@ -451,7 +480,7 @@ class Execution:
         Only such a step resets the task's count of failed attempts. If every new step did, a failing task that uses a new step
         key in each attempt would be retried forever.
         """
-        matcher = self._replay.matcher
+        matcher = self._ledger.matcher
         if call.follows_error:
             return False
         self._has_reached_all = self._has_reached_all or all(
@@ -479,29 +508,3 @@ def _is_worth_retry(error: Exception, work: Work) -> bool:
     if work.retry.is_repeatable is not None and not work.retry.is_repeatable():
         return False
     return not provider_errors.is_final(error) if work.retry.when is None else work.retry.when(error)
-
-
-async def _resolve_doubt(replay: Replay, call: DurableCall, verify: Callable[[], Awaitable[Any]] | None) -> Any:
-    """Uses `verify` or asks a person to find out whether the effect happened. Returns its result, or `NOT_DONE`."""
-    task_id, call.is_in_doubt = replay.state.key[0], True
-    may_be_running = call.name in replay.history.notes.get("running_effects", ()) or await effect_threads.outlast(task_id, call)
-    done = None if verify is None else await verify()
-    if done is None or (done is False and may_be_running):
-        entry = replay.history.entries.get(call.id) if call.id else None
-        # Include the epoch in which the effect started. If it is started and interrupted again, a person is then asked again,
-        # instead of the old answer being reused.
-        asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
-        question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
-        prompt = f"The effect {call.name!r} was begun, and its outcome was lost. Was it done? Answer true or false."
-        question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
-        question.extra_notes["optional"] = True
-        replay.positions.count(question)
-        waiter = replay.register([question])
-        await replay.wait(waiter)
-        if (error := waiter.outcomes[question].exception) is not None:
-            raise error
-        done = decode(waiter.outcomes[question].result or b"null")
-        if done is False and effect_threads.names(task_id, call):
-            await effect_threads.outlast(task_id, call, has_limit=False)
-            done = False if verify is None or (found := await verify()) is None else found
-    return doubts.NOT_DONE if done is False else done

@@ -11,12 +11,13 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Unpack
+from typing import Any, Final, NamedTuple, Unpack
 
 import orjson
 
 from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, TaskFailed
 from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.host import Holding
 from taskquorum.agent.replay.older_servers import OlderServer, is_refusal_of_older_server
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runtime.callers import EngineFuture, spawn
@@ -27,9 +28,6 @@ from taskquorum.common.offloading import offload
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
 from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
-
-if TYPE_CHECKING:
-    from taskquorum.agent.attempt.state import AttemptState
 
 BATCH_BYTES_MAX: Final = 4 << 20
 """Maximum size of the records or child tasks in one request. A single larger item is still sent."""
@@ -58,7 +56,7 @@ class Write(NamedTuple):
 class Journal:
     """The client for one task's journal in the cluster."""
 
-    def __init__(self, state: AttemptState, on_change: Callable[[Sequence[Entry]], None]) -> None:
+    def __init__(self, state: Holding, on_change: Callable[[Sequence[Entry]], None]) -> None:
         """`on_change` is called with the changed entries after each request, and with an empty list when no request is left."""
         self.history = History()
         self.older_server: OlderServer | None = None

@@ -8,20 +8,17 @@ direct response to it. Any other error is kept, because later work depends on it
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from taskquorum.agent.replay.call import DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.step_errors import failures
-
-if TYPE_CHECKING:
-    from taskquorum.agent.replay.engine import Replay
 
 
 class Reopening:
     """Works out which recorded errors and cancellations to remove after a failed attempt, so that their calls run again."""
 
-    def __init__(self, replay: Replay, error: BaseException, *, despite_cleanup: bool) -> None:
+    def __init__(self, ledger: Ledger, error: BaseException, *, despite_cleanup: bool) -> None:
         """With `despite_cleanup`, the step that failed the attempt runs again even if a cleanup step has reacted to its error."""
         self.entries: dict[Entry, None] = {}
         """The journal entries whose errors or cancellations will be removed, so that their calls run again."""
@@ -35,9 +32,9 @@ class Reopening:
         """True if a step whose error led to the exception will run again, so that the next attempt may have a different outcome.
         """
 
-        self._replay, self._despite_cleanup = replay, despite_cleanup
-        self._recorded = replay.history.entries
-        outcomes = [one for one in replay.outcomes if one.call.id in self._recorded and not self._is_finished_inside(one.call)]
+        self._ledger, self._despite_cleanup = ledger, despite_cleanup
+        self._recorded = ledger.history.entries
+        outcomes = [one for one in ledger.outcomes if one.call.id in self._recorded and not self._is_finished_inside(one.call)]
         errors = [one for one in outcomes if not one.is_cancellation and self.entry_of(one.call).error is not None]
         raised = {id(one.exception) for one in errors}
         escaped = list(_chain(error, stop_at=raised))
@@ -45,11 +42,11 @@ class Reopening:
         self._is_own_failure = self._escaped.isdisjoint(raised)
         self.causes = [one for one in errors if id(one.exception) in self._related]
         """The step errors that led to the exception. An error comes before the error of the step around it."""
-        self._began = [call for call in replay.calls if call.id in self._recorded and call.kind != "sleep"]
-        self._sleeps = [call for call in replay.calls if call.id in self._recorded and call.kind == "sleep"]
+        self._began = [call for call in ledger.calls if call.id in self._recorded and call.kind != "sleep"]
+        self._sleeps = [call for call in ledger.calls if call.id in self._recorded and call.kind == "sleep"]
         # This attempt may have failed before it repeated all recorded calls. Those calls may still depend on a step's error, so
         # note the position of the last one.
-        self._unreached_after = max((entry.called_after for entry in replay.matcher.unreached()), default=-1)
+        self._unreached_after = max((entry.called_after for entry in ledger.matcher.unreached()), default=-1)
 
         self._reopen_unseen_errors()
         reopened_orders = {outcome.order for outcome in reversed(errors) if self._decide_error(outcome)}
@@ -74,7 +71,7 @@ class Reopening:
         """Marks failed steps to run again if the function never received their errors, for example because it had already
         finished.
         """
-        for identity, call in self._replay.matcher.claims.items():
+        for identity, call in self._ledger.matcher.claims.items():
             entry, was_seen = self._recorded.get(identity), call.waiter is not None and call in call.waiter.outcomes
             has_error = entry is not None and entry.error is not None and entry.cancelled_after is None
             if has_error and not was_seen and not self._is_finished_inside(call):

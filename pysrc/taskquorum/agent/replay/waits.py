@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome
+from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome, Waiter
+from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.host import Suspending
 from taskquorum.agent.replay.journal import for_function
+from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
 from taskquorum.agent.runtime.interpreter import broken_probes
 from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_errors import failures
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member
 from taskquorum.common.protocol import CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
-
-if TYPE_CHECKING:
-    from taskquorum.agent.replay.engine import Replay
 
 POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
 """Shortest and longest interval for polling for child results and answers while other branches prevent suspension."""
@@ -36,30 +38,39 @@ KEEP_FROM_ENTRIES = 16
 _STATUS: Final[dict[str, Status]] = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
 
 
+class _Engine(Protocol):
+    """The methods of `Replay` that this part may call."""
+
+    def cancel_waits(self) -> None: ...
+    def catch_up(self, first: DurableCall | None = None) -> None: ...
+    def create(self, call: DurableCall) -> None: ...
+    def deliver(self, call: DurableCall, entry: Entry) -> bool: ...
+    def deliver_unrecorded(self, call: DurableCall, error: BaseException) -> None: ...
+    def end(self, cause: BaseException) -> None: ...
+    def register(self, calls: list[DurableCall]) -> Waiter: ...
+    def write_before_outcomes(self, wire: dict[str, object]) -> None: ...
+    def write_first(self, wire: dict[str, object], result: bytes | None = None) -> None: ...
+
+
 class Waits:
     """Tracks the calls of a task function that are waiting for a time, a child task or an answer."""
 
-    def __init__(self, replay: Replay) -> None:
-        self._replay, self._state = replay, replay.state
+    def __init__(self, ledger: Ledger, state: Suspending, engine: _Engine, pace: Pace, execution: Execution) -> None:
+        self._ledger, self._state, self._engine, self._pace, self._execution = ledger, state, engine, pace, execution
         self._sleeps: dict[DurableCall, None] = {}
         self._others: dict[DurableCall, None] = {}
         self._asked: set[Entry] = set()
-        self._used_old_answers: set[int] = set()
         self._polled_at = 0.0
         self._answers: dict[Entry, None] = {}
         self._received: Entry | None = None
         self._has_looked_ahead = False
-        self.late: set[Entry] = set()
-        """The outcomes that have arrived after a timer was due."""
 
     def observe(self, entry: Entry) -> None:
         """Keeps track of the journal's questions, whether or not the function has reached them."""
         if entry.kind not in ("question", "signal"):
             return
         (self._asked.add if entry.status == "asked" else self._asked.discard)(entry)
-        if "old_answer" in entry.notes:
-            self._used_old_answers.add(entry.notes["old_answer"] - 1)
-        elif entry.status == "completed" and "closes" not in entry.notes:
+        if entry.status == "completed" and "old_answer" not in entry.notes and "closes" not in entry.notes:
             self._answers[entry] = None
 
     def newest_answer(self) -> Entry | None:
@@ -68,7 +79,7 @@ class Waits:
         Before the first one, it is the journal's last answer, because a function may ask only if it has no answer yet.
         """
         answers = [one for one in list(self._answers) if one.status == "completed" and one.cancelled_after is None]
-        inside_steps = [one for one in answers if one.parent is not None and one.order <= self._replay.delivered]
+        inside_steps = [one for one in answers if one.parent is not None and one.order <= self._ledger.delivered]
         received = [*inside_steps, *([self._received] if self._received else [])]
         self._has_looked_ahead |= bool(answers) and not received
         return max(received or answers, key=lambda one: one.order, default=None)
@@ -97,14 +108,14 @@ class Waits:
 
     def is_old_and_over(self, entry: Entry) -> bool:
         """Returns whether the entry is an expired sleep from an earlier release, which did not record when sleeps finished."""
-        return entry.is_legacy and entry.status == "sleeping" and entry.until_cluster_us <= self._replay.journal.cluster_us()
+        return entry.is_legacy and entry.status == "sleeping" and entry.until_cluster_us <= self._ledger.journal.cluster_us()
 
     # ---- starting -------------------------------------------------------------------------------
 
     def start(self, call: DurableCall) -> None:
-        wire = {**self._replay.execution.record_of(call, _STATUS[call.kind]), **call.request}
+        wire = {**self._ledger.record_of(call, _STATUS[call.kind]), **call.request}
         if call.kind == "child" and len(encode(wire["task"], "task")) > PAYLOAD_BYTES_MAX:
-            self._replay.execution.start_work(call, self._offload_and_write(call, wire))
+            self._execution.start_work(call, self._offload_and_write(call, wire))
         else:
             self._write(call, wire)
 
@@ -113,12 +124,12 @@ class Waits:
         try:
             task = await persist(self._state, lambda: offload_member(blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX))
         except Exception as error:  # noqa: BLE001 — the caller receives it.
-            self._replay.deliver_unrecorded(call, for_function(error))
+            self._engine.deliver_unrecorded(call, for_function(error))
         else:
             self._write(call, wire | {"task": task})
 
     def _write(self, call: DurableCall, wire: dict[str, Any]) -> None:
-        self._replay.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
+        self._ledger.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
 
     def _on_written(self, call: DurableCall, status: Status | Mark, done: asyncio.Future[None]) -> None:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
@@ -130,137 +141,107 @@ class Waits:
             self._state.deliver_cancel()
             if not self._state.watches_cancel:
                 return
-        is_recordable = status != "failed" and self._replay.journal.older_server is None
+        is_recordable = status != "failed" and self._ledger.journal.older_server is None
         if is_recordable and isinstance(error, TaskFailed) and error.code not in ("too_many_steps", "steps_unsupported"):
             call.raised = error
-            self._write(call, self._replay.execution.record_of(call, "failed") | {"error": failures.encode_error(error)})
+            self._write(call, self._ledger.record_of(call, "failed") | {"error": failures.encode_error(error)})
         else:
-            self._replay.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
-
-    def answer_from_old(self, call: DurableCall) -> bool:
-        """Answers a question with the next unused answer of the same name that an earlier release stored outside the journal.
-
-        Returns whether there was such an answer.
-        """
-        replay = self._replay
-        if call.kind not in ("question", "signal") or not self._state.old_answers:
-            return False
-        given = [index for index, answer in enumerate(self._state.old_answers) if answer["name"] == call.name]
-        if given and replay.match_loosely([call], lambda entry: "old_answer" in entry.notes):
-            return True
-        unused = [index for index in given if index not in self._used_old_answers]
-        if not unused or (len(unused) > 1 and self._may_belong_to_other_steps(call)):
-            return False
-        self._used_old_answers.add(unused[0])
-        call.fingerprint, call.is_ordered, call.is_started = None, False, True
-        call.extra_notes["old_answer"] = unused[0] + 1
-        replay.create(call)
-        result = encode(self._state.old_answers[unused[0]]["value"], "answer")
-        replay.write_first(replay.execution.record_of(call, "completed"), result)
-        assert call.id is not None
-        replay.deliver(call, Entry(call.id, number=replay.recorded_until + 1, status="completed", result=result))
-        return True
-
-    def _may_belong_to_other_steps(self, call: DurableCall) -> bool:
-        """Returns whether an answer from an earlier release may already have been used by another step with the same name.
-
-        Such answers do not record which step asked for them, so it is safer to ask again.
-        """
-        if call.outer is None or self._replay.journal.older_server is not None:
-            return False
-        entries = self._replay.history.entries.values()
-        return any(one.is_legacy and one.has_outcome and one.id.name == call.outer.name for one in entries)
+            self._engine.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
 
     # ---- suspending -----------------------------------------------------------------------------
 
-    def rest(self, now: float) -> float | None:
+    def suspend_if_idle(self, now: float) -> float | None:
         """Called when nothing can be delivered or started. Suspends the task, or returns the seconds until the next check."""
-        replay, journal = self._replay, self._replay.journal
+        ledger, journal = self._ledger, self._ledger.journal
         if not self._sleeps and not self._others:
             return None
         left_s = self._end_due_sleeps()
         if journal.is_busy:
             return None
-        if replay.is_working or (left_s is not None and left_s < self._state.in_memory_s) or replay.queueing().is_shared:
+        if (
+            ledger.is_working
+            or (left_s is not None and left_s < self._state.in_memory_s)
+            or queueing(self._state.branches).is_shared
+        ):
             return self._stay_awake(now, left_s)
         if not self._others and all(call.is_time_limit for call in self._sleeps):
             return left_s  # Do not suspend the task if the only thing it waits for is a `ctx.timeout` around running work.
         if (awake_s := self._awake_s(now)) > 0:
             return self._stay_awake(now, min(awake_s, left_s or awake_s))
         if self._state.is_cancelled:
-            replay.cancel_waits()
+            self._engine.cancel_waits()
             return 0
-        replay.catch_up()
-        if not self._withdraw_unreached_questions() and not journal.is_busy and replay.ending is None:
+        self._engine.catch_up()
+        if not self._withdraw_unreached_questions() and not journal.is_busy and ledger.ending is None:
             self._suspend()
         return None
 
     def _end_due_sleeps(self) -> float | None:
         """Records the completion of the sleeps that are due. Returns the seconds until the next sleep is due."""
-        replay, cluster_us = self._replay, self._replay.journal.cluster_us()
+        ledger, cluster_us = self._ledger, self._ledger.journal.cluster_us()
         for call in sorted(self._sleeps, key=self._until_us):
             if (left_us := self._until_us(call) - cluster_us) > 0:
                 return left_us / 1e6
-            replay.catch_up()
+            self._engine.catch_up()
             del self._sleeps[call]
-            if replay.ending is not None:
+            if ledger.ending is not None:
                 return None
             self._write(call, self._end_of(call))
         return None
 
     def _end_of(self, sleep: DurableCall) -> dict[str, Any]:
         if not sleep.is_time_limit:
-            return self._replay.execution.record_of(sleep, "completed")
+            return self._ledger.record_of(sleep, "completed")
         sleep.raised = TimeoutError(
             f"the block of ctx.timeout(name={sleep.name!r}) did not finish in time. Catch TimeoutError, or allow more time."
         )
-        return self._replay.execution.record_of(sleep, "failed") | {"error": failures.encode_error(sleep.raised)}
+        return self._ledger.record_of(sleep, "failed") | {"error": failures.encode_error(sleep.raised)}
 
     def is_late(self, entry: Entry) -> bool:
         """Returns whether an outcome has arrived after a timer was due, and no attempt has acted on it yet."""
         if not any(self._until_us(call) < entry.arrived_cluster_us for call in self._sleeps) or entry.is_reopened:
             return False
-        return all(max(one.called_after, one.cancelled_after or 0) < entry.order for one in self._replay.history.entries.values())
+        return all(max(one.called_after, one.cancelled_after or 0) < entry.order for one in self._ledger.history.entries.values())
 
     def put_timers_first(self, outcomes: set[Entry]) -> None:
         """Records the end of the earliest timer, and moves the outcomes that have arrived since behind it."""
-        replay, sleep = self._replay, min(self._sleeps, key=self._until_us)
-        replay.catch_up()
-        if replay.ending is None:
+        ledger, sleep = self._ledger, min(self._sleeps, key=self._until_us)
+        self._engine.catch_up()
+        if ledger.ending is None:
             del self._sleeps[sleep]
-            self.late |= outcomes
-            replay.write_before_outcomes(self._end_of(sleep))
+            self._ledger.late |= outcomes
+            self._engine.write_before_outcomes(self._end_of(sleep))
             for entry in sorted(outcomes, key=lambda one: one.order):
-                replay.write_before_outcomes({**entry.id.to_wire(), "status": "defer"})
+                self._engine.write_before_outcomes({**entry.id.to_wire(), "status": "defer"})
 
     def _until_us(self, call: DurableCall) -> int:
         assert call.id is not None
-        return self._replay.history.entries[call.id].until_cluster_us
+        return self._ledger.history.entries[call.id].until_cluster_us
 
     def _stay_awake(self, now: float, seconds: float | None) -> float | None:
-        if not self._others or self._replay.history.last_number == 0:
+        if not self._others or self._ledger.history.last_number == 0:
             return seconds
-        interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._replay.moved_at) / 10))
+        interval_s = min(POLL_MAX_S, max(POLL_FIRST_S, (now - self._ledger.moved_at) / 10))
         if self._state.requests.has_stream and self._state.requests.machine_version >= CONSTRAINTS_VERSION:
             interval_s = POLL_BESIDE_STREAM_S
-        self._polled_at = max(self._polled_at, self._replay.moved_at)
-        if now >= self._polled_at + interval_s or self._replay.journal.announced > self._replay.history.last_number:
+        self._polled_at = max(self._polled_at, self._ledger.moved_at)
+        if now >= self._polled_at + interval_s or self._ledger.journal.announced > self._ledger.history.last_number:
             self._polled_at = now
-            self._replay.journal.refresh()
+            self._ledger.journal.refresh()
         return min(seconds or interval_s, self._polled_at + interval_s - now)
 
     def _awake_s(self, now: float) -> float:
         """Returns the seconds for which suspension is delayed by branches that await something other than a durable call."""
-        replay = self._replay
+        ledger = self._ledger
         # Suspend sooner in two cases. A child task may need this task's slot. Or a thread is in a durable wait, and the coroutine
         # that looks busy is probably just waiting for that thread.
         needs_slot = any(call.kind == "child" for call in self._others) and not self._state.requests.has_free_slot()
         has_threads = self._has_threads()
-        latest = replay.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
+        latest = ledger.moved_at + (UNCLEAR_S if needs_slot or has_threads else WORKING_S)
         until = latest if has_threads else now
-        for _, blocked in replay.pace.blocked_branches():
+        for _, blocked in self._pace.blocked_branches():
             if blocked.patience_s and (blocked.wakes_at is None or blocked.wakes_at <= latest):
-                until = max(until, min(latest, replay.moved_at + blocked.patience_s))
+                until = max(until, min(latest, ledger.moved_at + blocked.patience_s))
             if blocked.patience_s == WORKING_S and blocked.wakes_at is not None and blocked.wakes_at <= latest:
                 until = max(until, blocked.wakes_at + 0.001)
             if blocked.expires_at is not None and blocked.expires_at <= latest and not needs_slot:
@@ -278,11 +259,11 @@ class Waits:
         asyncio timeout stops counting during a suspension. If a question is inside a short asyncio timeout, the task is therefore
         first suspended for that long, and then resumed and kept running until the timeout expires.
         """
-        history = self._replay.history
+        history = self._ledger.history
         asked = [history.entries[call.id] for call in self._others if call.kind != "child" and call.id is not None]
         newest = max(asked, key=lambda entry: entry.number, default=None)
         number, until_us = history.notes.get("shown_question", (0, 0))
-        is_over = newest is not None and newest.number == number and until_us <= self._replay.journal.cluster_us()
+        is_over = newest is not None and newest.number == number and until_us <= self._ledger.journal.cluster_us()
         return None if is_over else newest
 
     def _withdraw_unreached_questions(self) -> bool:
@@ -291,18 +272,18 @@ class Waits:
         unreached = [entry for entry in self._asked if entry.id not in waited_for]
         for entry in sorted(unreached, key=lambda one: one.number):
             self._asked.discard(entry)
-            self._replay.write_first({**entry.id.to_wire(), "status": "reopen"})
+            self._engine.write_first({**entry.id.to_wire(), "status": "reopen"})
         return bool(unreached)
 
     def _suspend(self) -> None:
-        replay, blocked = self._replay, [one for _, one in self._replay.pace.blocked_branches()]
+        ledger, blocked = self._ledger, [one for _, one in self._pace.blocked_branches()]
         name = next(call for call in (*self._others, *self._sleeps) if not call.is_time_limit).title
-        limit_s = min((one.expires_at - replay.loop.time() for one in blocked if one.expires_at is not None), default=None)
+        limit_s = min((one.expires_at - ledger.loop.time() for one in blocked if one.expires_at is not None), default=None)
         ends_us = [self._until_us(call) for call in self._sleeps]
         if limit_s is not None and limit_s <= WORKING_S and (question := self._question_to_show()) is not None:
-            if replay.history.notes.get("shown_question", (0, 0))[0] != question.number:
-                replay.history.notes["shown_question"] = question.number, replay.journal.cluster_us() + int(limit_s * 1e6)
-            ends_us.append(replay.history.notes["shown_question"][1])
+            if ledger.history.notes.get("shown_question", (0, 0))[0] != question.number:
+                ledger.history.notes["shown_question"] = question.number, ledger.journal.cluster_us() + int(limit_s * 1e6)
+            ends_us.append(ledger.history.notes["shown_question"][1])
             reason = f"an asyncio timeout around {name} starts again after the suspension, so it can take twice as long"
             self._state.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
         elif limit_s is not None:
@@ -317,27 +298,27 @@ class Waits:
                 f"on {sys.implementation.name} {sys.version.split()[0]}, the SDK cannot see {', '.join(unseen)}, so it may "
                 "suspend the task at the wrong time. Upgrade taskquorum, or run the agent on a Python that it supports",
             )
-        if replay.journal.is_busy:
+        if ledger.journal.is_busy:
             return
         conditions: dict[str, Any] = {}
         if ends_us:
             conditions["until_cluster_us"] = min(ends_us)
         if waiters := {call.waiter for call in self._others if call.kind == "child" and call.waiter is not None}:
             # Wake the task only when enough child tasks have finished to complete at least one `ctx.call` or `ctx.gather`.
-            conditions["calls_ended"] = replay.history.calls_ended + min(waiter.left for waiter in waiters)
+            conditions["calls_ended"] = ledger.history.calls_ended + min(waiter.left for waiter in waiters)
         suspension = self.suspension(conditions)
         has_timers = any(one.patience_s > UNCLEAR_S or one.wakes_at or one.expires_at for one in blocked)
-        is_worth_keeping = len(replay.history.entries) >= KEEP_FROM_ENTRIES and replay.journal.older_server is None
-        if not (is_worth_keeping and not has_timers and not replay.running and self._state.try_to_keep(suspension)):
-            replay.end(suspension)
+        is_worth_keeping = len(ledger.history.entries) >= KEEP_FROM_ENTRIES and ledger.journal.older_server is None
+        if not (is_worth_keeping and not has_timers and not ledger.running and self._state.try_to_keep(suspension)):
+            self._engine.end(suspension)
 
     def suspension(self, conditions: dict[str, Any]) -> Suspended:
         """Returns the exception that suspends the task until one of the conditions is met or a question is answered."""
-        replay = self._replay
-        older_server = replay.journal.older_server
+        ledger = self._ledger
+        older_server = ledger.journal.older_server
         if older_server is None:
-            notes = {**replay.history.notes, "cost_counted_until": self._state.cost_counted_until()}
-            return Suspended({"await": {**conditions, "seen_number": replay.history.last_number, "notes": notes}})
+            notes = {**ledger.history.notes, "cost_counted_until": self._state.cost_counted_until()}
+            return Suspended({"await": {**conditions, "seen_number": ledger.history.last_number, "notes": notes}})
         if older_server.questions:
             question = next(iter(older_server.questions.values()))
             return Suspended({name: value for name, value in question.items() if value is not None or name == "otherwise"})
@@ -348,20 +329,20 @@ class Waits:
 
         Such a question acts as a gate: the function continues if it has been answered, and is suspended otherwise.
         """
-        replay = self._replay
+        ledger = self._ledger
         call.is_ordered = False
-        waiter = replay.register([call])
-        entry = replay.history.entries.get(call.id) if call.id else None
+        waiter = self._engine.register([call])
+        entry = ledger.history.entries.get(call.id) if call.id else None
         if entry is not None and entry.status == "completed":
-            replay.deliver(call, entry)
+            self._engine.deliver(call, entry)
         if call.is_over and isinstance(waiter.outcomes.get(call), Outcome):
             return
         if self._state.is_cancelled:
             raise Cancelled(f"task {self._state.key[0]} was cancelled")
         if not call.is_started:
             if call.id is None:
-                replay.create(call)
+                self._engine.create(call)
             self.start(call)
         waiter.future.cancel()
-        replay.end(self.suspension({}))
-        raise replay.interruption()
+        self._engine.end(self.suspension({}))
+        raise ledger.interruption()

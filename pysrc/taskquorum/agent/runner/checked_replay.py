@@ -70,7 +70,7 @@ class CheckedReplay(Replay):
             super().refuse(code, message)
 
     def _stop(self, found: Found | None) -> None:
-        if self.ending is None:
+        if self.ledger.ending is None:
             self.found = found
             self.end(Suspended({"await": {}}))
 
@@ -86,10 +86,10 @@ class CheckedReplay(Replay):
         self.delivery.discard(call)
         self.held.append(call)
         call.is_started = True
-        if call.id is not None and call.id in self.matcher.enclosing:
-            inside = [one for one in self.matcher.unclaimed.values() if call.id in self._around(one)]
+        if call.id is not None and call.id in self.ledger.matcher.enclosing:
+            inside = [one for one in self.ledger.matcher.unclaimed.values() if call.id in self._around(one)]
             for entry in inside:
-                del self.matcher.unclaimed[entry.id]
+                del self.ledger.matcher.unclaimed[entry.id]
             self.note(f"{len(inside)} records inside {call.title} were not checked, because that would run its function.")
 
     def _around(self, entry: Entry) -> Iterator[object]:
@@ -104,10 +104,14 @@ class CheckedReplay(Replay):
 
     def _advance(self) -> float | None:
         pause_s = super()._advance()
-        if pause_s is not None or not self.held or self.ending is not None or self._holds or self.journal.is_busy:
+        if pause_s is not None or not self.held or self.ledger.ending is not None or self._holds or self.journal.is_busy:
             return pause_s
-        has_threads = any(call.branch == THREAD for call in self.calls)
-        if has_threads and self.matcher.unreached() and (left_s := self.moved_at + THREADS_WAIT_S - self.loop.time()) > 0:
+        has_threads = any(call.branch == THREAD for call in self.ledger.calls)
+        if (
+            has_threads
+            and self.ledger.matcher.unreached()
+            and (left_s := self.ledger.moved_at + THREADS_WAIT_S - self.loop.time()) > 0
+        ):
             return left_s
         self._stop(None)
         return None
@@ -116,7 +120,7 @@ class CheckedReplay(Replay):
         """Returns the first record that the function no longer repeats. Call it after the function has stopped."""
         if self.found is not None:
             return self.found
-        matcher, new = self.matcher, [call for call in self.held if call.id is None]
+        matcher, new = self.ledger.matcher, [call for call in self.held if call.id is None]
         for call in new:
             if (entry := self._with_other_inputs(call)) is not None:
                 return Found(
@@ -143,7 +147,7 @@ class CheckedReplay(Replay):
         return Found("replay_diverged", f"the function {instead} {title(left[0])}.", left[0], new[0].line if new else None)
 
     def _with_other_inputs(self, call: DurableCall) -> Entry | None:
-        matcher = self.matcher
+        matcher = self.ledger.matcher
         for entry in matcher._free(call, "turn", call.group, call.branch, call.turn):
             is_outdated = entry.is_reopened or matcher._has_other_data(entry) or matcher._is_stale(entry)
             if not is_outdated and not matcher.is_before_checkpoint(entry) and "optional" not in entry.notes:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import orjson
 
+from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.context import Context, current
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.mistakes import add_advice
@@ -68,14 +69,14 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
         except GeneratorExit:
             raise
         except BaseException as error:
-            if state.replay is not None and state.replay.is_loaded:
-                await _finish(state.replay, error)
+            if state.replay is not None and state.replay.ledger.is_loaded:
+                await _finish(state, state.replay, error)
             if isinstance(error, asyncio.CancelledError) and state.is_cancelled and not state.lost_reason:
                 raise Cancelled("the task was cancelled") from error
             add_advice(error, function, context)
             raise
         if state.replay is not None:
-            await _finish(state.replay, None)
+            await _finish(state, state.replay, None)
         return result
     finally:
         running.discard(context)
@@ -99,39 +100,40 @@ async def _awaited(awaitable: Any) -> Any:
     return await awaitable
 
 
-async def _finish(replay: Replay, error: BaseException | None) -> None:
+async def _finish(state: AttemptState, replay: Replay, error: BaseException | None) -> None:
     """Waits for running steps and journal writes. If the SDK stopped the attempt, raises that cause instead of `error`."""
-    state = replay.state
     is_interrupted = bool(state.lost_reason) or isinstance(error, LeaseLost | KeyboardInterrupt)
     is_interrupted |= isinstance(error, asyncio.CancelledError) and bool((task := asyncio.current_task()) and task.cancelling())
-    replay.is_closed = True
-    if error is None and replay.ending is None:
-        await _check_result(replay)
-    elif _comes_from_missing_await(error) and (mistake := replay.dropped_call or _any_unawaited_call(replay)):
+    replay.ledger.is_closed = True
+    if error is None and replay.ledger.ending is None:
+        await _check_result(state, replay)
+    elif _comes_from_missing_await(error) and (mistake := replay.ledger.dropped_call or _any_unawaited_call(state, replay)):
         replay.refuse("not_awaited", mistake)
     try:
-        if is_interrupted or (error is None and replay.ending is None):
+        if is_interrupted or (error is None and replay.ledger.ending is None):
             _cancel_steps(replay)
         replay.interrupt_callers()
         if not is_interrupted or (state.is_cancelled and not state.lost_reason):
-            await _settle(replay, waits_for_steps=not is_interrupted and (error is not None or replay.ending is not None))
-        elif not state.lost_reason and any(isinstance(one, LeaseSuspended) for one in (error, replay.ending)):
+            await _settle(replay, waits_for_steps=not is_interrupted and (error is not None or replay.ledger.ending is not None))
+        elif not state.lost_reason and any(isinstance(one, LeaseSuspended) for one in (error, replay.ledger.ending)):
             await _outlast_outage(replay)
-        if not is_interrupted and (error is not None or replay.ending is not None):
+        if not is_interrupted and (error is not None or replay.ledger.ending is not None):
             if await effect_threads.outlast(state.key[0]):
                 replay.journal.note(running_effects=effect_threads.names(state.key[0]))
                 await replay.journal.flush()
-            _hand_back_if_incompatible(replay, error)
-        cause = error if replay.ending is None else replay.ending if is_budget_exhausted(replay.ending) else None
+            _hand_back_if_incompatible(state, replay, error)
+        cause = (
+            error if replay.ledger.ending is None else replay.ledger.ending if is_budget_exhausted(replay.ledger.ending) else None
+        )
         if cause is not None and not replay.is_local and not is_interrupted and not state.is_cancelled:
-            _reopen(replay, cause)
+            _reopen(state, replay, cause)
             await replay.journal.flush()
     except asyncio.CancelledError:
         _cancel_steps(replay)
         raise
-    ending = replay.ending
+    ending = replay.ledger.ending
     if ending is None and state.is_cancelled and not state.lost_reason:
-        await _hand_back_cleanup(replay)
+        await _hand_back_cleanup(state, replay)
     if ending is None or (is_interrupted and not isinstance(ending, LeaseLost)):
         return
     if isinstance(ending, Suspended):
@@ -142,57 +144,55 @@ async def _finish(replay: Replay, error: BaseException | None) -> None:
     raise ending
 
 
-def _may_hand_back(replay: Replay) -> bool:
-    state = replay.state
-    return bool(state.version_wait_s and replay.recorded_until) and replay.written_by not in (None, state.version)
+def _may_hand_back(state: AttemptState, replay: Replay) -> bool:
+    return bool(state.version_wait_s and replay.ledger.recorded_until) and replay.written_by not in (None, state.version)
 
 
-def _hand_back(replay: Replay, code: str, cause: str) -> Suspended:
-    message = f"the version {replay.state.version!r} cannot continue the task: {cause:.900}"
-    reason = {"code": code, "message": message, "wait_ms": round(replay.state.version_wait_s * 1000)}
+def _hand_back(state: AttemptState, replay: Replay, code: str, cause: str) -> Suspended:
+    message = f"the version {state.version!r} cannot continue the task: {cause:.900}"
+    reason = {"code": code, "message": message, "wait_ms": round(state.version_wait_s * 1000)}
     return replay.waits.suspension({"hand_back": reason})
 
 
-async def _hand_back_cleanup(replay: Replay) -> None:
+async def _hand_back_cleanup(state: AttemptState, replay: Replay) -> None:
     """Leaves a cancelled task to another version, if the function was stopped before it had replayed that version's steps."""
-    if not _may_hand_back(replay) or not (left := replay.matcher.unreached()):
+    if not _may_hand_back(state, replay) or not (left := replay.ledger.matcher.unreached()):
         return
-    state, cause = replay.state, f"the replay did not reach {title_of(left[0].kind, *left[0].group)}"
-    has_cleaned_up = any(call.task is not None for call in replay.calls)
+    cause = f"the replay did not reach {title_of(left[0].kind, *left[0].group)}"
+    has_cleaned_up = any(call.task is not None for call in replay.ledger.calls)
     if state.strict_replay and not has_cleaned_up and not state.has_expanded:
-        raise _hand_back(replay, "replay_diverged", cause)
+        raise _hand_back(state, replay, "replay_diverged", cause)
     state.warn("cleanup_skipped", f"the task was cancelled, but {cause}. Check whether its steps need to be undone.")
     await replay.journal.flush()
 
 
-def _hand_back_if_incompatible(replay: Replay, error: BaseException | None) -> None:
+def _hand_back_if_incompatible(state: AttemptState, replay: Replay, error: BaseException | None) -> None:
     """Leaves the task to another version, if it is about to fail in the replay of that version's steps."""
-    state, cause = replay.state, replay.ending or error
-    if not _may_hand_back(replay):
+    cause = replay.ledger.ending or error
+    if not _may_hand_back(state, replay):
         return
     if state.is_cancelled or state.is_cancel_pending or state.has_expanded or not isinstance(cause, Exception):
         return
     if (shown := ended_by(cause).wire.get("error")) is None:
         return
     is_final = not shown["retryable"] or replay.history.attempts_left == 0
-    is_refused = cause is replay.ending and shown["code"] in ("replay_diverged", "step_changed", "input_changed")
-    if is_refused or (is_final and not replay.is_caught_up and replay.matcher.unreached()):
-        replay.ending = _hand_back(replay, shown["code"], shown["message"])
+    is_refused = cause is replay.ledger.ending and shown["code"] in ("replay_diverged", "step_changed", "input_changed")
+    if is_refused or (is_final and not replay.ledger.is_caught_up and replay.ledger.matcher.unreached()):
+        replay.ledger.ending = _hand_back(state, replay, shown["code"], shown["message"])
 
 
-async def _check_result(replay: Replay) -> None:
+async def _check_result(state: AttemptState, replay: Replay) -> None:
     """Checks that a task function which has returned has awaited all its steps and has repeated all recorded steps."""
-    state = replay.state
     if state.unawaited:
         await asyncio.sleep(0)  # A call may belong to an asyncio task that has not started yet.
-    if mistake := replay.dropped_call or state.unawaited_call():
+    if mistake := replay.ledger.dropped_call or state.unawaited_call():
         replay.refuse("not_awaited", mistake)
     elif not state.is_cancelled:
-        if mistake := _any_unawaited_call(replay):
+        if mistake := _any_unawaited_call(state, replay):
             state.doubt("not_awaited", f"{mistake}, or call its close() method if it is no longer needed")
         replay.match_loosely(list(replay.delivery.unmatched), lambda entry: True)
         replay.warn_about_lossy_errors()
-        replay.is_caught_up = True
+        replay.ledger.is_caught_up = True
         replay.check_reached(None, with_threads=True)
         if state.cost and replay.history.entries and replay.journal.older_server is None:
             # Record how far the cost has been charged. If the task is later forked or retried from a step, its replay then does
@@ -200,8 +200,8 @@ async def _check_result(replay: Replay) -> None:
             replay.journal.note(cost_counted_until=state.cost_counted_until())
 
 
-def _any_unawaited_call(replay: Replay) -> str:
-    return replay.call_dropped_after_error or replay.state.unawaited_call(even_excused=True)
+def _any_unawaited_call(state: AttemptState, replay: Replay) -> str:
+    return replay.call_dropped_after_error or state.unawaited_call(even_excused=True)
 
 
 def _comes_from_missing_await(error: BaseException | None) -> bool:
@@ -212,14 +212,14 @@ def _comes_from_missing_await(error: BaseException | None) -> bool:
 
 
 def _cancel_steps(replay: Replay) -> None:
-    for call in replay.running:
+    for call in replay.ledger.running:
         if call.task is not None:
             call.task.cancel()
 
 
 async def _settle(replay: Replay, *, waits_for_steps: bool) -> None:
     """Waits for steps that are still running and flushes the journal, so that no result that was paid for is lost."""
-    while waits_for_steps and (tasks := [call.task for call in replay.running if call.task and not call.task.done()]):
+    while waits_for_steps and (tasks := [call.task for call in replay.ledger.running if call.task and not call.task.done()]):
         ended: asyncio.Future[None] = EngineFuture()
         tasks[0].add_done_callback(lambda _, ended=ended: ended.done() or ended.set_result(None))  # type: ignore[misc]
         await ended
@@ -228,22 +228,22 @@ async def _settle(replay: Replay, *, waits_for_steps: bool) -> None:
 
 async def _outlast_outage(replay: Replay) -> None:
     """Keeps the attempt until its results and costs are recorded or it is revoked, because it may be delivered again."""
-    if tasks := [call.task for call in replay.running if call.task is not None]:
+    if tasks := [call.task for call in replay.ledger.running if call.task is not None]:
         await asyncio.wait(tasks, timeout=UNWINDING_S)
     await replay.journal.flush()
 
 
-def _reopen(replay: Replay, error: BaseException) -> None:
+def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
     """Records which failed steps the next attempt should run again, instead of replaying their errors.
 
     This can also fail or restart the attempt for a different reason than `error`.
     """
-    state, history, journal = replay.state, replay.history, replay.journal
+    history, journal = replay.history, replay.journal
     shown = ended_by(error).wire.get("error")
     if shown is None or journal.older_server is not None or not history.entries:
         return
     is_retried = shown["retryable"]
-    decided = reopening.Reopening(replay, error, despite_cleanup=not state.strict_replay)
+    decided = reopening.Reopening(replay.ledger, error, despite_cleanup=not state.strict_replay)
     for step, cleanup in decided.cleaned_up if is_retried else ():
         reason = f"{cleanup.title} ran because {step.title} raised {_shown(step.raised or error)}"
         if not state.strict_replay:
@@ -315,7 +315,9 @@ def _is_last_resort(replay: Replay, decided: reopening.Reopening, is_retried: bo
         return False
     if history.attempts_left is None or (is_retried and history.attempts_left > 0):
         return False
-    has_progressed = any(one.status == "completed" and one.order > replay.recorded_until for one in history.entries.values())
+    has_progressed = any(
+        one.status == "completed" and one.order > replay.ledger.recorded_until for one in history.entries.values()
+    )
     used: int = history.notes.get("last_resorts", 0)
     return (used > 0 or not has_progressed) and used < max(1, history.attempts_max - 1)
 

@@ -44,7 +44,7 @@ def _describe(lost: list[tuple[float, str]]) -> str:
 async def _warn(state: AttemptState, message: str) -> None:
     """Attaches a warning to the task and waits until it is sent. The cluster accepts warnings only while the attempt runs."""
     replay = state.ensure_replay()
-    if not replay.is_loaded:
+    if not replay.ledger.is_loaded:
         with contextlib.suppress(Exception):  # The result is valid even if the warning cannot be stored.
             await replay.journal.load()
     state.warn("result_not_finite", message)

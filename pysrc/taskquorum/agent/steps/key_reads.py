@@ -31,7 +31,10 @@ def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
     with state.lock:
         n, reads.counts[place] = reads.counts[place], reads.counts[place] + 1
     entry, free_id = (None, StepId(_NAME, place, n)) if replay is None else _latest(replay.history, place, n)
-    entry, called_after = entry or reads.replayed.get(place), step.called_after if step else replay.delivered if replay else 0
+    entry, called_after = (
+        entry or reads.replayed.get(place),
+        step.called_after if step else replay.ledger.delivered if replay else 0,
+    )
     if entry is None or n > entry.notes["until"]:
         return _read_anew(state, key, place, _row(free_id, called_after))
     reads.replayed[place] = entry
@@ -72,7 +75,7 @@ async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> 
     """Records the values that the task has read from these keys, which the step `writer` is about to write."""
     replay, reads = state.ensure_replay(), state.key_reads
     unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
-    for wire, value in () if replay.is_closed or replay.journal.older_server else unsaved:
+    for wire, value in () if replay.ledger.is_closed or replay.journal.older_server else unsaved:
         wire["notes"]["writer"] = writer and writer.to_wire()
         write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.execution.record_offloaded
         await write(wire, value)

@@ -133,7 +133,7 @@ class OpenStep(Generic[T]):
         replay, call = self._state.ensure_replay(), self._call
         if self._waiter is not None:
             raise RuntimeError(f"{call.title} has already been opened. Call ctx.open_step again to start another step.")
-        if not replay.is_loaded:
+        if not replay.ledger.is_loaded:
             await replay.load()
         call.caller = Caller()
         waiter = self._waiter = replay.register([call])

@@ -83,15 +83,15 @@ class StateLog:
         """
 
         async def release() -> None:
-            while waiter := next((call.waiter for call in self._replay.pending if call.place is place), None):
+            while waiter := next((call.waiter for call in self._replay.ledger.pending if call.place is place), None):
                 await self._after(waiter.future)
-            matcher, recorded = self._replay.matcher, self._replay.history.entries
+            matcher, recorded = self._replay.ledger.matcher, self._replay.history.entries
             released = {identity: call for identity, call in matcher.claims.items() if call.place is place}
             for identity in released:
                 del matcher.claims[identity]
                 if identity in recorded:
                     matcher.add(recorded[identity])
-            self._replay.positions.forget({call.group for call in released.values()})
+            self._replay.ledger.positions.forget({call.group for call in released.values()})
 
         return entries.perform(self._state, [], release, lambda _: None)  # type: ignore[no-any-return]
 
@@ -100,8 +100,8 @@ class StateLog:
         done: asyncio.Future[bool] = EngineFuture(loop=self._replay.loop)
         future.add_done_callback(lambda _: _settle(done, True))
         await done
-        if self._replay.ending is not None or self._replay.is_closed:
-            raise self._replay.interruption()
+        if self._replay.ledger.ending is not None or self._replay.ledger.is_closed:
+            raise self._replay.ledger.interruption()
 
     def _perform(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Any:
         if running_loop() is None and not self._state.branches.is_abandoned:
@@ -119,7 +119,7 @@ class StateLog:
             async with self._turn:
                 # Save nothing once the attempt is stopping. The framework sees the interruption as an error, and would store that
                 # error in its state.
-                if replay.ending is None and not replay.is_closed:
+                if replay.ledger.ending is None and not replay.ledger.is_closed:
                     try:
                         await work()
                     except Exception as error:  # noqa: BLE001 — it ends the attempt.
@@ -132,7 +132,7 @@ class StateLog:
         assert call.task is not None
         call.task.add_done_callback(lambda _: _settle(done, False))
         if not await done:
-            raise replay.interruption()
+            raise replay.ledger.interruption()
 
     async def _read(self) -> None:
         if self._is_read:
@@ -152,7 +152,7 @@ class StateLog:
         self._last = StepId(self._name, KEY, 0 if last is None else last.n + 1)
         # Order each entry after the previous one. Retrying the task from a step then removes only the end of the log, and never
         # leaves a gap.
-        after = max(replay.delivered, 0 if last is None else replay.history.entries[last].order)
+        after = max(replay.ledger.delivered, 0 if last is None else replay.history.entries[last].order)
         wire = {"kind": "step", **self._last.to_wire(), "status": "completed", "called_after": after}
         wire["notes"] = {"optional": True, "unordered": True}
         if any(is_progress for _, is_progress in batch):
@@ -174,7 +174,7 @@ def open_log(state: AttemptState, name: str) -> Any:
 
     async def find() -> StateLog:
         replay = state.ensure_replay()
-        if not replay.is_loaded:
+        if not replay.ledger.is_loaded:
             await replay.load()
         if (log := replay.logs.get(name)) is None:
             log = replay.logs[name] = StateLog(state, name)

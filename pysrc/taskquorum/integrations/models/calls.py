@@ -240,7 +240,7 @@ class LiveCall:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
         # The reader must not see the end of a response that the budget has cut off, because it may stop reading there.
         if self._channel is not None and not ((meter := current_meter.get()) and meter.cut_at):
-            self._channel.send(item, replay_of(self._ctx).delivered)
+            self._channel.send(item, replay_of(self._ctx).ledger.delivered)
 
 
 def is_inside_model_call() -> bool:

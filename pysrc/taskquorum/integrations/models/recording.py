@@ -130,7 +130,7 @@ class _Recording:
         except (TaskFailed, BlockingCallError) as error:
             replay = replay_of(self._ctx)
             call_on(replay.loop, replay.end, error)
-            raise replay.interruption() from error
+            raise replay.ledger.interruption() from error
 
     def _response(self, library: Any, source: ModelResult | ProviderError) -> Any:
         status, body = (

@@ -1,0 +1,85 @@
+"""The data that the parts of the replay engine share. It decides nothing, and knows none of those parts."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from taskquorum.agent.exceptions import LeaseLost, Suspended
+from taskquorum.agent.replay.call import DurableCall, Outcome, Positions
+from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.records import Mark, Status
+
+
+class Ledger:
+    """The calls of one run of a task function, and how far the run has got."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, journal: Journal, *, has_steps: bool) -> None:
+        self.loop, self.journal = loop, journal
+        self.ending: BaseException | None = None
+        """The reason why the attempt is stopping, or None while it continues."""
+        self.is_closed = False
+        """True once the task function has returned or raised."""
+        self.pending: dict[DurableCall, None] = {}
+        self.running: dict[DurableCall, None] = {}
+        """The steps and effects that have started and are not recorded yet."""
+        self.began_at = self.moved_at = self.loop.time()
+        self.is_loaded = not has_steps
+        self.dropped_call = ""
+        """The error message for a call that the function has discarded without awaiting it."""
+        self.calls: list[DurableCall] = []
+        self.opened: set[DurableCall] = set()
+        """The running steps that have a record already."""
+        self.sequence = 0
+
+    def begin(self, matcher: Matcher) -> None:
+        """Starts from the entries that are now in `history`."""
+        self.matcher, self.positions = matcher, Positions()
+        self.late: set[Entry] = set()
+        """The outcomes that have arrived after a timer was due."""
+        self.is_holding = False
+        """True while the replay delays outcomes, because it is waiting for the function to repeat a call or a cancellation.
+
+        The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
+        """
+        for call in self.calls:
+            if call.is_over and call not in self.running:
+                call.release()
+        self.calls = []
+        self.outcomes: list[Outcome] = []
+        self.delivered = 0
+        """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
+        self.recorded_until = self.history.last_number
+        self.is_caught_up = not self.history.entries
+
+    @property
+    def history(self) -> History:
+        return self.journal.history
+
+    def next_sequence(self) -> int:
+        self.sequence += 1
+        return self.sequence
+
+    @property
+    def is_working(self) -> bool:
+        """Whether any step is running that is not just waiting for a nested call."""
+        return any(not call.inner for call in self.running)
+
+    def interruption(self) -> BaseException:
+        """Returns the exception that unwinds the function. It does not derive from `Exception` unless the attempt is lost."""
+        if isinstance(self.ending, LeaseLost):
+            return self.ending
+        return Suspended(self.ending.question if isinstance(self.ending, Suspended) else {"await": {}})
+
+    def record_of(self, call: DurableCall, status: Status | Mark) -> dict[str, Any]:
+        """Returns the journal record for a call. Enclosing steps are recorded first, so that they keep their identity in a
+        replay.
+        """
+        outer = call.outer
+        if outer is not None and outer not in self.opened:
+            self.opened.add(outer)
+            if outer.id not in self.history.entries:
+                self.journal.mark(self.record_of(outer, "open"))
+        return call.to_wire(status)
