@@ -22,6 +22,7 @@ from taskquorum.agent.replay.delivery import Delivery, Event
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.replay.waits import Waits
@@ -97,8 +98,8 @@ def _reopen_every_error(decide: Any, decided: reopening.Reopening, outcome: Any)
 
 
 def _start_after_the_end(register: Any, replay: Replay, calls: Any) -> Any:
-    if not replay.ledger.is_closed:
-        replay.ledger.ending = None
+    if replay.ledger.life is not Life.CLOSED:
+        replay.ledger.ending, replay.ledger.life = None, Life.ACTIVE
     return register(replay, calls)
 
 

@@ -23,7 +23,8 @@ from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.state import AttemptRequests, AttemptState, enforces_budget
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
-from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Work, scope
+from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Stage, Work, scope
+from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
@@ -930,7 +931,7 @@ class Context:
         state, replay = self._state, self._state.ensure_replay()
         call = entries.draw(state, kind, question["name"], key, question.get("prompt"), match)
         call.request = request
-        if running_loop() is replay.loop and replay.ledger.is_loaded and discards_result(caller):
+        if running_loop() is replay.loop and replay.ledger.phase is not Phase.LOADING and discards_result(caller):
             replay.waits.pass_or_suspend(call)
             return None  # type: ignore[return-value]
         return entries.perform_one(state, call)  # type: ignore[no-any-return]
@@ -984,12 +985,12 @@ class Context:
 
     async def _forget_steps(self, checkpoint: bytes) -> None:
         state, replay = self._state, self._state.ensure_replay()
-        if not replay.ledger.is_loaded:
+        if replay.ledger.phase is Phase.LOADING:
             await replay.load()
         replay.warn_about_lossy_errors()
-        if replay.ledger.ending is not None or replay.ledger.is_closed:
+        if replay.ledger.life is not Life.ACTIVE:
             raise replay.ledger.interruption()
-        if state.step is not None or replay.ledger.pending or any(not call.is_over for call in replay.ledger.running):
+        if state.step is not None or replay.ledger.pending or any(call.stage is not Stage.OVER for call in replay.ledger.running):
             raise RuntimeError(
                 "save_checkpoint(forget_steps=True) cannot be used while a step is in progress. Call it outside any step, "
                 "and await all other steps first."

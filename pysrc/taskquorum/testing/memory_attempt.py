@@ -14,6 +14,7 @@ from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import BudgetExhausted, Suspended
 from taskquorum.agent.replay.call import THREAD
 from taskquorum.agent.replay.history import HistoryCache, StepId
+from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Submitted
@@ -125,13 +126,7 @@ class MemoryAttempt:
     def is_resting(self) -> bool:
         """Whether the function is waiting for a sleep, a child task or an answer, but has not been suspended yet."""
         replay = self.state.replay
-        if (
-            replay is None
-            or replay.ledger.ending is not None
-            or replay.ledger.is_closed
-            or replay.journal.is_busy
-            or replay.pace.is_settling
-        ):
+        if replay is None or replay.ledger.life is not Life.ACTIVE or replay.journal.is_busy or replay.pace.is_settling:
             return False
         awaited = [replay.history.entries.get(call.id) for call in replay.ledger.pending if call.id and not call.is_time_limit]
         return any(entry is not None and entry.status in WAITING for entry in awaited)
@@ -159,7 +154,7 @@ class MemoryAttempt:
 
     def refresh(self) -> None:
         """Makes the replay engine read new outcomes and the current time. Thread-safe."""
-        if self.state.replay is not None and self.state.replay.ledger.is_loaded and not self.is_over:
+        if self.state.replay is not None and self.state.replay.ledger.phase is not Phase.LOADING and not self.is_over:
             call_on(self.loop, self.state.replay.journal.refresh)
 
     async def _skip_backoff(self, seconds: float) -> None:

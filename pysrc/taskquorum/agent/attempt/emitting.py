@@ -16,6 +16,7 @@ import orjson
 from taskquorum.agent.attempt.output import REPLAYING
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.engine import Replay
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.json_values import encode_bounded, printable
 from taskquorum.common.lease import Key
@@ -72,7 +73,7 @@ class Emitter:
         if self._starts_over:
             self._starts_over = False
             self._send(state.key, _DISCARD)
-        if state.replay is None or not (state.replay.ledger.is_loaded and state.is_replaying):
+        if state.replay is None or not (state.replay.ledger.phase is not Phase.LOADING and state.is_replaying):
             self._send(state.key, item)
         elif isinstance(item, str):
             self._send(state.key, item, REPLAYING)

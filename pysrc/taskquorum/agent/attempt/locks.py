@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from taskquorum.agent.exceptions import LeaseLost
+from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.client.lock_hold import Hold
 from taskquorum.client.locks import LocalLock, Lock, Run
 from taskquorum.client.transport import Link
@@ -145,7 +146,12 @@ class _AttemptHold(Hold):
         Returns True if an earlier attempt has left such a note, False if this call wrote it, or None if no note is needed.
         """
         state = self._state
-        if not state.strict_replay or state.replay is None or state.replay.ledger.is_caught_up or self.name in self._locks.broken:
+        if (
+            not state.strict_replay
+            or state.replay is None
+            or state.replay.ledger.phase is not Phase.REPLAYING
+            or self.name in self._locks.broken
+        ):
             return None
         in_doubt = state.replay.history.notes.get("locks_in_doubt", [])
         if self.name in in_doubt:
@@ -156,7 +162,7 @@ class _AttemptHold(Hold):
 
     def _clear_doubt(self) -> None:
         replay = self._state.ensure_replay()
-        if replay.ledger.ending is None and not replay.ledger.is_closed:
+        if replay.ledger.life is Life.ACTIVE:
             replay.journal.note(
                 locks_in_doubt=[one for one in replay.history.notes.get("locks_in_doubt", ()) if one != self.name]
             )

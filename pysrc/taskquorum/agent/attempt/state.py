@@ -16,9 +16,11 @@ from taskquorum.agent.attempt.emitting import Emitter
 from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.attempt.release import release_steps
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
+from taskquorum.agent.replay.call import Activity, Stage
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Requests
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runtime.branches import Branches, running_step
 from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.agent.step_inputs.fingerprint import Inputs
@@ -281,7 +283,7 @@ class AttemptState:
 
         The replay has caught up just before the first new journal entry starts or the attempt finishes.
         """
-        if self.replay is None or self.replay.ledger.is_caught_up:
+        if self.replay is None or self.replay.ledger.phase is not Phase.REPLAYING:
             callback()
         else:
             self._on_caught_up.append(callback)
@@ -298,7 +300,7 @@ class AttemptState:
         """Handles the cluster's notice that the task's journal has reached this number. Call it on the agent's event loop."""
         if self.replay is not None:
             self.replay.journal.announced = last_number
-            if self.replay.ledger.is_loaded and last_number > self.replay.history.last_number:
+            if self.replay.ledger.phase is not Phase.LOADING and last_number > self.replay.history.last_number:
                 self.replay.wake()
 
     def restart(self) -> None:
@@ -569,7 +571,9 @@ class AttemptState:
         elif (
             self.replay is not None
             and not self.watches_cancel
-            and any(not one.is_started or not one.work or one.is_held_back for one in self.replay.ledger.pending)
+            and any(
+                one.stage is Stage.NEW or not one.work or one.activity is Activity.HELD_BACK for one in self.replay.ledger.pending
+            )
         ):
             self._has_raised_cancel = True
             self.replay.cancel_waits()

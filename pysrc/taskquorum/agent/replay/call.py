@@ -8,7 +8,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, auto
 from hashlib import blake2b
 from itertools import compress
 from typing import Any, Final, Literal, NamedTuple, cast
@@ -43,6 +43,25 @@ class Default(Enum):
 
     def __repr__(self) -> str:
         return self.name
+
+
+class Stage(Enum):
+    """How far a call has got, as its caller sees it."""
+
+    NEW = auto()
+    STARTED = auto()
+    OVER = auto()
+    """The caller has received an outcome, or has stopped waiting for one."""
+
+
+class Activity(Enum):
+    """What a step is doing. It can go on after the call is over, for example to record a result that has been paid for."""
+
+    NONE = auto()
+    HELD_BACK = auto()
+    """It waits for a quota, a budget or its next retry."""
+    EXECUTING = auto()
+    RECORDING = auto()
 
 
 class Twins(Enum):
@@ -196,13 +215,10 @@ class DurableCall:
     """A counter value that orders the calls, outcomes and cancellations of one attempt."""
     extra_notes: Notes = field(default_factory=Notes)
     follows_error: bool = False
-    is_started: bool = False
+    stage: Stage = Stage.NEW
+    activity: Activity = Activity.NONE
     is_in_doubt: bool = False
     """True if `verify` or a person has to decide whether this effect's function runs."""
-    is_executing: bool = False
-    """True while the user's function is running, as opposed to waiting for a quota or for its record to be written."""
-    is_held_back: bool = False
-    """True while the call is waiting for quota capacity or for its next retry."""
     has_dropped_call: bool = False
     """True if the step's function has discarded a nested call without awaiting it."""
     is_unwinding: bool = False
@@ -212,7 +228,6 @@ class DurableCall:
 
     The step's outcome is then unreliable and must not be recorded.
     """
-    is_over: bool = False
     task: asyncio.Task[None] | None = None
     raised: BaseException | None = None
     """The exception that the step's function raised in this attempt. It is None in a replay, which only has the recorded error.
@@ -243,6 +258,10 @@ class DurableCall:
     @property
     def title(self) -> str:
         return title_of(self.kind, self.name, self.key)
+
+    def start(self) -> None:
+        if self.stage is Stage.NEW:
+            self.stage = Stage.STARTED
 
     def notes(self) -> Notes:
         """Returns the data that is stored with the call's record so that a replay can recognise the call. Empty fields are

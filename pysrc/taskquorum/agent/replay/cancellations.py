@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from taskquorum.agent.exceptions import Suspended
-from taskquorum.agent.replay.call import DurableCall, Outcome, Waiter
+from taskquorum.agent.replay.call import Activity, DurableCall, Outcome, Stage, Waiter
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Stopping
 from taskquorum.agent.replay.input_changes import InputChanges
-from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.runtime.callers import EngineFuture
@@ -45,9 +45,11 @@ class Cancellations:
     def is_ignored(self, waiter: Waiter) -> bool:
         """Returns whether a replay must ignore a cancellation, because the original attempt did not cancel the call."""
         ledger = self._ledger
-        if ledger.ending is not None or ledger.is_closed or self._state.is_interrupted or not waiter.left:
+        if ledger.life is not Life.ACTIVE or self._state.is_interrupted or not waiter.left:
             return False
-        entries = [ledger.history.entries.get(call.id) if call.id else None for call in waiter.calls if not call.is_over]
+        entries = [
+            ledger.history.entries.get(call.id) if call.id else None for call in waiter.calls if call.stage is not Stage.OVER
+        ]
         if not all(entry and entry.has_outcome and entry.cancelled_after is None for entry in entries):
             return False
         call = waiter.calls[0]
@@ -61,14 +63,14 @@ class Cancellations:
     async def cancel(self, waiter: Waiter) -> bool:
         """Stops the waiter's calls and records them as cancelled. Returns False if a step's function caught the cancellation."""
         ledger = self._ledger
-        is_recorded = ledger.ending is None and not ledger.is_closed and not self._state.is_interrupted
-        calls = [call for call in waiter.calls if not call.is_over] or waiter.calls[-1:]
+        is_recorded = ledger.life is Life.ACTIVE and not self._state.is_interrupted
+        calls = [call for call in waiter.calls if call.stage is not Stage.OVER] or waiter.calls[-1:]
         after, timing = ledger.delivered, self._engine.timing(calls[0])
         if is_recorded and (unmatched := [call for call in calls if call.id is None]):
             self._engine.match_loosely(unmatched, lambda entry: True)
         for call in calls:
             if call.task is not None and not call.task.done() and not isinstance(ledger.ending, Suspended):
-                if not call.is_executing:
+                if call.activity is not Activity.EXECUTING:
                     call.task.cancel()
                 elif await self._unwind(call):
                     return False
@@ -76,7 +78,7 @@ class Cancellations:
             if is_recorded and call.task is None and entry is not None and "changed" in entry.notes:
                 self._changes.on_replayed(call, entry.notes, after)
             self._engine.retire(call)
-            if is_recorded and ledger.ending is None and not ledger.is_closed:
+            if is_recorded and ledger.life is Life.ACTIVE:
                 self._mark_cancelled(call, after, timing)
         self._pace.wake()
         return True

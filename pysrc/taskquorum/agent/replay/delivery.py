@@ -14,7 +14,7 @@ from enum import IntEnum
 from itertools import count
 from typing import Final, Protocol
 
-from taskquorum.agent.replay.call import DurableCall, Preview
+from taskquorum.agent.replay.call import DurableCall, Preview, Stage
 from taskquorum.agent.replay.history import Entry, Group
 from taskquorum.agent.replay.host import Stopping
 from taskquorum.agent.replay.ledger import Ledger
@@ -129,11 +129,14 @@ class Delivery:
             if call is None:
                 if (hold_s := self._await_call(entry, now)) is not None:
                     return hold_s
-            elif not call.is_over and event is Event.CANCEL and entry.cancelled_after == order:
+            elif call.stage is not Stage.OVER and event is Event.CANCEL and entry.cancelled_after == order:
                 if (hold_s := self._await_cancel(call, entry, now)) is not None:
                     return hold_s
             elif (
-                not call.is_over and event is Event.OUTCOME and entry.order == order and self._engine.is_deliverable(call, entry)
+                call.stage is not Stage.OVER
+                and event is Event.OUTCOME
+                and entry.order == order
+                and self._engine.is_deliverable(call, entry)
             ):
                 if entry.arrived_cluster_us and self._waits.is_late(entry):
                     waiting = {one for _, kind, _, _, one in self._queue if kind is Event.OUTCOME and one.arrived_cluster_us}

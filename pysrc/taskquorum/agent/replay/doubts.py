@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.call import DurableCall, Stage
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.step_errors import failures
 
@@ -38,7 +38,7 @@ def _has_unknown_outcome(history: History, call: DurableCall) -> bool:
         return False
     if (entry.error or {}).get("code", "").startswith(failures.RAISED):
         return True
-    return (call.is_over and entry.status == "begun") or (entry.cancelled_after is not None and entry.has_outcome)
+    return (call.stage is Stage.OVER and entry.status == "begun") or (entry.cancelled_after is not None and entry.has_outcome)
 
 
 def _stopped_at_first_wait(history: History, effect: Entry) -> bool:

@@ -16,7 +16,18 @@ from operator import attrgetter
 from typing import Any, Final
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, TaskFailed
-from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork, Outcome, Preview, Waiter, ambiguity, title_of
+from taskquorum.agent.replay.call import (
+    THREAD,
+    Activity,
+    DurableCall,
+    ModelWork,
+    Outcome,
+    Preview,
+    Stage,
+    Waiter,
+    ambiguity,
+    title_of,
+)
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery
 from taskquorum.agent.replay.execution import Execution
@@ -24,7 +35,7 @@ from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.host import Host
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
-from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.ledger import Ledger, Life, Phase
 from taskquorum.agent.replay.legacy_answers import LegacyAnswers
 from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
 from taskquorum.agent.replay.pace import Pace
@@ -116,7 +127,8 @@ class Replay:
         history, self.written_by = self.history, self.history.version
         self.state.rest_on(history.reads)
         self.begin()
-        self.ledger.is_loaded, self.ledger.began_at, self.ledger.moved_at = True, self.loop.time(), self.loop.time()
+        self.ledger.on_loaded()
+        self.ledger.began_at = self.ledger.moved_at = self.loop.time()
         if "ordered_after" not in history.notes and any(
             one.is_legacy and not one.has_outcome for one in history.entries.values()
         ):
@@ -125,8 +137,8 @@ class Replay:
     @property
     def is_replaying(self) -> bool:
         """Whether an earlier attempt is known to have got further than the function is now. Thread-safe."""
-        if self.ledger.is_caught_up or not self.ledger.is_loaded:
-            return not self.ledger.is_loaded
+        if self.ledger.phase is not Phase.REPLAYING:
+            return self.ledger.phase is Phase.LOADING
         matcher = self.ledger.matcher
         if any(one.id in matcher.unclaimed and (one.is_legacy or matcher.is_expected(one)) for one in self._last_called):
             return True
@@ -138,13 +150,13 @@ class Replay:
         """Registers calls that the function has started to wait for, and matches them with their records."""
         if self.ledger.dropped_call and sys.exc_info()[0] is None:
             self.refuse("not_awaited", self.ledger.dropped_call)
-        if self.ledger.ending is None and not self.ledger.is_closed:
+        if self.ledger.life is Life.ACTIVE:
             self.warn_about_lossy_errors()
             if (owner := next(filter(self.ledger.matcher.was_given_away, calls), None)) is not None and self.require_equal_inputs(
                 owner
             ):
                 self.state.restart()
-        if self.ledger.ending is not None or self.ledger.is_closed:
+        if self.ledger.life is not Life.ACTIVE:
             calls[0].cut_off_outer_steps()
             raise self.ledger.interruption()
         waiter, self.ledger.moved_at = Waiter(calls, EngineFuture(loop=self.loop)), self.loop.time()
@@ -290,7 +302,7 @@ class Replay:
 
     def _follow(self, call: DurableCall, entry: Entry) -> None:
         """Advances a call according to the current state of its entry."""
-        if call.is_over or self.ledger.ending is not None or entry.cancelled_after is not None:
+        if call.stage is Stage.OVER or self.ledger.ending is not None or entry.cancelled_after is not None:
             return
         if entry.has_outcome or self.waits.is_old_and_over(entry):
             self.waits.discard(call)
@@ -304,15 +316,15 @@ class Replay:
                 self._holds += 1
                 self.loop.call_soon(self.loop.call_soon, self._deliver_unordered, call, entry)
         elif entry.status in ("sleeping", "called", "asked"):
-            call.is_started = True
+            call.start()
             self.waits.add(call)
-        elif not call.is_started and entry.id in self.ledger.matcher.enclosing:
+        elif call.stage is Stage.NEW and entry.id in self.ledger.matcher.enclosing:
             self._start(call)  # Start the step now, because later outcomes may depend on the entries nested in it.
-        elif not call.is_started:
+        elif call.stage is Stage.NEW:
             self._startable[call] = None
 
     def _on_entries(self, entries: Sequence[Entry]) -> None:
-        if not self.ledger.is_loaded:
+        if self.ledger.phase is Phase.LOADING:
             return
         for entry in entries:
             self.waits.observe(entry)
@@ -371,7 +383,7 @@ class Replay:
 
     def _deliver_unordered(self, call: DurableCall, entry: Entry) -> None:
         self._holds -= 1
-        if not call.is_over and self.ledger.ending is None:
+        if call.stage is not Stage.OVER and self.ledger.ending is None:
             self.deliver(call, entry)
         self.wake()
 
@@ -379,7 +391,7 @@ class Replay:
         """Raises an error in the caller without recording it. Used for errors that cannot be stored or must not be replayed."""
         if isinstance(error, LeaseLost):
             self.end(error)
-        elif not call.is_over:
+        elif call.stage is not Stage.OVER:
             self._complete(call, Outcome(call, self.ledger.sequence, 0, exception=error))
             self.wake()
 
@@ -397,7 +409,7 @@ class Replay:
         return waiter.left == 0
 
     def retire(self, call: DurableCall) -> None:
-        call.is_over, call.values, self.ledger.moved_at = True, [], self.loop.time()
+        call.stage, call.values, self.ledger.moved_at = Stage.OVER, [], self.loop.time()
         self.pace.activity += 1
         self.ledger.pending.pop(call, None)
         self._startable.pop(call, None)
@@ -474,7 +486,7 @@ class Replay:
             return None
         if self.delivery.unmatched or self._startable:
             new = sorted((*self.delivery.unmatched, *self._startable), key=_SEQUENCE)
-            for call in () if self.ledger.is_caught_up else new:
+            for call in () if self.ledger.phase is not Phase.REPLAYING else new:
                 self.ledger.matcher.note_superseded(call)
             self.catch_up(new[0])
             for call in new:
@@ -486,13 +498,13 @@ class Replay:
 
     def catch_up(self, first: DurableCall | None = None) -> None:
         """Marks the replay as finished. `first` is the new call that is about to start, if there is one."""
-        if not self.ledger.is_caught_up:
+        if self.ledger.phase is Phase.REPLAYING:
             left = self.ledger.matcher.unreached() if first is not None and self.state.saved_checkpoint is None else []
             if left and all(map(self.ledger.matcher.is_ahead_of_resumption, left)):
                 return
             if left and ((queued := queueing(self.state.branches)).is_shared or left[0].notes.get("branch") in queued.paths):
                 return  # The recorded calls follow when their branches get the semaphore.
-            self.ledger.is_caught_up = True
+            self.ledger.go_live()
             if not self.state.is_interrupted and (first is None or first.branch != THREAD):
                 self.check_reached(first, with_threads=False)
         self.state.note_caught_up()
@@ -533,8 +545,8 @@ class Replay:
                     f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen "
                     "only once, skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
                 )
-        if self.ledger.ending is None and not call.is_over:
-            call.is_started = True
+        if self.ledger.ending is None and call.stage is not Stage.OVER:
+            call.start()
             if call.work is None:
                 self.waits.start(call)
             else:
@@ -543,7 +555,7 @@ class Replay:
     def on_step_ended(self, call: DurableCall) -> None:
         self.ledger.running.pop(call, None)
         self.ledger.moved_at = self.loop.time()
-        if self.ledger.ending is not None or self.ledger.is_closed:
+        if self.ledger.life is not Life.ACTIVE:
             self.interrupt_callers()
         self.wake()
 
@@ -560,7 +572,7 @@ class Replay:
         lost.
         """
         if self.ledger.ending is None:
-            self.ledger.ending = cause
+            self.ledger.stop(cause)
             for branch in self.state.branches.live:
                 branch.interrupt_gather(self.ledger.interruption())
             self.interrupt_callers()
@@ -582,7 +594,11 @@ class Replay:
         the task function would close.
         """
         for call in list(self.ledger.running):
-            if call.task is not None and (call.work and call.work.is_block) == call.is_executing and not call.inner:
+            if (
+                call.task is not None
+                and (call.work and call.work.is_block) == (call.activity is Activity.EXECUTING)
+                and not call.inner
+            ):
                 self.execution.stop_waiting(call)
         waits_for_steps = bool(self.ledger.running) and not isinstance(self.ledger.ending, LeaseLost)
         for call in list(self.ledger.pending):
@@ -595,8 +611,10 @@ class Replay:
 
     def cancel_waits(self) -> None:
         """Raises Cancelled in the pending calls that would otherwise suspend a task that is being cancelled."""
-        for call in [one for one in self.ledger.pending if one.work is None or not one.is_started or one.is_held_back]:
+        for call in [
+            one for one in self.ledger.pending if one.work is None or one.stage is Stage.NEW or one.activity is Activity.HELD_BACK
+        ]:
             if not call.is_time_limit:
                 self.deliver_unrecorded(call, Cancelled(f"task {self.state.key[0]} was cancelled"))
-                if call.is_held_back:
+                if call.activity is Activity.HELD_BACK:
                     self.execution.stop_waiting(call)

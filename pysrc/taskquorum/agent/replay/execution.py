@@ -18,12 +18,23 @@ import orjson
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
 from taskquorum.agent.replay import doubts, effect_threads, values
-from taskquorum.agent.replay.call import CallCounts, DurableCall, ElasticEstimate, ModelWork, Waiter, Work, new_call, scope
+from taskquorum.agent.replay.call import (
+    Activity,
+    CallCounts,
+    DurableCall,
+    ElasticEstimate,
+    ModelWork,
+    Stage,
+    Waiter,
+    Work,
+    new_call,
+    scope,
+)
 from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.host import Executing
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
-from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.reservations import Reservations
 from taskquorum.agent.replay.spans import step_span
@@ -77,7 +88,6 @@ class Execution:
         self._permits: dict[int, asyncio.Semaphore] = {}
         self.reservations = Reservations(ledger.journal, self._state.check_held)
         self._has_reached_all = False
-        self._recording: set[DurableCall] = set()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return spawn(self._ledger.loop, work)
@@ -96,7 +106,7 @@ class Execution:
 
     def stop_waiting(self, call: DurableCall) -> None:
         """Cancels a step that is waiting for quota capacity or for its next retry, because the attempt is stopping."""
-        if call.task is not None and call not in self._recording:
+        if call.task is not None and call.activity is not Activity.RECORDING:
             call.task.cancel()
 
     async def _run(self, call: DurableCall) -> None:
@@ -105,7 +115,7 @@ class Execution:
             await self._run_until_recorded(call, call.work)
         except asyncio.CancelledError:
             # The step itself was not cancelled, but its function awaited something that was. Pass the cancellation to the caller.
-            if call.waiter is not None and not call.is_over and not call.is_unwinding and self._ledger.ending is None:
+            if call.waiter is not None and call.stage is not Stage.OVER and not call.is_unwinding and self._ledger.ending is None:
                 call.waiter.future.cancel()
         except GeneratorExit:
             raise
@@ -170,7 +180,7 @@ class Execution:
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
-                may_repeat = not (work.is_block or call.is_unwinding or ledger.ending or ledger.is_closed)
+                may_repeat = not (work.is_block or call.is_unwinding or ledger.life is not Life.ACTIVE)
                 may_repeat &= is_cleanup or not self._state.is_cancelled or self._state.watches_cancel
                 may_repeat &= work.retry is None or work.retry.is_repeatable is None or work.retry.is_repeatable()
                 if isinstance(work.estimate, ElasticEstimate) and work.estimate.has_grown and (may_repeat or ledger.ending):
@@ -187,7 +197,7 @@ class Execution:
                         continue
                 failed += 1
                 has_tries_left = work.retry is not None and failed < work.retry.attempts and _is_worth_retry(error, work)
-                if has_tries_left and (ledger.ending is not None or ledger.is_closed):
+                if has_tries_left and (ledger.life is not Life.ACTIVE):
                     # Retries remain, so do not record the error. The next attempt runs the step again.
                     return self._abandon(call, work, round_)
                 if has_tries_left and may_repeat and work.retry is not None:
@@ -244,7 +254,7 @@ class Execution:
         while outer is not None:
             depth, outer = depth + bool(outer.work and (outer.work.quota or outer.work.estimate is not None)), outer.outer
         depth = min(depth, len(PERMITS) - 1)
-        call.is_held_back, held_since = True, self._ledger.loop.time()
+        call.activity, held_since = Activity.HELD_BACK, self._ledger.loop.time()
         async with self._permits.setdefault(depth, asyncio.Semaphore(PERMITS[depth])), contextlib.AsyncExitStack() as loan:
             with self._state.emitter.waiting(call, "quota", work.quota) if work.quota else contextlib.nullcontext():
                 await self._take_room(call, work, round_, loan)
@@ -331,7 +341,7 @@ class Execution:
 
     async def _invoke(self, call: DurableCall, work: Work, function: Callable[..., Any]) -> Any:
         bound = functools.partial(function, *work.arguments, **work.keywords)
-        call.is_executing = True
+        call.activity = Activity.EXECUTING
         if call.kind == "effect":
             effect_threads.observe(self._ledger.loop)
         try:
@@ -343,7 +353,7 @@ class Execution:
             error_keys.mask_keys(error)
             raise
         finally:
-            call.is_executing = False
+            call.activity = Activity.NONE
 
     def _abandon(self, call: DurableCall, work: Work, round_: int, pause_ms: int = 0) -> None:
         """Charges the cost of one execution of a step's function without recording an outcome."""
@@ -374,14 +384,14 @@ class Execution:
                 if (has_ended_run and entry.order > last_called_after) or entry.cancelled_after is not None:
                     await ledger.journal.write({**entry.id.to_wire(), "status": "reopen"})
             call.counts = CallCounts()
-        call.is_held_back, held_since = True, ledger.loop.time()
+        call.activity, held_since = Activity.HELD_BACK, ledger.loop.time()
         with self._state.emitter.waiting(call, "retry"):
             await self._state.pause(pause_s)
         self._end_holding_back(call, held_since)
         call.count_in_notes("retries", 1)
 
     def _end_holding_back(self, call: DurableCall, since: float) -> None:
-        call.is_held_back = False
+        call.activity = Activity.NONE
         call.count_in_notes("waited_ms", int((self._ledger.loop.time() - since) * 1000))
 
     def _note_input(self, call: DurableCall, given: recorded_inputs.RecordedInput) -> None:
@@ -416,7 +426,7 @@ class Execution:
         if len(whole) > DETAILS_BYTES_MAX and call.id is not None and journal.older_server is None:
             key = call.extra_notes["error_key"] = blake2b(repr(call.id).encode() + whole, digest_size=16).hexdigest()
             wire = _extra_row(call, "error", key, len(whole))
-            self._recording.add(call)
+            call.activity = Activity.RECORDING
             try:
                 if key not in journal.history.details:
                     await (
@@ -425,7 +435,7 @@ class Execution:
             except (TaskFailed, TaskquorumError):
                 lost.append(CUT)
             finally:
-                self._recording.discard(call)
+                call.activity = Activity.NONE
         call.extra_notes["lost"] = printable(" and ".join(lost[:3]), 150)
 
     def charge_later(self, step: StepId, key: str, cost: Mapping[str, int]) -> None:
@@ -439,14 +449,14 @@ class Execution:
     async def _record(
         self, call: DurableCall, status: Status | Mark, round_: int, more: Mapping[str, Any], result: bytes | None = None
     ) -> None:
-        ledger, call.is_held_back = self._ledger, False
+        ledger = self._ledger
         if call.is_unwinding:
             call.extra_notes["absorbed"] = True
         call.extra_notes["duration_ms"] = max(0, self._engine.wall_ms() - call.extra_notes["start_ms"])
         wire = {**self._ledger.record_of(call, status), **more, "round": round_} | ({"cost": call.cost} if call.cost else {})
         if status == "completed" and self._advances(call):
             wire["advances"] = True
-        self._recording.add(call)
+        call.activity = Activity.RECORDING
         function: object = call.work and call.work.function
         inline_bytes_max = function.inline_bytes_max if isinstance(function, ModelWork) else PAYLOAD_BYTES_MAX
         try:
@@ -460,7 +470,7 @@ class Execution:
         except TaskquorumError as error:
             raise _Unrecorded(for_function(error)) from None
         finally:
-            self._recording.discard(call)
+            call.activity = Activity.NONE
 
     async def record_offloaded(self, wire: Mapping[str, Any], result: bytes | None) -> None:
         """Stores a step's result as a blob, because it is too large for the Raft log or for a proxy."""

@@ -3,14 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+from enum import Enum, auto
 from typing import Any
 
 from taskquorum.agent.exceptions import LeaseLost, Suspended
-from taskquorum.agent.replay.call import DurableCall, Outcome, Positions
+from taskquorum.agent.replay.call import DurableCall, Outcome, Positions, Stage
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.records import Mark, Status
+
+
+class Phase(Enum):
+    """How far a run has got through its journal."""
+
+    LOADING = auto()
+    REPLAYING = auto()
+    LIVE = auto()
+    """The journal was empty, or new work has been started."""
+
+
+class Life(Enum):
+    """Whether a run goes on. It can stop in any phase."""
+
+    ACTIVE = auto()
+    STOPPING = auto()
+    """The engine has decided to end the attempt, and nothing new starts."""
+    CLOSED = auto()
+    """The task function has returned or raised."""
 
 
 class Ledger:
@@ -20,13 +40,11 @@ class Ledger:
         self.loop, self.journal = loop, journal
         self.ending: BaseException | None = None
         """The reason why the attempt is stopping, or None while it continues."""
-        self.is_closed = False
-        """True once the task function has returned or raised."""
+        self.phase, self.life = Phase.LOADING if has_steps else Phase.LIVE, Life.ACTIVE
         self.pending: dict[DurableCall, None] = {}
         self.running: dict[DurableCall, None] = {}
         """The steps and effects that have started and are not recorded yet."""
         self.began_at = self.moved_at = self.loop.time()
-        self.is_loaded = not has_steps
         self.dropped_call = ""
         """The error message for a call that the function has discarded without awaiting it."""
         self.calls: list[DurableCall] = []
@@ -45,14 +63,30 @@ class Ledger:
         The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
         """
         for call in self.calls:
-            if call.is_over and call not in self.running:
+            if call.stage is Stage.OVER and call not in self.running:
                 call.release()
         self.calls = []
         self.outcomes: list[Outcome] = []
         self.delivered = 0
         """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
         self.recorded_until = self.history.last_number
-        self.is_caught_up = not self.history.entries
+        if self.phase is not Phase.LOADING:
+            self.on_loaded()
+
+    def on_loaded(self) -> None:
+        self.phase = Phase.REPLAYING if self.history.entries else Phase.LIVE
+
+    def go_live(self) -> None:
+        if self.phase is Phase.REPLAYING:
+            self.phase = Phase.LIVE
+
+    def stop(self, cause: BaseException) -> None:
+        self.ending = cause
+        if self.life is Life.ACTIVE:
+            self.life = Life.STOPPING
+
+    def close(self) -> None:
+        self.life = Life.CLOSED
 
     @property
     def history(self) -> History:

@@ -44,7 +44,8 @@ class LegacyAnswers:
         if not unused or (len(unused) > 1 and self._may_belong_to_other_steps(call)):
             return False
         self._used.add(unused[0])
-        call.fingerprint, call.is_ordered, call.is_started = None, False, True
+        call.fingerprint, call.is_ordered = None, False
+        call.start()
         call.extra_notes["old_answer"] = unused[0] + 1
         self._engine.create(call)
         result = encode(self._answers()[unused[0]]["value"], "answer")

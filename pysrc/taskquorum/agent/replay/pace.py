@@ -9,7 +9,7 @@ from typing import Final
 
 from taskquorum.agent.replay.call import THREAD
 from taskquorum.agent.replay.host import Running
-from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.runtime.branches import QUIET_TURNS, Blocked, Branch
 from taskquorum.agent.runtime.callers import EngineFuture, call_on, replies
 
@@ -57,7 +57,7 @@ class Pace:
         """Schedules `advance` to be called as soon as the task function is idle."""
         ledger = self._ledger
         self.activity += 1
-        if not self.is_settling and ledger.ending is None and not ledger.is_closed:
+        if not self.is_settling and ledger.life is Life.ACTIVE:
             self.is_settling, self._quiet, self._turns = True, 0, 0
             ledger.loop.call_soon(self._turn, context=self._context)
 
@@ -72,7 +72,7 @@ class Pace:
         if self._timer is not None:
             self._timer.cancel()
         try:
-            pause_s = None if ledger.ending is not None or ledger.is_closed or self._state.is_kept else self._advance()
+            pause_s = None if ledger.life is not Life.ACTIVE or self._state.is_kept else self._advance()
         except Exception as error:  # noqa: BLE001 — a fault here must end the attempt instead of hanging it.
             self._end(error)
             pause_s = None

@@ -11,7 +11,7 @@ import sys
 from typing import Any, Final, Protocol
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome, Waiter
+from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome, Stage, Waiter
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Suspending
@@ -133,7 +133,7 @@ class Waits:
 
     def _on_written(self, call: DurableCall, status: Status | Mark, done: asyncio.Future[None]) -> None:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
-        if (error := done.exception()) is None or call.is_over:
+        if (error := done.exception()) is None or call.stage is Stage.OVER:
             return
         if isinstance(error, Cancelled) and not self._state.is_cancelled:
             # The cluster rejected the write because the task is cancelled, and the cancel command has not arrived yet. Interrupt
@@ -335,11 +335,11 @@ class Waits:
         entry = ledger.history.entries.get(call.id) if call.id else None
         if entry is not None and entry.status == "completed":
             self._engine.deliver(call, entry)
-        if call.is_over and isinstance(waiter.outcomes.get(call), Outcome):
+        if call.stage is Stage.OVER and isinstance(waiter.outcomes.get(call), Outcome):
             return
         if self._state.is_cancelled:
             raise Cancelled(f"task {self._state.key[0]} was cancelled")
-        if not call.is_started:
+        if call.stage is Stage.NEW:
             if call.id is None:
                 self._engine.create(call)
             self.start(call)

@@ -85,7 +85,7 @@ class CheckedReplay(Replay):
         self._startable.pop(call, None)
         self.delivery.discard(call)
         self.held.append(call)
-        call.is_started = True
+        call.start()
         if call.id is not None and call.id in self.ledger.matcher.enclosing:
             inside = [one for one in self.ledger.matcher.unclaimed.values() if call.id in self._around(one)]
             for entry in inside:

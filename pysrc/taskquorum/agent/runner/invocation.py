@@ -21,6 +21,7 @@ from taskquorum.agent.mistakes import add_advice
 from taskquorum.agent.replay import effect_threads, reopening
 from taskquorum.agent.replay.call import scope, title_of
 from taskquorum.agent.replay.engine import UNWINDING_S, Replay
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.branches import Branch, running_step
@@ -69,7 +70,7 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
         except GeneratorExit:
             raise
         except BaseException as error:
-            if state.replay is not None and state.replay.ledger.is_loaded:
+            if state.replay is not None and state.replay.ledger.phase is not Phase.LOADING:
                 await _finish(state, state.replay, error)
             if isinstance(error, asyncio.CancelledError) and state.is_cancelled and not state.lost_reason:
                 raise Cancelled("the task was cancelled") from error
@@ -104,7 +105,7 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
     """Waits for running steps and journal writes. If the SDK stopped the attempt, raises that cause instead of `error`."""
     is_interrupted = bool(state.lost_reason) or isinstance(error, LeaseLost | KeyboardInterrupt)
     is_interrupted |= isinstance(error, asyncio.CancelledError) and bool((task := asyncio.current_task()) and task.cancelling())
-    replay.ledger.is_closed = True
+    replay.ledger.close()
     if error is None and replay.ledger.ending is None:
         await _check_result(state, replay)
     elif _comes_from_missing_await(error) and (mistake := replay.ledger.dropped_call or _any_unawaited_call(state, replay)):
@@ -177,7 +178,7 @@ def _hand_back_if_incompatible(state: AttemptState, replay: Replay, error: BaseE
         return
     is_final = not shown["retryable"] or replay.history.attempts_left == 0
     is_refused = cause is replay.ledger.ending and shown["code"] in ("replay_diverged", "step_changed", "input_changed")
-    if is_refused or (is_final and not replay.ledger.is_caught_up and replay.ledger.matcher.unreached()):
+    if is_refused or (is_final and replay.ledger.phase is Phase.REPLAYING and replay.ledger.matcher.unreached()):
         replay.ledger.ending = _hand_back(state, replay, shown["code"], shown["message"])
 
 
@@ -192,7 +193,7 @@ async def _check_result(state: AttemptState, replay: Replay) -> None:
             state.doubt("not_awaited", f"{mistake}, or call its close() method if it is no longer needed")
         replay.match_loosely(list(replay.delivery.unmatched), lambda entry: True)
         replay.warn_about_lossy_errors()
-        replay.ledger.is_caught_up = True
+        replay.ledger.go_live()
         replay.check_reached(None, with_threads=True)
         if state.cost and replay.history.entries and replay.journal.older_server is None:
             # Record how far the cost has been charged. If the task is later forked or retried from a step, its replay then does

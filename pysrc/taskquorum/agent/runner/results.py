@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any, Final
 
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runner.outcome import Ended
 from taskquorum.client.task import Dag
 from taskquorum.common.json_values import encode_bounded
@@ -44,7 +45,7 @@ def _describe(lost: list[tuple[float, str]]) -> str:
 async def _warn(state: AttemptState, message: str) -> None:
     """Attaches a warning to the task and waits until it is sent. The cluster accepts warnings only while the attempt runs."""
     replay = state.ensure_replay()
-    if not replay.ledger.is_loaded:
+    if replay.ledger.phase is Phase.LOADING:
         with contextlib.suppress(Exception):  # The result is valid even if the warning cannot be stored.
             await replay.journal.load()
     state.warn("result_not_finite", message)

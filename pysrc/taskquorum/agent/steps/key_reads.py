@@ -12,6 +12,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
@@ -75,7 +76,7 @@ async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> 
     """Records the values that the task has read from these keys, which the step `writer` is about to write."""
     replay, reads = state.ensure_replay(), state.key_reads
     unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
-    for wire, value in () if replay.ledger.is_closed or replay.journal.older_server else unsaved:
+    for wire, value in () if replay.ledger.life is Life.CLOSED or replay.journal.older_server else unsaved:
         wire["notes"]["writer"] = writer and writer.to_wire()
         write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.execution.record_offloaded
         await write(wire, value)

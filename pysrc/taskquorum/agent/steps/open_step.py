@@ -9,7 +9,8 @@ from collections.abc import Coroutine, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from taskquorum.agent.replay.call import DurableCall, Outcome, Waiter, scope
+from taskquorum.agent.replay.call import DurableCall, Outcome, Stage, Waiter, scope
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.spans import inside_step
 from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import Caller, EngineFuture
@@ -133,13 +134,13 @@ class OpenStep(Generic[T]):
         replay, call = self._state.ensure_replay(), self._call
         if self._waiter is not None:
             raise RuntimeError(f"{call.title} has already been opened. Call ctx.open_step again to start another step.")
-        if not replay.ledger.is_loaded:
+        if replay.ledger.phase is Phase.LOADING:
             await replay.load()
         call.caller = Caller()
         waiter = self._waiter = replay.register([call])
         await replay.wait(waiter)
-        self.is_recorded = call.is_over
-        if call.is_over:
+        self.is_recorded = call.stage is Stage.OVER
+        if call.stage is Stage.OVER:
             return (await entries.loaded(self._state, waiter))[0]
         waiter.future = EngineFuture()
         self._state.open_blocks[call.owner] = call

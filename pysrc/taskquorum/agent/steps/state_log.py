@@ -13,6 +13,7 @@ from taskquorum.agent.replay import values
 from taskquorum.agent.replay.call import DurableCall, skippable
 from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
+from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.runtime.callers import EngineFuture, ThreadCaller, running_loop
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.steps import entries
@@ -100,7 +101,7 @@ class StateLog:
         done: asyncio.Future[bool] = EngineFuture(loop=self._replay.loop)
         future.add_done_callback(lambda _: _settle(done, True))
         await done
-        if self._replay.ledger.ending is not None or self._replay.ledger.is_closed:
+        if self._replay.ledger.life is not Life.ACTIVE:
             raise self._replay.ledger.interruption()
 
     def _perform(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Any:
@@ -119,7 +120,7 @@ class StateLog:
             async with self._turn:
                 # Save nothing once the attempt is stopping. The framework sees the interruption as an error, and would store that
                 # error in its state.
-                if replay.ledger.ending is None and not replay.ledger.is_closed:
+                if replay.ledger.life is Life.ACTIVE:
                     try:
                         await work()
                     except Exception as error:  # noqa: BLE001 — it ends the attempt.
@@ -174,7 +175,7 @@ def open_log(state: AttemptState, name: str) -> Any:
 
     async def find() -> StateLog:
         replay = state.ensure_replay()
-        if not replay.ledger.is_loaded:
+        if replay.ledger.phase is Phase.LOADING:
             await replay.load()
         if (log := replay.logs.get(name)) is None:
             log = replay.logs[name] = StateLog(state, name)
