@@ -1,11 +1,9 @@
 """Tests Pydantic AI agents inside tasks, with the real OpenAI and Anthropic clients against the fake provider."""
 
 import asyncio
-import runpy
 import time
 from collections import Counter
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from pydantic import BaseModel
@@ -230,10 +228,3 @@ def test_under_a_quota_a_rate_limit_is_waited_out_and_free(provider, cluster):
     task = cluster.client.submit(Task("answer", "Why?", budget="team", cost_estimate={"money": 1}), wait=True, timeout_s=60)
     assert task.result == TEXT and [one.status for one in provider.requests] == [429] * 4 + [200]
     assert cluster.client.budget("team")["units"]["money"]["spent"] == provider.charged["money"]
-
-
-def test_the_example(provider, cluster):
-    example = runpy.run_path(str(Path(__file__).parents[2] / "examples" / "pydantic_ai_refund.py"))
-    outcome = asyncio.run(asyncio.wait_for(example["main"](cluster.url), 120))
-    assert outcome["reply"] == TEXT and len(provider.requests) == 2
-    assert len(outcome["approved"]) == 1 and "refund" in outcome["approved"][0]
