@@ -45,6 +45,10 @@ impl Scenario {
                 due.map_or(Body::ClockAdvance(ClockAdvance {}), Body::Expire)
             }
             // `forget` runs retention with a limit of zero finished tasks.
+            "forget" if words.plain.len() > 1 => Body::Retention(codec::command::Retention {
+                task_ids: vec![self.task(words.at(1)).to_vec()],
+                ..Default::default()
+            }),
             "forget" => {
                 let limits = codec::document::Retention { tasks_max: 0, ..Default::default() };
                 let retention = self
