@@ -6,18 +6,11 @@ import subprocess
 import sys
 
 import pytest
-import typer
 
 from taskquorum_server import config, main
-from taskquorum_server.cli import serve, serve_command
+from taskquorum_server.cli import serve
 
-EVERY_OPTION = [
-    *(word for option in sorted(serve.TEXTS) for word in (option, f"a=b {option}")),
-    *(f"{option}=./a//{option}/" for option in sorted(serve.PATHS)),
-    *(word for option in serve.NUMBERS for word in (option, "012")),
-    *(word for option in sorted(serve.LISTS) for word in (option, "one", f"{option}=two")),
-    *sorted(serve.SWITCHES),
-]
+EVERY_OPTION = [one.flags + ("" if one.kind is bool else "=012") for one in serve.OPTIONS * 2 if one.name != "check"]
 
 
 @pytest.mark.parametrize("arguments", [[], EVERY_OPTION, ["--role", "voter", "--role", "observer", "--cluster", ""]])
@@ -27,26 +20,17 @@ def test_both_parsers_give_the_same_settings(arguments: list[str], monkeypatch: 
     monkeypatch.setattr(os, "environ", dict(os.environ))
     monkeypatch.setattr(config, "load_config", lambda flags, environment, file: given.append((flags, file)))
     monkeypatch.setattr(main, "serve", lambda loaded: 3)
-    assert serve.parse(arguments) is not None
-    for run in (serve.alone, serve_command.alone):
+    for run in (serve.alone, serve.with_typer):
         with pytest.raises(SystemExit) as ended:
             run(arguments)
         assert ended.value.code == 3
     assert given[0] == given[1]
 
 
-def test_every_option_that_starts_a_node_is_parsed_without_typer() -> None:
-    app = typer.Typer(add_completion=False)
-    serve_command.register(app)
-    declared = {option for parameter in typer.main.get_command(app).params for option in parameter.opts}
-    assert declared - {"--check"} == serve.TEXTS | serve.PATHS | serve.NUMBERS | serve.LISTS | serve.SWITCHES
-
-
 @pytest.mark.parametrize(
     "arguments", [["--node"], ["extra"], ["--node-id"], ["--small=1"], ["--snapshot-rate-mib", "fast"], ["--nodeid", "a"]]
 )
 def test_a_usage_error_exits_with_2(arguments: list[str]) -> None:
-    assert serve.parse(arguments) is None
     with pytest.raises(SystemExit) as ended:
         serve.alone(arguments)
     assert ended.value.code == 2
@@ -65,7 +49,7 @@ def test_the_full_parser_does_not_load_the_extension_before_serve_has_set_the_al
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split() == []
 
 
-@pytest.mark.parametrize("run", [serve.alone, serve_command.alone], ids=["own parser", "typer"])
+@pytest.mark.parametrize("run", [serve.alone, serve.with_typer], ids=["own parser", "typer"])
 def test_the_environment_overrides_the_defaults_for_numpy_and_the_allocator(run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gc, "disable", lambda: None)
     monkeypatch.setattr(os, "environ", {"MIMALLOC_ALLOW_THP": "1"})

@@ -13,40 +13,82 @@ from typing import Any, Final, cast
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import Isolation
 from taskquorum.agent.worker.environment import apply_environment, parse_pairs
+from taskquorum.cli.option_table import Option
 from taskquorum.cli.plain_output import print_json
 from taskquorum.common import logs
 from taskquorum.common.urls import DEFAULT_SERVER, default_servers
 
-HELP: Final = {
-    "targets": "One or more task functions, or a single Agent object, such as worker:agent.",
-    "capability": "A capability of the agent, as NAME=LEVEL with a level from 0 to 1. Can be repeated.",
-    "slots": "Number of tasks to run at the same time.",
-    "label": "A label of the agent, as KEY=VALUE. Can be repeated.",
-    "resource": "A resource of the agent, as NAME=AMOUNT. Can be repeated.",
-    "task_type": "The task type that a single function handles. Default: the function's name.",
-    "agent_id": "The agent's id. Default: the host name, the process id and a random suffix.",
-    "node_id": "The node on the agent's machine. Default: the server if there is only one, and otherwise no node.",
-    "isolation": "thread, or process to run each task in a separate process.",
-    "task_logs": "Copy `logging` records of this level and above, such as INFO, to the log of the task that wrote them.",
-    "typed": "Convert and validate data and results according to the functions' type annotations.",
-    "publish": "Publish the task types with their docstrings and input schemas, so that MCP clients list them as tools.",
-    "tasks": "Exit after running this many tasks.",
-    "idle": "Exit after having no task to run for this many seconds.",
-    "strict_replay": "Fail a task whose replay may be wrong, instead of warning. Same as TASKQUORUM_STRICT_REPLAY=1.",
-    "record_inputs": "Record the arguments of steps and model calls, so that the dashboard can show them.",
-    "fail_on_warnings": "Fail a task at any replay warning. Same as TASKQUORUM_FAIL_ON_WARNINGS=1.",
-    "check_replay": "Replay each finished run once and warn about differences. Same as TASKQUORUM_CHECK_REPLAY=1.",
-    "grace": "Seconds that running tasks have to finish after SIGTERM. The default is the agent's drain_grace_s, normally 30.",
-    "verbose": "Log more details to standard error.",
-    "log_format": "Log format: text, or json for one object per line.",
-    "server": "Address of a node, or several separated by commas.",
-    "json": "Print the agent's task counts as JSON when it exits.",
-}
+SHARED: Final = (
+    Option("--capability", list[str], "A capability of the agent, as NAME=LEVEL with a level from 0 to 1. Can be repeated."),
+    Option("--slots", int, "Number of tasks to run at the same time.", minimum=1),
+    Option("--label", list[str], "A label of the agent, as KEY=VALUE. Can be repeated."),
+    Option("--resource", list[str], "A resource of the agent, as NAME=AMOUNT. Can be repeated."),
+    Option("--id", str, "The agent's id. Default: the host name, the process id and a random suffix.", field="agent_id"),
+    Option("--node-id", str, "The node on the agent's machine. Default: the server if there is only one, and otherwise no node."),
+    Option("--tasks", int, "Exit after running this many tasks.", minimum=1),
+    Option("--idle", float, "Exit after having no task to run for this many seconds.", metavar="SECONDS"),
+    Option(
+        "--grace",
+        float,
+        "Seconds that running tasks have to finish after SIGTERM. The default is the agent's drain_grace_s, normally 30.",
+        minimum=0,
+    ),
+    Option("--verbose -v", bool, "Log more details to standard error.", False),
+    Option("--log-format", str, "Log format: text, or json for one object per line.", "text", variable="TASKQUORUM_LOG_FORMAT"),
+    Option(
+        "--server",
+        str,
+        "Address of a node, or several separated by commas.",
+        DEFAULT_SERVER,
+        metavar="URL",
+        variable="TASKQUORUM_SERVER",
+    ),
+    Option("--json", bool, "Print the output as JSON.", False),
+)
+OPTIONS: Final = (
+    Option(
+        "targets",
+        list[str],
+        "One or more task functions, or a single Agent object, such as worker:agent.",
+        ...,
+        metavar="MODULE:FUNCTION",
+    ),
+    Option("--task-type", str, "The task type that a single function handles. Default: the function's name."),
+    Option("--isolation", str, "thread, or process to run each task in a separate process."),
+    Option(
+        "--task-logs",
+        str,
+        "Copy `logging` records of this level and above, such as INFO, to the log of the task that wrote them.",
+        metavar="LEVEL",
+    ),
+    Option("--typed", bool, "Convert and validate data and results according to the functions' type annotations.", False),
+    Option(
+        "--publish",
+        bool,
+        "Publish the task types with their docstrings and input schemas, so that MCP clients list them as tools.",
+        False,
+    ),
+    Option(
+        "--strict-replay",
+        bool,
+        "Fail a task whose replay may be wrong, instead of warning. Same as TASKQUORUM_STRICT_REPLAY=1.",
+        False,
+    ),
+    Option("--record-inputs", bool, "Record the arguments of steps and model calls, so that the dashboard can show them.", False),
+    Option("--fail-on-warnings", bool, "Fail a task at any replay warning. Same as TASKQUORUM_FAIL_ON_WARNINGS=1.", False),
+    Option(
+        "--check-replay",
+        bool,
+        "Replay each finished run once and warn about differences. Same as TASKQUORUM_CHECK_REPLAY=1.",
+        False,
+    ),
+    *SHARED,
+)
 
 
 @dataclass(frozen=True, kw_only=True)
 class SharedOptions:
-    """The options of both `agent` and `exec`, which `HELP` describes. An option that is None keeps the agent's own value."""
+    """The options of both `agent` and `exec`, which `OPTIONS` describes. An option that is None keeps the agent's own value."""
 
     capability: list[str] | None
     slots: int | None

@@ -13,6 +13,7 @@ from taskquorum.agent.agent import Agent
 from taskquorum.cli import agent_runner
 from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, set_up_logs
 from taskquorum.cli.exec_check import check_program
+from taskquorum.cli.option_table import Option
 from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS, STOP_LABEL, STOP_MS
 from taskquorum.common.urls import SERVER_VARIABLE
@@ -23,21 +24,35 @@ KILL_MARGIN_S: Final = 5.0
 NO_RETRY_CODE: Final = 65
 """The exit code EX_DATAERR of sysexits.h, which means that the input was incorrect."""
 SCHEMA_BYTES_MAX: Final = 1 << 20
-HELP: Final = {
-    **agent_runner.HELP,
-    "command": "The program to run for each task, and its arguments. Put -- before it.",
-    "task_type": "The task type that the program handles.",
-    "kill_after": "Seconds between SIGTERM and SIGKILL when a program has to stop.",
-    "no_retry_code": f"An exit code that fails the task without a retry. Can be repeated. Default: {NO_RETRY_CODE}.",
-    "publish": "Publish the task type, so that MCP clients list it as a tool.",
-    "description": "Publish the task type with this description.",
-    "schema": "Publish the task type with the JSON Schema in this file, which describes the task's data.",
-}
+OPTIONS: Final = (
+    Option(
+        "command", list[str], "The program to run for each task, and its arguments. Put -- before it.", ..., metavar="PROGRAM"
+    ),
+    Option("--task-type", str, "The task type that the program handles.", ...),
+    Option(
+        "--kill-after", float, "Seconds between SIGTERM and SIGKILL when a program has to stop.", KILL_AFTER_S, metavar="SECONDS"
+    ),
+    Option(
+        "--no-retry-code",
+        list[int],
+        f"An exit code that fails the task without a retry. Can be repeated. Default: {NO_RETRY_CODE}.",
+        metavar="CODE",
+    ),
+    Option("--publish", bool, "Publish the task type, so that MCP clients list it as a tool.", False),
+    Option("--description", str, "Publish the task type with this description."),
+    Option(
+        "--schema",
+        str,
+        "Publish the task type with the JSON Schema in this file, which describes the task's data.",
+        metavar="FILE",
+    ),
+    *agent_runner.SHARED,
+)
 
 
 @dataclass(frozen=True, kw_only=True)
 class ExecOptions(SharedOptions):
-    """The parsed options, which `HELP` describes."""
+    """The parsed options, which `OPTIONS` describes."""
 
     command: list[str]
     task_type: str

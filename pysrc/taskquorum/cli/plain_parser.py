@@ -1,22 +1,20 @@
-"""Parses `agent` and `exec` with argparse, because typer and rich would double the client's size and an agent's start time.
-
-`tests/packaging/test_client.py` checks that these options match those of the full command line.
-"""
+"""Parses `agent` and `exec` with argparse, because typer and rich would double the client's size and an agent's start time."""
 
 from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import Any, Final
 
-from taskquorum.cli import exec_runner
-from taskquorum.cli.agent_runner import HELP, AgentOptions, run_agent
+from taskquorum.cli import agent_runner, exec_runner
+from taskquorum.cli.agent_runner import AgentOptions, run_agent
 from taskquorum.cli.exec_runner import ExecOptions, run_exec
+from taskquorum.cli.option_table import Option, add_options
 from taskquorum.common.release import release
 from taskquorum.common.urls import default_servers
 
-SERVER_HELP: Final = HELP["server"]
+SERVER_HELP: Final = next(one.help for one in agent_runner.SHARED if one.name == "server")
 TOKEN_HELP: Final = "API token. Prefer setting TASKQUORUM_TOKEN, because other users can see a process's arguments."
 CA_HELP: Final = "CA certificate (PEM) used to verify the servers. Default: TASKQUORUM_CA."
 COMMANDS: Final = ("agent", "exec")
@@ -55,24 +53,13 @@ def _export(**variables: str | None) -> None:
 
 def parse_agent(arguments: list[str]) -> AgentOptions:
     """Parses the options of `agent`. Exits with 2 if they are invalid."""
-    parser = _Parser("agent", run_agent.__doc__, HELP)
-    parser.option("targets", metavar="MODULE:FUNCTION", nargs="+")
-    for flag in ("--task-type", "--isolation", "--task-logs"):
-        parser.option(flag)
-    for flag in ("--typed", "--strict-replay", "--record-inputs", "--fail-on-warnings", "--check-replay"):
-        parser.option(flag, action="store_true")
+    parser = _Parser("agent", run_agent.__doc__, agent_runner.OPTIONS, "+")
     return AgentOptions(**parser.checked(parser.parse_intermixed_args(arguments)))
 
 
 def parse_exec(arguments: list[str]) -> ExecOptions:
     """Parses the options of `exec`. Everything from the program's name on belongs to the program. Exits with 2 if invalid."""
-    parser = _Parser("exec", run_exec.__doc__, exec_runner.HELP)
-    parser.option("--task-type", required=True)
-    parser.option("--kill-after", type=float, default=exec_runner.KILL_AFTER_S)
-    parser.option("--no-retry-code", type=int, action="append")
-    for flag in ("--description", "--schema"):
-        parser.option(flag)
-    parser.option("command", metavar="PROGRAM", nargs=argparse.REMAINDER)
+    parser = _Parser("exec", run_exec.__doc__, exec_runner.OPTIONS, argparse.REMAINDER)
     given = parser.parse_args(arguments)
     if given.command[:1] == ["--"]:
         del given.command[0]
@@ -82,37 +69,18 @@ def parse_exec(arguments: list[str]) -> ExecOptions:
 
 
 class _Parser(argparse.ArgumentParser):
-    """A parser that has the options of `SharedOptions`."""
-
-    def __init__(self, command: str, description: str | None, texts: Mapping[str, str]) -> None:
+    def __init__(self, command: str, description: str | None, options: Sequence[Option], nargs: str) -> None:
         super().__init__(prog=f"taskquorum {command}", description=description, allow_abbrev=False)
-        self._texts = texts
-        for flag in ("--capability", "--label", "--resource"):
-            self.option(flag, action="append")
-        self.option("--id", dest="agent_id")
-        self.option("--node-id")
-        for flag in ("--slots", "--tasks"):
-            self.option(flag, type=int)
-        for flag in ("--idle", "--grace"):
-            self.option(flag, type=float)
-        for flag in ("--publish", "--json"):
-            self.option(flag, action="store_true")
-        self.option("--verbose", "-v", action="store_true")
-        self.option("--log-format", default=os.environ.get("TASKQUORUM_LOG_FORMAT") or "text")
-        self.option("--server", default=default_servers())
+        self._options = options
+        add_options(self, options, nargs)
+        self.set_defaults(server=default_servers())
         _add_credentials(self)
-
-    def option(self, *flags: str, **more: Any) -> None:
-        action = self.add_argument(*flags, **more)
-        action.help = self._texts[action.dest]
 
     def checked(self, parsed: argparse.Namespace) -> dict[str, Any]:
         """Checks the ranges of the options and returns them, except for the credentials, which go into the environment."""
         given = vars(parsed)
         _export(TASKQUORUM_TOKEN=given.pop("token"), TASKQUORUM_CA=given.pop("ca"))
-        for name in ("slots", "tasks"):
-            if given[name] is not None and given[name] < 1:
-                self.error(f"--{name} must be at least 1, got {given[name]}")
-        if given["grace"] is not None and given["grace"] < 0:
-            self.error(f"--grace must not be negative, got {given['grace']:g}")
+        for one in self._options:
+            if one.minimum is not None and (value := given[one.name]) is not None and value < one.minimum:
+                self.error(f"{one.flags} must be at least {one.minimum}, got {value:g}")
         return given

@@ -10,9 +10,9 @@ if TYPE_CHECKING:
 
 def register(app: typer.Typer) -> None:
     """Adds the server's commands to the application."""
-    from taskquorum_server.cli import backup, certificates, dev, inspect, mirror, serve_command
+    from taskquorum_server.cli import backup, certificates, dev, inspect, mirror, serve
 
-    serve_command.register(app)
+    serve.register(app)
     dev.register(app)
     inspect.register(app)
     backup.register(app)

@@ -1,64 +1,98 @@
 """Starts the process of `taskquorum serve` with as few imports as possible.
 
-typer and pydantic would stay in a node's memory, and importing them takes about a third of its start time. Ordinary command lines
-are therefore parsed here. All others go to typer (see `serve_command`), which prints the help and the usage errors.
+typer would stay in a node's memory and slow its start, so it gets only the command lines that argparse rejects. Flags override
+environment variables, which override the configuration file. `config.py` defines and validates the settings.
 """
 
+import argparse
 import os
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NoReturn
 
+from taskquorum.cli.option_table import Option, add_options, for_typer
 from taskquorum_server.cli.node_process import prepare_process
 
-TEXTS: Final = frozenset({
-    "--node-id", "--role", "--http", "--raft", "--cluster", "--log-format", "--alert-webhook", "--alert-secret",
-    "--otlp-endpoint", "--blob-bucket",
-})  # fmt: skip
-PATHS: Final = frozenset({"--data-dir", "--config", "--admin-token-file", "--jwt-key", "--tls-cert", "--tls-key", "--tls-ca"})
-NUMBERS: Final = frozenset({"--snapshot-rate-mib"})
-LISTS: Final = frozenset({"--jwt-issuer", "--allowed-hosts"})
-SWITCHES: Final = frozenset({"--insecure", "--small", "--allow-skip-time", "--json"})
+OPTIONS: Final = (
+    Option("--node-id", str, "This node's name in the cluster."),
+    Option("--data-dir", Path, "The directory for the node's log and state."),
+    Option("--role", str, "The node's role: voter, or observer to follow the cluster without voting."),
+    Option("--http", str, "HOST:PORT on which to serve the HTTP API."),
+    Option("--raft", str, "HOST:PORT on which to listen for the other nodes."),
+    Option("--cluster", str, "All nodes of the cluster as NODE=HOST:PORT, separated by commas. Used at the first start."),
+    Option("--snapshot-rate-mib", int, "Rate limit for sending snapshots, in MiB per second. Default: 32."),
+    Option("--log-format", str, "Log format: text, or json for one object per line."),
+    Option("--alert-webhook", str, "URL that receives alerts when they start and stop firing."),
+    Option("--alert-secret", str, "Key for signing the alert webhook's requests. Prefer setting it in the environment."),
+    Option("--otlp-endpoint", str, "URL of an OTLP/HTTP endpoint to send traces to."),
+    Option("--blob-bucket", str, "Store blobs in s3://BUCKET/PREFIX. Default: on the nodes' disks."),
+    Option("--config", Path, "A TOML file with settings, named like these options."),
+    Option("--insecure", bool, "Allow listening on a non-loopback address without access control."),
+    Option("--admin-token-file", Path, "A file with the first administrator's token. Enables access control."),
+    Option("--jwt-key", Path, "Public key (PEM) for verifying JWTs, which are then accepted as tokens."),
+    Option("--jwt-issuer", list[str], "Accept only JWTs with this issuer (iss). Can be repeated."),
+    Option("--allowed-hosts", list[str], "Additional host names and origins that browsers may use. An origin enables CORS."),
+    Option("--tls-cert", Path, "Certificate (PEM) for HTTPS."),
+    Option("--tls-key", Path, "Private key (PEM) of the HTTPS certificate."),
+    Option("--tls-ca", Path, "Certificate (PEM) of the cluster's CA, with which nodes authenticate each other."),
+    Option("--small", bool, "Compile missing scheduler kernels only when the workload needs them."),
+    Option("--allow-skip-time", bool, "Allow an administrator to move the cluster's clock forward. For tests only."),
+    Option("--json", bool, "Print the ready line as JSON.", False),
+    Option(
+        "--check", bool, "Validate the settings and files, and print the effective settings without starting the node.", False
+    ),
+)
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise ValueError(message)
 
 
 def alone(arguments: list[str]) -> None:
     """Runs `taskquorum serve` without loading the other commands, and exits."""
-    flags = parse(arguments)
-    if flags is None:
-        from taskquorum_server.cli import serve_command
+    add_options(parser := _Parser(add_help=False, allow_abbrev=False), OPTIONS)
+    try:
+        given = vars(parser.parse_args(arguments))
+    except ValueError:
+        with_typer(arguments)
+    else:
+        serve(**given)
 
-        serve_command.alone(arguments)
-        return
+
+def with_typer(arguments: list[str]) -> None:
+    import typer
+
+    register(app := typer.Typer(add_completion=False, pretty_exceptions_enable=False))
+    app(arguments, prog_name="taskquorum serve")
+
+
+def register(app: Any) -> None:
+    """Adds the command to a typer application."""
+    app.command()(for_typer(OPTIONS)(serve))
+
+
+def serve(**given: Any) -> None:
+    """Run one node of a cluster.
+
+    The node prints one line when it is ready. On SIGTERM, it transfers leadership, flushes its data and exits with 0.
+    """
     prepare_process()
+    from taskquorum_server import main
     from taskquorum_server.config import load_config
-    from taskquorum_server.main import serve
 
-    file = flags.pop("config", None)
-    sys.exit(serve(load_config(flags, os.environ, None if file is None else Path(file))))
+    file, only_checks = given.pop("config"), given.pop("check")
+    flags = {
+        name: ",".join(one) if isinstance(one, list) else str(one)
+        for name, one in given.items()
+        if one not in (None, []) and one is not False
+    }
+    loaded = load_config(flags, os.environ, file)
+    if not only_checks:
+        sys.exit(main.serve(loaded))
+    from taskquorum.cli.output import print_fields, say
+    from taskquorum_server.startup import check, effective_settings
 
-
-def parse(arguments: list[str]) -> dict[str, str] | None:
-    """Returns the given settings by name, or None if typer has to handle the command line."""
-    flags: dict[str, str] = {}
-    remaining = iter(arguments)
-    for argument in remaining:
-        option, has_value, value = argument.partition("=")
-        name = option.removeprefix("--").replace("-", "_")
-        if argument in SWITCHES:
-            flags[name] = str(True)
-            continue
-        if not has_value:
-            value = next(remaining, "-")
-            if value.startswith("-"):
-                return None
-        if option in TEXTS:
-            flags[name] = value
-        elif option in PATHS:
-            flags[name] = str(Path(value))
-        elif option in NUMBERS and value.isdecimal():
-            flags[name] = str(int(value))
-        elif option in LISTS:
-            flags[name] = f"{flags[name]},{value}" if name in flags else value
-        else:
-            return None
-    return flags
+    for warning in check(loaded, os.environ):
+        say(f"warning: {warning}")
+    print_fields(effective_settings(loaded))
