@@ -10,7 +10,9 @@ import urllib.request
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-from bench.sdk.client import CHAIN, FAN, GRAPH_RUNS, SLOTS, Figures, Queue, main, median_ms
+import uvloop
+
+from bench.sdk.client import CHAIN, FAN, GRAPH_RUNS, SLOTS, Figures, Queue, main, median_ms, tune_collector
 from taskquorum import Agent, AsyncClient, Context, Dag, Task
 
 COMPLETED: Final = 'tasks{status="completed"}'
@@ -97,6 +99,9 @@ async def empty(ctx: Context, data: Any) -> int:
 def work(servers: str) -> None:
     agent = Agent(servers, slots=SLOTS, drain_grace_s=5.0)
     agent.add("empty", empty)
+    # The agent gets the same event loop and the same collector settings as the other systems' workers.
+    asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+    tune_collector()
     agent.run()
 
 
