@@ -10,7 +10,7 @@
         agent.run()
 
 An agent only needs HTTP access to one server of the cluster, and switches to the next server if that one fails. This file holds
-the public interface (see docs/guides/agents.md). The runtime is `AgentLoop` in loop.py.
+the public interface (see docs/guides/agents.md). The runtime is `AgentLoop` in worker/loop.py.
 """
 
 from __future__ import annotations

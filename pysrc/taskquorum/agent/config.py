@@ -80,7 +80,7 @@ class AgentConfig:
     record_inputs_by_type: dict[str, bool] = field(default_factory=dict)
     """The `record_inputs` setting of each task type that overrides the default."""
     has_read_environment: bool = field(default=False, repr=False, compare=False)
-    """Whether the `TASKQUORUM_AGENT_*` variables have been applied (see environment.py)."""
+    """Whether the `TASKQUORUM_AGENT_*` variables have been applied (see worker/environment.py)."""
     fail_on_warnings: bool = False
     """Whether every replay warning fails the task. This includes strict replay."""
     fail_on_warnings_by_type: dict[str, bool] = field(default_factory=dict)

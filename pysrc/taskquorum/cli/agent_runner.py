@@ -43,7 +43,7 @@ SHARED: Final = (
         metavar="URL",
         variable="TASKQUORUM_SERVER",
     ),
-    Option("--json", bool, "Print the output as JSON.", False),
+    Option("--json", bool, "Print the agent's task counts as JSON when it exits.", False),
 )
 OPTIONS: Final = (
     Option(

@@ -82,5 +82,5 @@ class _Parser(argparse.ArgumentParser):
         _export(TASKQUORUM_TOKEN=given.pop("token"), TASKQUORUM_CA=given.pop("ca"))
         for one in self._options:
             if one.minimum is not None and (value := given[one.name]) is not None and value < one.minimum:
-                self.error(f"{one.flags} must be at least {one.minimum}, got {value:g}")
+                self.error(f"{one.flags} must be at least {one.minimum}, got {value}")
         return given

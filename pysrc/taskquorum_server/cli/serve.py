@@ -55,6 +55,8 @@ def alone(arguments: list[str]) -> None:
     try:
         given = vars(parser.parse_args(arguments))
     except ValueError:
+        given = None
+    if given is None:
         with_typer(arguments)
     else:
         serve(**given)

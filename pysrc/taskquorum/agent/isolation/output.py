@@ -1,4 +1,4 @@
-"""Forwards `ctx.emit` output from an isolated child process to the agent, which sends it to the cluster (output.py).
+"""Forwards `ctx.emit` output from an isolated child process to the agent, which sends it to the cluster (attempt/output.py).
 
 While the agent is not reading, the child keeps the newest `OUTPUT_BYTES_MAX` bytes and counts the bytes that it drops.
 """

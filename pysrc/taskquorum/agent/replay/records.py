@@ -10,25 +10,28 @@ EntryKind: TypeAlias = Kind | Literal["legacy"]
 """`legacy` is never stored. It stands for an entry from before machine version 7, which has no kind (see legacy.py)."""
 
 Status: TypeAlias = Literal["open", "begun", "sleeping", "called", "asked", "completed", "failed"]
-"""An effect is `begun` before it runs. Waits are `sleeping`, `called` or `asked`. The last two statuses are outcomes."""
+"""An effect is `begun` before it runs. Waits are `sleeping`, `called` or `asked`. `completed` and `failed` are outcomes."""
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 
 
 class Notes(TypedDict, total=False):
-    """The SDK's data in one entry. An empty, false or zero value is not stored, so a flag is tested with `in`."""
+    """The SDK's data in one entry, of at most 2 KiB.
+
+    `DurableCall.notes` collects a call's notes and leaves out empty, false and zero values, so a flag is tested with `in`.
+    """
 
     # The call's inputs (step_inputs/).
     fingerprint: str | None
     stable: list[str] | None  # The fingerprint without fields at their defaults, and marks for those fields.
     shape: str | None  # The fingerprint without UUIDs and timestamps.
-    inputs: Mapping[str, str]  # A short digest of each argument and captured value.
+    inputs: Mapping[str, str]  # A short digest of each argument and captured value, and of the branch's arguments.
     traits: dict[str, str]
     gist: str  # For a model call, the fingerprint without the system prompt and settings.
     version: str  # For a model call, a digest of the agent's version.
     data_version: int  # Counts the retries that have changed the task's data.
 
-    # The call's place in the function. `DurableCall` has fields of the same names.
+    # The call's place in the function. `DurableCall` describes those without a comment.
     branch: str
     inline: bool  # `asyncio.wait_for` did not count as a branch.
     position: int
@@ -39,7 +42,7 @@ class Notes(TypedDict, total=False):
     saved: bool  # The run had saved a checkpoint before the call.
     resumed: bool  # The run had read an earlier attempt's checkpoint.
     in_loop: bool  # The call is in a loop that saves checkpoints.
-    in_outer_loop: bool  # The call is in a loop around that loop.
+    in_outer_loop: bool  # The effect or child comes before such a loop, inside another loop.
 
     # What a replay may expect of the call.
     at_ms: int  # The time from the start of the run to the call or its cancellation.
@@ -54,8 +57,10 @@ class Notes(TypedDict, total=False):
     absorbed: bool  # The step's function caught a cancellation.
     replaced: bool  # A retry or fork has supplied the result.
     changed: dict[str, str]  # The earlier digests of the inputs that changed during the step.
-    changed_to: list[Any]  # The position of the last outcome at the step's end, followed by the new digests.
-    patch: list[Any]  # The key of the extra row with the changes to watched values, and that position.
+    changed_to: list[
+        Any
+    ]  # The order of the last outcome at the step's end (-1 if it was cancelled), followed by the new digests.
+    patch: list[Any]  # The key of the extra row with the changes to watched values, and that order.
     error_key: str  # The key of the extra row with a large error.
     stream_key: str  # The key of the extra row with an unfinished stream.
     lost: str  # The parts of an error that could not be stored.
@@ -71,7 +76,7 @@ class Notes(TypedDict, total=False):
     bytes: int
     revision: int
     until: int  # The last of the consecutive reads that share this row.
-    writer: dict[str, Any] | None  # The step that has overwritten the key.
+    writer: dict[str, Any] | None  # The step that was about to write the key.
     reread: dict[str, int]
 
     # For people. docs/reference/replay.md describes them, and a replay ignores them.
@@ -84,18 +89,18 @@ class Notes(TypedDict, total=False):
     output_tokens: int
     input: Any
     input_cut: bool
-    input_key: str
+    input_key: str  # The key of the extra row with a large input.
 
 
 class TaskNotes(TypedDict, total=False):
-    """The SDK's data about the task as a whole, which one attempt leaves for the next."""
+    """The SDK's data about the task as a whole, of at most 8 KiB, which one attempt leaves for the next."""
 
     exact: list[list[str]]  # The names and keys of calls that must not be matched by position.
     equal_inputs: list[str]  # The names of calls that may take only records with equal digests.
-    ordered_after: int  # The position from which legacy entries are delivered in journal order.
+    ordered_after: int  # The order after which legacy entries are delivered in journal order.
     forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
-    stale: dict[str, Any]  # The positions whose calls followed an error that has been reopened.
-    cost_counted_until: int  # The position up to which `ctx.add_cost` has been charged.
+    stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
+    cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.
     shown_question: Sequence[int]  # The number of a question in an asyncio timeout, and the end of its suspension.
     running_effects: list[str]  # The effects whose threads have outlasted an attempt.
     locks_in_doubt: list[str]

@@ -60,7 +60,7 @@ class TaskType:
 
 
 RunIsolated = Callable[[Attempt], Coroutine[Any, Any, Ended]]
-"""A function that runs an attempt in a child process (see parent.py)."""
+"""A function that runs an attempt in a child process (see isolation/parent.py)."""
 
 
 class Executor:

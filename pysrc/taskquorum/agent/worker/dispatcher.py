@@ -1,6 +1,6 @@
 """Follows each attempt of an agent from its assignment to its outcome.
 
-executor.py calls the task functions, and outbox.py holds the outcomes until reporter.py has sent them.
+runner/executor.py calls the task functions, and outbox.py holds the outcomes until reporter.py has sent them.
 
 A server may assign one more task than the agent has slots. That task waits in `_prefetched` and starts as soon as one of the
 preceding attempts finishes on this agent.

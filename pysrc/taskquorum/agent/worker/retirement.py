@@ -1,4 +1,4 @@
-"""Decides when an agent leaves by itself, because it has run `max_tasks` tasks or has been idle for `max_idle_s`."""
+"""Tracks an agent's limits `max_tasks` and `max_idle_s`. departure.py leaves the cluster in a different way for each."""
 
 from __future__ import annotations
 
