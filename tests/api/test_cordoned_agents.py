@@ -5,7 +5,7 @@ import json
 import pytest
 
 from taskquorum.agent.config import AgentConfig
-from taskquorum.agent.registration import Registration
+from taskquorum.agent.worker.registration import Registration
 from taskquorum.client.transport import Link
 
 from .fake import Api

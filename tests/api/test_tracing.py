@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from taskquorum.agent.context import Context
-from taskquorum.agent.tracing import delivering, running
+from taskquorum.agent.runner.tracing import delivering, running
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.lease import Lease
 from taskquorum_server.http.tracing import provider

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from taskquorum import Task
-from taskquorum.agent import kept_functions
-from taskquorum.agent.steps import waits
+from taskquorum.agent.replay import waits
+from taskquorum.agent.runner import kept_functions
 from tests.support.process import Process
 from tests.support.replaying import HOUR, result_of
 from tests.support.waiting import until

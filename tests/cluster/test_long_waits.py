@@ -10,7 +10,7 @@ from contextlib import aclosing, asynccontextmanager
 import pytest
 
 from taskquorum import AsyncClient, ConflictError
-from taskquorum.agent.steps import effect_threads
+from taskquorum.agent.replay import effect_threads
 from tests.support.fleet import fleet_of, sibling
 
 pytestmark = pytest.mark.cluster

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, AsyncClient, Context, ServerUnreachableError, Task
-from taskquorum.agent import loop
+from taskquorum.agent.worker import loop
 from taskquorum.client import transport
 from tests.support.cluster import Cluster
 from tests.support.http_proxy import Fault, HttpProxy

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from taskquorum import StepFailed
-from taskquorum.agent import kept_functions
-from taskquorum.agent.steps.waits import KEEP_FROM_ENTRIES
+from taskquorum.agent.replay.waits import KEEP_FROM_ENTRIES
+from taskquorum.agent.runner import kept_functions
 from tests.support.replaying import HOUR, assert_failed, in_both_modes, result_of
 from tests.support.waiting import until
 

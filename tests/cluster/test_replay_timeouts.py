@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from taskquorum.agent.steps import waits
+from taskquorum.agent.replay import waits
 from tests.support.replaying import HOUR, assert_warned, result_of
 
 pytestmark = pytest.mark.cluster

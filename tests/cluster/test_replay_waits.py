@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from taskquorum import Cancelled, TaskFailed
-from taskquorum.agent.steps.waits import KEEP_FROM_ENTRIES
+from taskquorum.agent.replay.waits import KEEP_FROM_ENTRIES
 from tests.support import isolated_programs
 from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
 from tests.support.waiting import TIMEOUT_S, until
@@ -67,7 +67,7 @@ def test_a_child_that_ends_after_it_has_lost_a_race_does_not_win_the_replay(site
 
 @pytest.mark.parametrize("pause", ["asyncio.sleep", "thread", "blob", "checkpoint", "lock"])
 def test_a_long_timer_does_not_stop_a_branch_that_is_working(site, pause, monkeypatch):
-    for module in ("branches", "steps.waits"):  # A request to a busy node can outlast the default of 1 s.
+    for module in ("runtime.branches", "replay.waits"):  # A request to a busy node can outlast the default of 1 s.
         monkeypatch.setattr(f"taskquorum.agent.{module}.UNCLEAR_S", 10.0)
 
     async def work(ctx, data):

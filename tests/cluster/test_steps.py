@@ -11,7 +11,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
-from taskquorum.agent.steps import values
+from taskquorum.agent.replay import values
 from tests.support.cluster import Cluster
 from tests.support.fleet import double, fleet_of, sibling, supervise
 from tests.support.waiting import until

@@ -16,7 +16,7 @@ import pytest
 
 from bench.observers import observer_node
 from taskquorum import Agent, AsyncClient, Client, Context, ForbiddenError, NotFoundError, Task, TaskFailed, UnauthorizedError
-from taskquorum.agent import output as sender
+from taskquorum.agent.attempt import output as sender
 from taskquorum.client.output import OutputChunk
 from taskquorum.common.output import OUTPUT_BYTES_MAX
 from taskquorum.common.tls import trusting
