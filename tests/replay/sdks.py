@@ -51,7 +51,7 @@ _MOVED = {
 
 
 def renamed(holder: Any, name: str, earlier_name: str) -> Any:
-    return getattr(holder, name if hasattr(holder, name) else earlier_name)
+    return getattr(holder, earlier_name if hasattr(holder, earlier_name) else name)
 
 
 def _modules(*names: str, moved: Mapping[str, str] = {}) -> SimpleNamespace:
