@@ -1,5 +1,6 @@
 """Tests `taskquorum serve --check`, which validates a node's settings and files without starting the node."""
 
+import gc
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ def test_settings_and_files_are_checked_and_nothing_is_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     init(tmp_path / "certs", ["a", "b"])
+    monkeypatch.setattr(gc, "disable", lambda: None)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("TASKQUORUM_CLUSTR", "a=127.0.0.1:1")
     files = ["--tls-cert", "certs/a.pem", "--tls-ca", "certs/ca.pem"]

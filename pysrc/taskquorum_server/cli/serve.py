@@ -74,7 +74,7 @@ def register(app: Any) -> None:
     app.command()(for_typer(OPTIONS)(serve))
 
 
-def serve(**given: Any) -> None:
+def serve(**given: Any) -> NoReturn:
     """Run one node of a cluster.
 
     The node prints one line when it is ready. On SIGTERM, it transfers leadership, flushes its data and exits with 0.
@@ -98,3 +98,4 @@ def serve(**given: Any) -> None:
     for warning in check(loaded, os.environ):
         say(f"warning: {warning}")
     print_fields(effective_settings(loaded))
+    sys.exit(0)
