@@ -36,6 +36,15 @@ async def test_the_idle_time_does_not_run_during_a_task() -> None:
     assert not retirement.due.is_set()
     retirement.note_idle()
     await asyncio.wait_for(retirement.due.wait(), WAIT_S)
+    assert (retirement.reason, retirement.is_for_idleness) == ("it was idle for 0.01 s", True)
+
+
+async def test_an_agent_that_has_run_its_last_task_does_not_leave_for_idleness() -> None:
+    retirement = Retirement(AgentConfig(max_tasks=1, max_idle_s=0.01))
+    retirement.note_start()
+    retirement.note_idle()
+    await asyncio.sleep(0.05)
+    assert (retirement.reason, retirement.is_for_idleness) == ("it has reached its limit of 1 task", False)
 
 
 @pytest.mark.parametrize("max_tasks", [None, 1])

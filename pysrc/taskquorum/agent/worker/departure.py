@@ -95,7 +95,7 @@ class Departure:
             except TaskquorumError as error:
                 if isinstance(error, ProblemError) and not self._link.is_outage(error):
                     break
-                if retirement.idle.is_set() and retirement.has_room():
+                if retirement.idle.is_set() and retirement.is_for_idleness:
                     raise ServerUnreachableError(f"the agent is giving up because {retirement.reason}: {error}") from error
                 if retirement.idle.is_set():
                     break

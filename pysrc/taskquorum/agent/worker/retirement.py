@@ -1,4 +1,4 @@
-"""Tracks an agent's limits `max_tasks` and `max_idle_s`. departure.py leaves the cluster in a different way for each."""
+"""Decides when an agent has reached `max_tasks` or `max_idle_s`. departure.py then takes it out of the cluster."""
 
 from __future__ import annotations
 
@@ -18,6 +18,10 @@ class Retirement:
         """Set while no attempt is running and the cluster has acknowledged every result."""
         self.due = asyncio.Event()
         """Set once a limit has been reached. It is never cleared."""
+        self.reason = ""
+        """The limit that was reached, as the end of a sentence for the log."""
+        self.is_for_idleness = False
+        """Whether that limit is the idle time, which also runs out if the agent cannot reach the cluster."""
 
     def has_room(self, waiting: int = 0) -> bool:
         """Returns whether the agent may start another attempt, in addition to `waiting` attempts that it has accepted."""
@@ -30,16 +34,17 @@ class Retirement:
             self._timer.cancel()
             self._timer = None
         if not self.has_room():
-            self.due.set()
+            self._reach(f"it has reached its limit of {self._config.max_tasks} task{'s' if self._config.max_tasks != 1 else ''}")
 
     def note_idle(self) -> None:
         self.idle.set()
         if self._config.max_idle_s is not None and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self._config.max_idle_s, self.due.set)
+            self._timer = asyncio.get_running_loop().call_later(self._config.max_idle_s, self._on_idle_limit)
 
-    @property
-    def reason(self) -> str:
-        """Explains why the agent is leaving. Valid once `due` is set."""
-        if self.has_room():
-            return f"it was idle for {self._config.max_idle_s:g} s"
-        return f"it has reached its limit of {self._config.max_tasks} task{'s' if self._config.max_tasks != 1 else ''}"
+    def _on_idle_limit(self) -> None:
+        if not self.due.is_set():
+            self._reach(f"it was idle for {self._config.max_idle_s:g} s", is_for_idleness=True)
+
+    def _reach(self, reason: str, *, is_for_idleness: bool = False) -> None:
+        self.reason, self.is_for_idleness = reason, is_for_idleness
+        self.due.set()
