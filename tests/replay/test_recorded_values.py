@@ -55,6 +55,25 @@ def test_inputs_are_recorded_per_step_without_credentials(monkeypatch: pytest.Mo
     assert [one["notes"].get("input") for one in environment.steps] == [expected, None, None]
 
 
+@pytest.mark.parametrize("variable", ["VENDOR_API_KEY", "GITHUB_TOKEN", "PGPASSWORD", "AWS_SECRET_ACCESS_KEY"])
+def test_a_secret_in_the_environment_is_masked_in_a_steps_error(variable, monkeypatch) -> None:
+    monkeypatch.setenv(variable, secret := "an-unusual-key-format")
+    monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", "accounts/service.json")
+
+    def log_in():
+        raise ValueError(f"{secret} is not in accounts/service.json")
+
+    async def function(ctx, data):
+        try:
+            await ctx.step("log in", log_in)
+        except ValueError as error:
+            return await ctx.step("report", str, str(error))
+
+    environment = TaskEnvironment()
+    assert environment.run(function) == "*** is not in accounts/service.json"
+    assert secret not in json.dumps(environment.journal)
+
+
 @pytest.mark.parametrize("name", ["SecretAccessKey", "SessionToken", "dbPassword", "idToken", "PGPASSWORD"])
 def test_a_secret_name_without_separators_is_masked(name: str) -> None:
     recorded = of_values({name: "private", "tokenizer": "public"})

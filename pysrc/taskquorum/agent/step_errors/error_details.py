@@ -35,6 +35,7 @@ import orjson
 
 from taskquorum.agent.step_errors import error_http
 from taskquorum.agent.step_errors.error_classes import lineage, name_of
+from taskquorum.common import secret_values
 from taskquorum.common.json_values import printable
 
 DETAILS_BYTES_MAX: Final = 16 << 10
@@ -157,7 +158,7 @@ class _Writer:
             details["args"] = self._items(error.args[: max(self._limits.items, 8)], depth)
         if type(error).__name__ == "ValidationError" and type(error).__module__.startswith("pydantic_core"):
             details["validation"] = self._validation(error, depth)
-        named = ((name, value) for name, value in _attributes(error) if not error_http.is_secret_attribute(name))
+        named = ((name, value) for name, value in _attributes(error) if not secret_values.is_secret_attribute(name))
         written = {}
         for name, value in islice(named, max(self._limits.items, 50)):
             public = name.lstrip("_")
@@ -206,7 +207,7 @@ class _Writer:
 
     def _text(self, text: str) -> Any:
         # Mask credentials before the final truncation, which could otherwise make them unrecognisable to the masking patterns.
-        cut = error_http.without_credentials(text[: self._limits.characters + 2_000])[: self._limits.characters]
+        cut = secret_values.without_credentials(text[: self._limits.characters + 2_000])[: self._limits.characters]
         self._spend(len(cut))
         if printable(cut, len(cut)) == cut:
             return cut
@@ -279,7 +280,7 @@ class _Writer:
         return _LOST
 
     def _dict(self, value: dict[Any, Any], depth: int) -> Any:
-        entries = islice(((key, item) for key, item in value.items() if not error_http.is_secret_key(key)), self._limits.items)
+        entries = islice(((key, item) for key, item in value.items() if not secret_values.is_secret_key(key)), self._limits.items)
         written = ((self._value(key, depth + 1), self._member(key, item, depth)) for key, item in entries)
         pairs = [[key, None if item is _LOST else item] for key, item in written if key is not _LOST]
         return dict(pairs) if all(type(key) is str and key != "$" for key, _ in pairs) else _tagged("dict", pairs)

@@ -16,31 +16,6 @@ _KEPT_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|errortype|^cont
 _HEADER_CLASSES: Final = frozenset(
     {"Headers", "CaseInsensitiveDict", "CIMultiDict", "CIMultiDictProxy", "HTTPMessage", "HTTPHeaderDict", "HeadersDict"}
 )
-_SECRET_ATTRIBUTE: Final = re.compile(
-    r"_*(authorization|auth|cookies?|credentials?|password|(client_)?secret|api_?key|(access|auth|refresh)_token|request_headers)",
-    re.IGNORECASE,
-)
-_ECHOED_BY_AWS: Final = re.compile(r"AWSAccessKeyId|(CanonicalRequest|StringToSign)(Bytes)?|SignatureProvided|Token-\d+")
-_URL_USER: Final = re.compile(r"(?<=://)[^/?#\s@'\"]{1,2000}@")
-_URL_SECRET: Final = re.compile(
-    r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_)?token|(?:client_)?secret|password|sig|signature"
-    r"|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'\")]+",
-    re.IGNORECASE,
-)
-
-
-def without_credentials(text: str) -> str:
-    """Returns the text with the passwords, keys and signatures in its URLs masked."""
-    return _URL_SECRET.sub(r"\1***", _URL_USER.sub("***@", text))
-
-
-def is_secret_attribute(name: str) -> bool:
-    return _SECRET_ATTRIBUTE.fullmatch(name) is not None
-
-
-def is_secret_key(key: object) -> bool:
-    """Returns whether AWS error responses use this dictionary key to echo the caller's credentials."""
-    return isinstance(key, str) and _ECHOED_BY_AWS.fullmatch(key) is not None
 
 
 def is_headers(value: Any) -> bool:

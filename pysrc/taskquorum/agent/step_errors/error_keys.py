@@ -7,14 +7,12 @@ attempt sees the same text as a replay.
 from __future__ import annotations
 
 import contextlib
-import os
 import traceback
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-_KEY_HEADERS: Final = ("authorization", "x-api-key", "api-key", "x-goog-api-key")
-_KEY_LENGTH_MIN: Final = 12
-"""Shorter keys are placeholders for local servers, such as "none". Masking them would garble messages."""
+from taskquorum.common.secret_values import known_secrets
+
 _ERRORS_MAX: Final = 100
 _DEPTH_MAX: Final = 20
 
@@ -32,14 +30,10 @@ def mask_keys(error: BaseException) -> None:
 
 
 class KeyMask:
-    """Masks the values of the environment variables `*_API_KEY`, and the keys in the `request` of each of the given objects."""
+    """Masks the secrets in the environment, and the keys in the `request` of each of the given objects."""
 
     def __init__(self, sources: Iterable[Any]) -> None:
-        keys = {os.environ.get(name, "") for name in os.environ if name.endswith("_API_KEY")}
-        for source in sources:
-            with contextlib.suppress(Exception):  # Most objects have no request, and httpx raises RuntimeError for a missing one.
-                keys.update(str(source.request.headers.get(name, "")).rpartition(" ")[2] for name in _KEY_HEADERS)
-        self.keys = sorted((key for key in keys if len(key) >= _KEY_LENGTH_MIN), key=len, reverse=True)
+        self.keys = known_secrets(sources)
         self._seen: dict[int, tuple[Any, Any]] = {}
         """Each container and its masked form by id. Containers may be shared or contain themselves."""
 

@@ -12,10 +12,9 @@ from taskquorum.agent.exceptions import BudgetExhausted, StepFailed, TaskFailed
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors.error_classes import name_of
 from taskquorum.agent.step_errors.error_details import DETAILS_BYTES_MAX, describe
-from taskquorum.agent.step_errors.error_http import without_credentials
 from taskquorum.agent.step_errors.error_rebuilding import rebuild, rebuild_from_text
-from taskquorum.agent.step_inputs.recorded_inputs import masked
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
+from taskquorum.common.secret_values import masked, without_credentials
 
 RAISED: Final = "raised:"
 """The prefix of the error code of a recorded exception. It is followed by the exception's module and class name."""

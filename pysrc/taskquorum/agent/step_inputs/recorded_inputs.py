@@ -11,8 +11,6 @@ import contextvars
 import dataclasses
 import inspect
 import math
-import os
-import re
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import date, time, timedelta
@@ -25,9 +23,9 @@ from uuid import UUID
 
 import orjson
 
-from taskquorum.agent.step_errors.error_http import without_credentials
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import printable
+from taskquorum.common.secret_values import is_secret_input, known_secrets, masked
 
 INPUT_BYTES_MAX: Final = 64 << 10
 INLINE_BYTES_MAX: Final = 1_000
@@ -38,17 +36,6 @@ JOURNAL_BYTES_MAX: Final = 16 << 20
 
 _LIMITS: Final = ((INPUT_BYTES_MAX, 2_000, 20), (8_000, 200, 12), (1_000, 50, 8), (200, 20, 6), (60, 6, 3), (40, 3, 2))
 """The limits on characters in a string, items in a container and depth. They are tried in order until the copy fits."""
-_SECRET_NAME: Final = re.compile(
-    # A word starts after a separator, or at a capital letter in a name such as `SecretAccessKey`.
-    r"(?i)(?:^|[_.-]|(?-i:(?<=[a-z0-9])(?=[A-Z])))"
-    r"(?:(?:api|access|secret|private|subscription)[_-]?key|(?:access|auth|api|refresh)?token|(?:client)?secret"
-    r"|authorization|cookie|credentials?)$|(?:api[_-]?key|password|passwd)$"
-)
-_SECRET_TEXT: Final = re.compile(
-    r"\b(?:sk-[\w-]{16,}|AIza[\w-]{30,}|(?:gh[pousr]|hf|gsk|sk_live|sk_test)_\w{20,}"
-    r"|AKIA[0-9A-Z]{16}|(?<=Bearer )[\w.~+/=-]{12,})"
-)
-_SECRET_LENGTH_MIN: Final = 12
 _OVERLAP: Final = 4_096
 """Characters beyond a cut that are still searched for keys, so that the cut does not leave the first half of one."""
 
@@ -83,7 +70,7 @@ def of_call(function: Callable[..., Any], arguments: tuple[Any, ...], keywords: 
     parameters: list[str] = []
     with contextlib.suppress(TypeError, ValueError):  # Some built-in functions have no signature.
         parameters = list(inspect.signature(function).parameters)
-    shown = ["***" if _is_secret(name, one) else one for name, one in zip(parameters, arguments, strict=False)]
+    shown = ["***" if is_secret_input(name, one) else one for name, one in zip(parameters, arguments, strict=False)]
     given = {"args": [*shown, *arguments[len(shown) :]], "kwargs": keywords}
     return of_values({name: part for name, part in given.items() if part})
 
@@ -98,29 +85,12 @@ def of_values(values: Mapping[str, Any]) -> RecordedInput | None:
     return None
 
 
-def masked(text: str, secrets: list[str] | None = None) -> str:
-    """Masks the secrets in the environment, text that has the form of an API key, and the credentials in URLs."""
-    for secret in _secrets_in_environment() if secrets is None else secrets:
-        text = text.replace(secret, "***")
-    text = _SECRET_TEXT.sub("***", text)
-    return without_credentials(text) if "://" in text else text
-
-
-def _secrets_in_environment() -> list[str]:
-    found = (os.environ.get(name, "") for name in os.environ if _SECRET_NAME.search(name))
-    return sorted((one for one in found if len(one) >= _SECRET_LENGTH_MIN), key=len, reverse=True)
-
-
-def _is_secret(name: str, value: Any) -> bool:
-    return value is not None and not isinstance(value, int) and _SECRET_NAME.search(name) is not None
-
-
 class _Copier:
     def __init__(self, characters: int, items: int, depth: int) -> None:
         self.is_cut = False
         self._characters, self._items, self._depth = characters, items, depth
         self._room = INPUT_BYTES_MAX
-        self._secrets = _secrets_in_environment()
+        self._secrets = known_secrets()
 
     def copy(self, value: Any, depth: int) -> Any:
         self._room -= 2
@@ -160,7 +130,7 @@ class _Copier:
                 items[self._items // 2 : self._items // 2 + more] = [f"… {more} more"]
             return [self.copy(one, depth + 1) for one in items]
         copied = {
-            self._text(str(name)): "***" if _is_secret(str(name), one) else self.copy(one, depth + 1)
+            self._text(str(name)): "***" if is_secret_input(str(name), one) else self.copy(one, depth + 1)
             for name, one in islice(fields.items(), self._items)
         }
         return copied | ({"…": f"{more} more"} if more > 0 else {})

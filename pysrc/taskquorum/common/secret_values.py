@@ -1,0 +1,75 @@
+"""Defines what counts as a secret in the inputs, errors and tracebacks that are recorded with a step.
+
+Inputs and tracebacks are only shown to people, so `masked` also hides text that merely looks like a key. An error is raised again
+in a replay and the program may depend on its text, so only `known_secrets` and the credentials in URLs are masked there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+_SECRET_NAME: Final = re.compile(
+    # A word starts after a separator, or at a capital letter in a name such as `SecretAccessKey`.
+    r"(?i)(?:^|[_.-]|(?-i:(?<=[a-z0-9])(?=[A-Z])))"
+    r"(?:(?:api|access|secret|private|subscription)[_-]?key|(?:access|auth|api|refresh)?token|(?:client)?secret"
+    r"|authorization|cookie|credentials?)$|(?:api[_-]?key|password|passwd)$"
+)
+_SECRET_TEXT: Final = re.compile(
+    r"\b(?:sk-[\w-]{16,}|AIza[\w-]{30,}|(?:gh[pousr]|hf|gsk|sk_live|sk_test)_\w{20,}"
+    r"|AKIA[0-9A-Z]{16}|(?<=Bearer )[\w.~+/=-]{12,})"
+)
+_SECRET_ATTRIBUTE: Final = re.compile(
+    r"_*(authorization|auth|cookies?|credentials?|password|(client_)?secret|api_?key|(access|auth|refresh)_token|request_headers)",
+    re.IGNORECASE,
+)
+_ECHOED_BY_AWS: Final = re.compile(r"AWSAccessKeyId|(CanonicalRequest|StringToSign)(Bytes)?|SignatureProvided|Token-\d+")
+_URL_USER: Final = re.compile(r"(?<=://)[^/?#\s@'\"]{1,2000}@")
+_URL_SECRET: Final = re.compile(
+    r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_)?token|(?:client_)?secret|password|sig|signature"
+    r"|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'\")]+",
+    re.IGNORECASE,
+)
+_KEY_HEADERS: Final = ("authorization", "x-api-key", "api-key", "x-goog-api-key")
+_SECRET_LENGTH_MIN: Final = 12
+"""Shorter values are often placeholders for local servers, such as "none". Masking them would garble messages."""
+
+
+def known_secrets(sources: Iterable[Any] = ()) -> list[str]:
+    """Returns the secrets in the environment and in the headers of each source's `request`, longest first."""
+    # Google's variable holds the path of a file, which a message about that file must be able to name.
+    names = (name for name in os.environ if _SECRET_NAME.search(name) and name != "GOOGLE_APPLICATION_CREDENTIALS")
+    found = {os.environ.get(name, "") for name in names}
+    for source in sources:
+        with contextlib.suppress(Exception):  # Most objects have no request, and httpx raises RuntimeError for a missing one.
+            found.update(str(source.request.headers.get(name, "")).rpartition(" ")[2] for name in _KEY_HEADERS)
+    return sorted((one for one in found if len(one) >= _SECRET_LENGTH_MIN), key=len, reverse=True)
+
+
+def masked(text: str, secrets: list[str] | None = None) -> str:
+    """Masks the known secrets, text that has the form of an API key, and the credentials in URLs."""
+    for secret in known_secrets() if secrets is None else secrets:
+        text = text.replace(secret, "***")
+    text = _SECRET_TEXT.sub("***", text)
+    return without_credentials(text) if "://" in text else text
+
+
+def without_credentials(text: str) -> str:
+    """Returns the text with the passwords, keys and signatures in its URLs masked."""
+    return _URL_SECRET.sub(r"\1***", _URL_USER.sub("***@", text))
+
+
+def is_secret_attribute(name: str) -> bool:
+    return _SECRET_ATTRIBUTE.fullmatch(name) is not None
+
+
+def is_secret_key(key: object) -> bool:
+    """Returns whether AWS error responses use this dictionary key to echo the caller's credentials."""
+    return isinstance(key, str) and _ECHOED_BY_AWS.fullmatch(key) is not None
+
+
+def is_secret_input(name: str, value: Any) -> bool:
+    return value is not None and not isinstance(value, int) and _SECRET_NAME.search(name) is not None
