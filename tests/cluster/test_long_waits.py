@@ -9,7 +9,7 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
-from taskquorum import AsyncClient, ConflictError
+from taskquorum import Agent, AsyncClient, ConflictError, Task
 from taskquorum.agent.replay import effect_threads
 from tests.support.fleet import fleet_of, sibling
 
@@ -386,3 +386,25 @@ async def test_an_effect_that_is_interrupted_after_its_question_is_in_doubt(shar
             await fleet.client.give_input(task.id, answer, question=task.questions[0]["id"])
             task = await fleet.client.wait(task.id, until="input_required", timeout_s=30)
         assert (task.succeeded, outcome(task), sent) == (True, (None, []), ["yes"] * calls)
+
+
+@pytest.mark.parametrize("max_tasks", [1, None], ids=["retires", "is stopped"])
+@pytest.mark.parametrize("grace_s", [60, 0])
+async def test_a_leaving_agent_waits_for_an_effect_that_has_timed_out(shared, max_tasks, grace_s, caplog):
+    release, stop, kind = threading.Event(), asyncio.Event(), uuid.uuid4().hex
+
+    async def job(ctx, data):
+        with pytest.raises(TimeoutError):
+            await ctx.effect("pay", lambda: release.wait(60), timeout=0.5)
+
+    agent = Agent(shared.servers, max_tasks=max_tasks, drain_grace_s=grace_s)
+    agent.add(kind, job)
+    serving = asyncio.create_task(agent.serve(stop))
+    async with AsyncClient(shared.servers) as client:
+        assert (await client.submit(Task(kind), wait=True, timeout_s=60)).status == "completed"
+    if max_tasks is None:
+        stop.set()
+    _, waiting = await asyncio.wait({serving}, timeout=0.5 if grace_s else 30)
+    release.set()
+    await serving
+    assert (bool(waiting), "still running: 'pay'" in caplog.text) == (grace_s > 0, grace_s == 0)

@@ -79,3 +79,13 @@ async def outlast(task_id: str, like: DurableCall | None = None, *, has_limit: b
             return True
         await asyncio.sleep(_POLL_S)
     return False
+
+
+async def outlast_agent(agent_id: str, timeout_s: float) -> list[str]:
+    """Waits until the effects of all of an agent's tasks have returned. Describes those that are still running at the timeout."""
+    until = time.monotonic() + timeout_s
+    while True:
+        own = [(task, call) for task, call in list(_running.values()) if cast(Any, call.state).requests.agent_id == agent_id]
+        if not own or time.monotonic() >= until:
+            return [f"{call.name!r} of task {task}" for task, call in own]
+        await asyncio.sleep(_POLL_S)

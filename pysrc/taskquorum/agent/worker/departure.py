@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import Awaitable, Callable, Collection
 
 from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.replay import effect_threads
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runner.task_logs import announce
 from taskquorum.agent.worker.registration import AGAIN_FIRST_S
@@ -60,7 +62,9 @@ class Departure:
             )
         with contextlib.suppress(TaskquorumError):
             await self._stop_assignments(CLOSE_S)
+        until = time.monotonic() + self._config.drain_grace_s
         await self.wait_until_idle(self._config.drain_grace_s, unregistered)
+        await self._wait_for_effects(until - time.monotonic())
         if running:
             log.warning(
                 "drain timed out, requeued %s. Raise drain_grace_s to give tasks more time to finish.",
@@ -82,7 +86,7 @@ class Departure:
             idle.cancel()
 
     async def retire(self) -> None:
-        """Returns when a limit has been reached and the agent has no work left, however long that work takes.
+        """Returns when a limit has been reached and the agent has no attempts left, however long they take.
 
         A task that was assigned just as the idle time ran out is still run. Raises ServerUnreachableError if the agent was idle
         only because it could not reach the cluster.
@@ -106,12 +110,21 @@ class Departure:
         announce(f"agent {self._config.id} is leaving because {retirement.reason}")
 
     async def leave_after_retiring(self) -> None:
+        await self._wait_for_effects(self._config.drain_grace_s)
         await self._leave(UNREACHABLE_S)
 
     async def wait_until_unassignable(self) -> None:
         """Waits until the cluster assigns no more tasks to this agent, but at most for `UNREACHABLE_S`."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.unassignable.wait(), UNREACHABLE_S)
+
+    async def _wait_for_effects(self, timeout_s: float) -> None:
+        """Waits for effects whose threads have outlived their timeout, because the end of the process would cut them off."""
+        if running := await effect_threads.outlast_agent(self._config.id, timeout_s):
+            log.warning(
+                "the agent is leaving while effects are still running: %s. Raise drain_grace_s to give them more time.",
+                ", ".join(running[:NAMED_MAX]),
+            )
 
     async def _stop_assignments(self, timeout_s: float) -> None:
         await self._link.call("POST", f"{self._path}/drain", safe=True, timeout_s=timeout_s)
