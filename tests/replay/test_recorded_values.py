@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import TypeAdapter, ValidationError
 
-from taskquorum import Context, step
+from taskquorum import Context, TaskFailed, step
 from taskquorum.agent.step_inputs.recorded_inputs import INPUT_BYTES_MAX, of_values
 from taskquorum.testing import InputRequired, TaskEnvironment, TaskHistory, replay
 
@@ -72,6 +73,60 @@ def test_a_secret_in_the_environment_is_masked_in_a_steps_error(variable, monkey
     environment = TaskEnvironment()
     assert environment.run(function) == "*** is not in accounts/service.json"
     assert secret not in json.dumps(environment.journal)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        lambda: PermissionError(13, KEY),
+        lambda: RuntimeError(ValueError(KEY)),
+        lambda: ValueError({KEY: "revoked"}),
+        lambda: ValueError("cannot reach http://host/get?key=private"),
+        lambda: OSError(5, "cannot reach http://host/get?key=private"),
+        lambda: ConnectionError(ValueError("no answer for /get?token=private")),
+        lambda: TaskFailed("refused", "cannot reach postgres://user:private@host/db", retryable=False),
+    ],
+)
+def test_a_handler_sees_the_same_masked_message_in_a_replay(error, monkeypatch) -> None:
+    monkeypatch.setenv("VENDOR_TOKEN", KEY + "\n")
+
+    def fail():
+        raise error()
+
+    async def function(ctx, data):
+        try:
+            await ctx.step("fail", fail)
+        except (OSError, RuntimeError, ValueError, TaskFailed) as caught:
+            return await ctx.step("report", str, str(caught))
+
+    environment = TaskEnvironment(check_replay=True, fail_on_warnings=True)
+    assert "***" in environment.run(function)
+    assert not any(secret in json.dumps(environment.journal) for secret in (KEY, "private"))
+
+
+def test_a_url_that_is_an_argument_of_an_exception_stays_usable() -> None:
+    url = "https://host/file?signature=private"
+
+    def redirect():
+        raise LookupError(url)
+
+    async def function(ctx, data):
+        with pytest.raises(LookupError) as caught:
+            await ctx.step("fetch", redirect)
+        return caught.value.args == (url,)
+
+    assert (environment := TaskEnvironment()).run(function) and "private" not in json.dumps(environment.journal)
+
+
+def test_an_exception_that_cannot_be_changed_is_masked_in_its_record(monkeypatch) -> None:
+    monkeypatch.setenv("VENDOR_TOKEN", KEY)
+
+    async def function(ctx, data):
+        with pytest.raises(ValidationError):
+            await ctx.step("parse", lambda: TypeAdapter(int).validate_python(KEY))
+
+    (environment := TaskEnvironment()).run(function)
+    assert "***" in json.dumps(environment.journal) and KEY not in json.dumps(environment.journal)
 
 
 @pytest.mark.parametrize("name", ["SecretAccessKey", "SessionToken", "dbPassword", "idToken", "PGPASSWORD"])

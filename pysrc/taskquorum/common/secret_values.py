@@ -1,7 +1,7 @@
 """Defines what counts as a secret in the inputs, errors and tracebacks that are recorded with a step.
 
 Inputs and tracebacks are only shown to people, so `masked` also hides text that merely looks like a key. An error is raised again
-in a replay and the program may depend on its text, so only `known_secrets` and the credentials in URLs are masked there.
+in a replay and the program may depend on its text, so `without_secrets` hides less.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def known_secrets(sources: Iterable[Any] = ()) -> list[str]:
     """Returns the secrets in the environment and in the headers of each source's `request`, longest first."""
     # Google's variable holds the path of a file, which a message about that file must be able to name.
     names = (name for name in os.environ if _SECRET_NAME.search(name) and name != "GOOGLE_APPLICATION_CREDENTIALS")
-    found = {os.environ.get(name, "") for name in names}
+    found = {os.environ.get(name, "").strip() for name in names}
     for source in sources:
         with contextlib.suppress(Exception):  # Most objects have no request, and httpx raises RuntimeError for a missing one.
             found.update(str(source.request.headers.get(name, "")).rpartition(" ")[2] for name in _KEY_HEADERS)
@@ -51,10 +51,14 @@ def known_secrets(sources: Iterable[Any] = ()) -> list[str]:
 
 def masked(text: str, secrets: list[str] | None = None) -> str:
     """Masks the known secrets, text that has the form of an API key, and the credentials in URLs."""
+    return _SECRET_TEXT.sub("***", without_secrets(text, secrets))
+
+
+def without_secrets(text: str, secrets: list[str] | None = None) -> str:
+    """Masks the known secrets and the credentials in URLs."""
     for secret in known_secrets() if secrets is None else secrets:
         text = text.replace(secret, "***")
-    text = _SECRET_TEXT.sub("***", text)
-    return without_credentials(text) if "://" in text else text
+    return without_credentials(text) if "://" in text or "=" in text else text
 
 
 def without_credentials(text: str) -> str:
@@ -63,6 +67,7 @@ def without_credentials(text: str) -> str:
 
 
 def is_secret_attribute(name: str) -> bool:
+    """Returns whether an exception's attribute of this name is left out of the record."""
     return _SECRET_ATTRIBUTE.fullmatch(name) is not None
 
 
@@ -72,4 +77,5 @@ def is_secret_key(key: object) -> bool:
 
 
 def is_secret_input(name: str, value: Any) -> bool:
+    """Returns whether an argument or field is masked in recorded inputs. A number may be a count of tokens, and is kept."""
     return value is not None and not isinstance(value, int) and _SECRET_NAME.search(name) is not None

@@ -135,6 +135,7 @@ class _Writer:
     def __init__(self, limits: _Limits, bytes_max: int = DETAILS_BYTES_MAX) -> None:
         self.lost: list[str] = []
         self._limits, self._bytes_left = limits, bytes_max
+        self._secrets = secret_values.known_secrets()
         self._part: str | None = None
         """The part of the error that is being described, or None if its loss is not reported."""
         self._open: set[int] = set()
@@ -207,7 +208,7 @@ class _Writer:
 
     def _text(self, text: str) -> Any:
         # Mask credentials before the final truncation, which could otherwise make them unrecognisable to the masking patterns.
-        cut = secret_values.without_credentials(text[: self._limits.characters + 2_000])[: self._limits.characters]
+        cut = secret_values.without_secrets(text[: self._limits.characters + 2_000], self._secrets)[: self._limits.characters]
         self._spend(len(cut))
         if printable(cut, len(cut)) == cut:
             return cut

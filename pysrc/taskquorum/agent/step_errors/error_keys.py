@@ -1,30 +1,40 @@
 """Masks API keys in the exception of a step, because errors are recorded and some servers echo a key that they reject.
 
-The exception is changed in place. The step's record, the task's error and its traceback are therefore all masked, and the first
-attempt sees the same text as a replay.
+The exception is changed in place, so that the first attempt sees the same text as a replay. An exception that cannot be changed,
+such as Pydantic's, is masked only in the step's record (see error_details.py).
 """
 
 from __future__ import annotations
 
 import contextlib
+import re
 import traceback
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from taskquorum.common.secret_values import known_secrets
+from taskquorum.agent.step_errors.error_details import slots
+from taskquorum.common.secret_values import known_secrets, without_credentials
 
 _ERRORS_MAX: Final = 100
-_DEPTH_MAX: Final = 20
+_DEPTH_MAX: Final = 40
 
 
 def mask_keys(error: BaseException) -> None:
-    """Masks the keys in an exception, its causes and the members of its groups. Never raises."""
+    """Masks the keys in an exception, its causes and the exceptions that it holds. Never raises."""
     errors = _related(error)
     mask = KeyMask(source for one in errors for source in _sources(one))
-    for one in errors if mask.keys else ():
+    for one in errors:
         with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
             mask.apply_to_attributes(one, list(vars(one)))
-            one.args = mask.apply(one.args)
+            one.args = tuple(map(_message, mask.apply(one.args)))
+            # Other attributes keep their URLs, because a handler may send the request again.
+            if "message" in vars(one):
+                vars(one)["message"] = _message(vars(one)["message"])
+        for name, slot in slots(type(one)).items():
+            with contextlib.suppress(AttributeError):  # The slot is empty or read-only.
+                masked = mask.apply(value := slot.__get__(one))
+                if masked is not None and (masked is not value or name == "strerror"):
+                    slot.__set__(one, _message(masked))
         with contextlib.suppress(Exception):
             mask.apply_to_attributes(getattr(one, "response", None), ("_content", "_text"))
 
@@ -44,15 +54,14 @@ class KeyMask:
                 old, new = (key, "***") if isinstance(value, str) else (key.encode(errors="replace"), b"***")
                 value = value.replace(old, new)
             return value
-        if type(value) not in (dict, list, tuple) or depth > _DEPTH_MAX:
+        if type(value) not in (dict, list, tuple) or depth > _DEPTH_MAX or not self.keys:
             return value
         if id(value) not in self._seen:
             self._seen[id(value)] = (value, value)
-            items = list(value.values() if isinstance(value, dict) else value)
+            items = list(value.items() if isinstance(value, dict) else value)
             masked = [self.apply(item, depth + 1) for item in items]
             if any(one is not item for one, item in zip(masked, items, strict=True)):
-                copy = dict(zip(value, masked, strict=True)) if isinstance(value, dict) else type(value)(masked)
-                self._seen[id(value)] = (value, copy)
+                self._seen[id(value)] = (value, type(value)(masked))
         return self._seen[id(value)][1]
 
     def apply_to_attributes(self, owner: Any, names: Iterable[str]) -> None:
@@ -60,12 +69,17 @@ class KeyMask:
         attributes.update({name: self.apply(attributes[name]) for name in names if name in attributes})
 
 
+def _message(value: Any) -> Any:
+    """Masks the URLs in a message. A value that is only a URL is data, such as the target of a redirect, and must stay usable."""
+    return without_credentials(value) if type(value) is str and not re.fullmatch(r"[\w+.-]+://\S*", value) else value
+
+
 def _related(error: BaseException) -> list[BaseException]:
     found = [error]
     for one in found:
-        members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        members = one.exceptions if isinstance(one, BaseExceptionGroup) else vars(BaseException)["args"].__get__(one)
         for other in (one.__cause__, one.__context__, *members):
-            if other is not None and len(found) < _ERRORS_MAX and not any(other is known for known in found):
+            if isinstance(other, BaseException) and len(found) < _ERRORS_MAX and not any(other is known for known in found):
                 found.append(other)
     return found
 

@@ -14,7 +14,7 @@ from taskquorum.agent.step_errors.error_classes import name_of
 from taskquorum.agent.step_errors.error_details import DETAILS_BYTES_MAX, describe
 from taskquorum.agent.step_errors.error_rebuilding import rebuild, rebuild_from_text
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
-from taskquorum.common.secret_values import masked, without_credentials
+from taskquorum.common.secret_values import masked, without_secrets
 
 RAISED: Final = "raised:"
 """The prefix of the error code of a recorded exception. It is followed by the exception's module and class name."""
@@ -39,7 +39,7 @@ def encode_error(error: BaseException) -> dict[str, Any]:
     if isinstance(error, asyncio.CancelledError):
         # A step is cancelled when a timeout around it expires. Record TimeoutError, because that is what the caller sees.
         error = TimeoutError()
-    recorded: dict[str, Any] = _error(RAISED + name_of(type(error)), without_credentials(text_of(error)))
+    recorded: dict[str, Any] = _error(RAISED + name_of(type(error)), text_of(error))
     if (details := describe(error)) is not None:
         recorded["details"] = details
     return recorded
@@ -73,4 +73,4 @@ def decode_error(error: Mapping[str, Any], step: str, child_id: str | None) -> B
 
 
 def _error(code: str, message: str) -> dict[str, str]:
-    return {"code": printable(code, 255), "message": printable(str(message), 1_000)}
+    return {"code": printable(code, 255), "message": printable(without_secrets(str(message)), 1_000)}
