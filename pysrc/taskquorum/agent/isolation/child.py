@@ -1,8 +1,7 @@
 """The child process that runs isolated task functions. The agent's side is in parent.py.
 
 The child calls functions in the same way as the agent (runner/executor.py) and gives them the same `ctx`. Reports and output
-are sent
-through the agent. Requests for locks, keys and child tasks go directly from the child to the servers.
+are sent through the agent. Requests for locks, keys and child tasks go directly from the child to the servers.
 """
 
 from __future__ import annotations

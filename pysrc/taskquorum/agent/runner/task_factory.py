@@ -1,8 +1,7 @@
 """Installs an asyncio task factory that wraps the asyncio tasks started by task functions.
 
 The wrapper makes those asyncio tasks visible to the replay engine (runtime/branches.py). It also confines `sys.exit()` to the
-asyncio
-task that called it. Otherwise asyncio would propagate SystemExit and KeyboardInterrupt to the event loop and stop the agent.
+asyncio task that called it. Otherwise SystemExit and KeyboardInterrupt would reach the event loop and stop the agent.
 """
 
 from __future__ import annotations

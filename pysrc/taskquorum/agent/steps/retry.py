@@ -1,4 +1,4 @@
-"""The policy for retrying a step before its error is raised in the caller."""
+"""The settings for retrying a step. replay/execution.py decides with them whether to call a failed function again."""
 
 from __future__ import annotations
 
