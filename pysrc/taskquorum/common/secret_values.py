@@ -7,6 +7,7 @@ in a replay and the program may depend on its text, so `without_secrets` hides l
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 from collections.abc import Iterable
@@ -40,13 +41,17 @@ _SECRET_LENGTH_MIN: Final = 12
 
 def known_secrets(sources: Iterable[Any] = ()) -> list[str]:
     """Returns the secrets in the environment and in the headers of each source's `request`, longest first."""
-    # Google's variable holds the path of a file, which a message about that file must be able to name.
-    names = (name for name in os.environ if _SECRET_NAME.search(name) and name != "GOOGLE_APPLICATION_CREDENTIALS")
-    found = {os.environ.get(name, "").strip() for name in names}
+    found = {os.environ.get(name, "").strip() for name in os.environ if _is_secret_variable(name)}
     for source in sources:
         with contextlib.suppress(Exception):  # Most objects have no request, and httpx raises RuntimeError for a missing one.
             found.update(str(source.request.headers.get(name, "")).rpartition(" ")[2] for name in _KEY_HEADERS)
     return sorted((one for one in found if len(one) >= _SECRET_LENGTH_MIN), key=len, reverse=True)
+
+
+@functools.lru_cache(maxsize=4_096)
+def _is_secret_variable(name: str) -> bool:
+    # Google's variable holds a file's path, not a secret. Masking it would hide the path in a "file not found" error.
+    return _SECRET_NAME.search(name) is not None and name != "GOOGLE_APPLICATION_CREDENTIALS"
 
 
 def masked(text: str, secrets: list[str] | None = None) -> str:
