@@ -82,5 +82,5 @@ def is_secret_key(key: object) -> bool:
 
 
 def is_secret_input(name: str, value: Any) -> bool:
-    """Returns whether an argument or field is masked in recorded inputs. A number may be a count of tokens, and is kept."""
+    """Returns whether an argument or field is masked in recorded inputs. None and integers are never masked."""
     return value is not None and not isinstance(value, int) and _SECRET_NAME.search(name) is not None

@@ -82,7 +82,7 @@ async def outlast(task_id: str, like: DurableCall | None = None, *, has_limit: b
 
 
 async def outlast_agent(agent_id: str, timeout_s: float) -> list[str]:
-    """Waits until the effects of all of an agent's tasks have returned. Describes those that are still running at the timeout."""
+    """Waits up to `timeout_s` for an agent's effect threads in this process. Returns a label for each that is still running."""
     until = time.monotonic() + timeout_s
     while True:
         own = [(task, call) for task, call in list(_running.values()) if cast(Any, call.state).requests.agent_id == agent_id]

@@ -62,7 +62,7 @@ NOTES_BYTES_MAX: Final = 1_250
 WHOLE_IN_LOG_BYTES_MAX: Final = 64 << 10
 """Larger details of an error are stored as a blob, so that they do not fill the journal."""
 _RELEASED: Final = {False: Work(print), True: Work(print, is_block=True)}
-"""Stand-ins for the work of a finished call, by `is_block`. Their function is never called."""
+"""Placeholders that replace a finished call's `Work` to free its arguments. The key is `is_block`. `print` is never called."""
 
 
 class _Unrecorded(BaseException):

@@ -10,13 +10,17 @@ EntryKind: TypeAlias = Kind | Literal["legacy"]
 """`legacy` is never stored. It stands for an entry from before machine version 7, which has no kind (see legacy.py)."""
 
 Status: TypeAlias = Literal["open", "begun", "sleeping", "called", "asked", "completed", "failed"]
-"""An effect is `begun` before it runs. Waits are `sleeping`, `called` or `asked`. `completed` and `failed` are outcomes."""
+"""The status of a journal entry.
+
+An effect is recorded as `begun` before its function runs. A call that waits is `sleeping` (for a timer), `called` (for a child
+task) or `asked` (for input). A call that has ended is `completed` or `failed`.
+"""
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 
 
 class Notes(TypedDict, total=False):
-    """The SDK's data in one entry, of at most 2 KiB.
+    """Metadata that the SDK stores with a journal entry. It is limited to 2 KiB.
 
     `DurableCall.notes` collects a call's notes and leaves out empty, false and zero values, so a flag is tested with `in`.
     """
@@ -93,7 +97,7 @@ class Notes(TypedDict, total=False):
 
 
 class TaskNotes(TypedDict, total=False):
-    """The SDK's data about the task as a whole, of at most 8 KiB, which one attempt leaves for the next."""
+    """Metadata about the whole task, which one attempt stores for the next. It is limited to 8 KiB."""
 
     exact: list[list[str]]  # The names and keys of calls that must not be matched by position.
     equal_inputs: list[str]  # The names of calls that may take only records with equal digests.

@@ -19,9 +19,9 @@ class Retirement:
         self.due = asyncio.Event()
         """Set once a limit has been reached. It is never cleared."""
         self.reason = ""
-        """The limit that was reached, as the end of a sentence for the log."""
+        """Why the agent is leaving, such as "it was idle for 5 s". Empty until `due` is set."""
         self.is_for_idleness = False
-        """Whether that limit is the idle time, which also runs out if the agent cannot reach the cluster."""
+        """Whether the agent is leaving because of `max_idle_s`. An agent that cannot reach the cluster is idle too."""
 
     def has_room(self, waiting: int = 0) -> bool:
         """Returns whether the agent may start another attempt, in addition to `waiting` attempts that it has accepted."""
