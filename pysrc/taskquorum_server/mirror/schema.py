@@ -6,11 +6,14 @@ mirror keeps its own bookkeeping in separate tables.
 
 from __future__ import annotations
 
+import logging
 from typing import Any, Final
 
 import asyncpg
 
 from taskquorum_server.mirror.session import MirrorError, transaction
+
+LOG = logging.getLogger("taskquorum.mirror")
 
 _TABLES: Final = """
 CREATE TABLE tasks (
@@ -173,12 +176,27 @@ CREATE TABLE task_warnings (
 MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL)
 """All migrations in order. The schema version is the number of migrations applied."""
 
+_OWN_VIEW_COMMENT: Final = "Created by the taskquorum mirror."
+_DISTRIBUTED_TASKS: Final = f"""
+CREATE VIEW distributed_tasks AS
+    SELECT id, parent_task_id, task_type, task_data, status, assigned_agent_id,
+           created_at AT TIME ZONE 'UTC' AS created_at,
+           started_at AT TIME ZONE 'UTC' AS started_at,
+           completed_at AT TIME ZONE 'UTC' AS completed_at,
+           to_jsonb(dependencies) AS dependencies, priority, retry_count
+    FROM tasks;
+COMMENT ON VIEW distributed_tasks IS '{_OWN_VIEW_COMMENT}';
+"""
+_SELECT_VIEW_COMMENT: Final = (
+    "SELECT obj_description(to_regclass(quote_ident(current_schema()) || '.distributed_tasks'), 'pg_class')"
+)
+
 
 async def migrate(connection: Any) -> int:
     """Upgrades the schema to this release's version and returns the number of migrations applied.
 
     The caller must hold the mirror's lock. Raises MirrorError if the schema is from a newer release, or if another application
-    already has a table with one of the mirror's names.
+    already has a table with a name that a migration needs.
     """
     await connection.execute(
         "CREATE TABLE IF NOT EXISTS mirror_schema (version INTEGER PRIMARY KEY, applied_at TIMESTAMPTZ NOT NULL DEFAULT now())"
@@ -197,4 +215,22 @@ async def migrate(connection: Any) -> int:
         except asyncpg.DuplicateTableError as error:
             advice = "Give the mirror its own database, or its own schema with ?search_path=NAME in the DSN."
             raise MirrorError(f"{error} and does not belong to the mirror. {advice}") from error
+    await _ensure_distributed_tasks(connection)
     return len(MIGRATIONS) - version
+
+
+async def _ensure_distributed_tasks(connection: Any) -> None:
+    """Creates the view `distributed_tasks`, unless it exists or a user's object has its name.
+
+    This is not a migration, because a migration runs only once and the name may become free later.
+    """
+    if await connection.fetchval(_SELECT_VIEW_COMMENT) == _OWN_VIEW_COMMENT:
+        return
+    try:
+        async with transaction(connection):
+            await connection.execute(_DISTRIBUTED_TASKS)
+    except (asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError) as error:
+        LOG.warning(
+            "the view distributed_tasks was not created: %s. To get the view, rename that object and restart the mirror.",
+            error.message,
+        )
