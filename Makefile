@@ -370,7 +370,7 @@ bench: build
 	$(BIN)/python -m bench.harness
 
 # `-p native` keeps cargo's features unchanged, so that the RocksDB bindings are not compiled again.
-##: bench-observers	Measure replication lag and the leader's CPU time with 5 voters and 96 observers (about 4 minutes)
+##: bench-observers	Measure lag and CPU time with 96 observers at 20 submits/s, and with 24 at 200 (about 5 minutes)
 .PHONY: bench-observers
 bench-observers: build
 	cargo build --release --locked --quiet -p native -p observer

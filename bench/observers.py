@@ -1,10 +1,15 @@
-"""Measures how far observers lag behind the commit under load, and how much CPU they cost the leader.
+"""Measures how far observers lag behind the commit under load, and how much CPU they need and cost the leader.
 
-    python -m bench.observers [--observers 96] [--hosts 4] [--rate 200] [--seconds 30] [--host-binary PATH]
+    python -m bench.observers [--observers N] [--hosts 4] [--rate N] [--seconds 30] [--host-binary PATH]
+
+By default there are two runs, which both fit on two cores: 96 observers at 20 submits a second, and 24 observers at 200. With
+`--observers` or `--rate` there is one run. The command fails if, in any run, a member's p99 lag is not under 50 ms or the
+leader's CPU time exceeds its limits.
 
 A run measures three voters (the baseline), then five voters, and then the same five voters with observers. The observers run in a
 few `observer-host` processes without Python. All members log when each batch was committed and applied, using the machine's
-CLOCK_MONOTONIC. A member's lag is the time from the leader's commit of an entry until the member applies it.
+CLOCK_MONOTONIC. A member's lag is the time from the leader's commit of an entry until the member applies it. The CPU of one
+observer is the CPU time of the host processes under load, divided by the number of observers.
 """
 
 import argparse
@@ -15,6 +20,8 @@ import os
 import signal
 import socket
 import time
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +32,8 @@ from tests.support.cluster import Cluster, Node, disk_directory
 from tests.support.process import Process
 from tests.support.waiting import until
 
+DEFAULT_RUNS = ((96, 20.0), (24, 200.0))
+"""The number of observers and the submits per second of each default run."""
 LAG_P99_MAX_MS = 50.0
 LEADER_CPU_FACTOR_MAX = 1.3
 COST_FACTOR_MAX = 2.0
@@ -208,65 +217,95 @@ def report_lags(load: Load, paths: list[Path], members: int) -> float:
     return worst
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--observers", type=int, default=96)
-    parser.add_argument("--hosts", type=int, default=4)
-    parser.add_argument("--voters", type=int, default=5)
-    parser.add_argument("--rate", type=float, default=200.0)
-    parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--host-binary")
-    parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
-    given = parser.parse_args()
-    binary = find_binary(given.host_binary)
+@dataclass(frozen=True)
+class Run:
+    """The cluster size and the load of one run."""
+
+    voters: int
+    observers: int
+    hosts: int
+    rate: float
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"{self.observers} observers at {self.rate:g} submits/s"
+
+
+def measure(run: Run, binary: Path, keep: bool) -> bool:
+    """Prints the results of one run, and returns whether all of them are within their limits."""
+    print(f"== {run} ==")
     print(f"machine: {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} before the run", flush=True)
     with WarmCluster(3) as three:
-        base = Load(three, given.rate, given.seconds, [])
+        base = Load(three, run.rate, run.seconds, [])
         base.report("3 voters alone")
     directory = disk_directory("taskquorum-observers-")
-    cluster = WarmCluster(given.voters, directory=directory, keep=given.keep)
+    cluster = WarmCluster(run.voters, directory=directory, keep=keep)
     trace_voters(cluster)
     hosts: list[Host] = []
     paths = [directory / f"{name}.trace" for name in cluster.nodes]
     with cluster:
-        alone = Load(cluster, given.rate, given.seconds, [])
-        alone.report(f"{given.voters} voters alone")
+        alone = Load(cluster, run.rate, run.seconds, [])
+        alone.report(f"{run.voters} voters alone")
         try:
             first = 1
-            for number in range(1, given.hosts + 1):
-                count = given.observers * number // given.hosts - (first - 1)
+            for number in range(1, run.hosts + 1):
+                count = run.observers * number // run.hosts - (first - 1)
                 paths.append(directory / f"host-{number}.trace")
                 hosts.append(Host(cluster, binary, number, first, count, paths[-1]))
                 first += count
             began = time.monotonic()
             for host in hosts:
                 host.start()
-            until(lambda: listed(cluster, given.observers), f"{given.observers} observers follow", 300.0)
-            print(f"{given.observers} observers follow after {time.monotonic() - began:.1f} s", flush=True)
-            beside = Load(cluster, given.rate, given.seconds, [host.pid for host in hosts])
-            until(lambda: listed(cluster, given.observers, 0), "every observer has applied the last entry")
-            beside.report(f"{given.voters} voters and {given.observers} observers in {given.hosts} processes")
+            until(lambda: listed(cluster, run.observers), f"{run.observers} observers follow", 300.0)
+            print(f"{run.observers} observers follow after {time.monotonic() - began:.1f} s", flush=True)
+            beside = Load(cluster, run.rate, run.seconds, [host.pid for host in hosts])
+            until(lambda: listed(cluster, run.observers, 0), "every observer has applied the last entry")
+            beside.report(f"{run.voters} voters and {run.observers} observers in {run.hosts} processes")
         finally:
             for host in hosts:
                 host.stop()
         for node in cluster.alive:
             node.kill(signal.SIGTERM)
-        worst = report_lags(beside, paths, given.voters + given.observers)
+        worst = report_lags(beside, paths, run.voters + run.observers)
     factor = beside.leader_cpu / alone.leader_cpu
     cost = beside.per_task_ms / base.per_task_ms
     print(f"machine: load {os.getloadavg()[0]:.1f} after the run")
+    observer_cpu = beside.extra_cpu / run.observers
+    print(f"CPU of one observer at {run.rate:g} submits/s: {100 * observer_cpu:.2f} % of a core")
     met = [
         verdict("every member behind the commit at p99", worst, LAG_P99_MAX_MS, "ms"),
-        verdict(f"leader's CPU against {given.voters} voters alone", factor, LEADER_CPU_FACTOR_MAX, "x"),
+        verdict(f"leader's CPU against {run.voters} voters alone", factor, LEADER_CPU_FACTOR_MAX, "x"),
         verdict("leader's CPU per task against 3 voters", cost, COST_FACTOR_MAX, "x"),
     ]
-    return 0 if all(met) else 1
+    return all(met)
 
 
-def verdict(what: str, value: float, most: float, unit: str) -> bool:
+def verdict(what: str, value: float, limit: float, unit: str) -> bool:
     """Prints a result next to its limit, and returns whether it is within the limit."""
-    print(f"{what}: {value:.2f} {unit}, at most {most:g} {unit}: {'ok' if value <= most else 'MISSED'}")
-    return value <= most
+    print(f"{what}: {value:.2f} {unit}, must be under {limit:g} {unit}: {'ok' if value < limit else 'MISSED'}")
+    return value < limit
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--observers", type=int, help="observers in a single run (96 if only --rate is given)")
+    parser.add_argument("--hosts", type=int, default=4)
+    parser.add_argument("--voters", type=int, default=5)
+    parser.add_argument("--rate", type=float, help="submits per second in a single run (200 if only --observers is given)")
+    parser.add_argument("--seconds", type=float, default=30.0)
+    parser.add_argument("--host-binary")
+    parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
+    given = parser.parse_args(arguments)
+    for flag in ("observers", "hosts", "rate", "seconds"):
+        if (value := getattr(given, flag)) is not None and value <= 0:
+            parser.error(f"--{flag} must be positive, got {value}")
+    binary = find_binary(given.host_binary)
+    sizes = [(given.observers or 96, given.rate or 200.0)] if given.observers or given.rate else DEFAULT_RUNS
+    runs = [Run(given.voters, observers, min(given.hosts, observers), rate, given.seconds) for observers, rate in sizes]
+    met = {run: measure(run, binary, given.keep) for run in runs}
+    for run, passed in met.items():
+        print(f"{run}: {'ok' if passed else 'MISSED'}")
+    return 0 if all(met.values()) else 1
 
 
 if __name__ == "__main__":
