@@ -10,8 +10,11 @@ from contextlib import aclosing, asynccontextmanager
 import pytest
 
 from taskquorum import Agent, AsyncClient, ConflictError, Task
+from taskquorum.agent.isolation import parent
 from taskquorum.agent.replay import effect_threads
+from taskquorum.agent.runner import executor
 from tests.support.fleet import fleet_of, sibling
+from tests.support.isolated_programs import overrun, pay_late
 
 pytestmark = pytest.mark.cluster
 
@@ -408,3 +411,40 @@ async def test_a_leaving_agent_waits_for_an_effect_that_has_timed_out(shared, ma
     release.set()
     await serving
     assert (bool(waiting), "still running: 'pay'" in caplog.text) == (grace_s > 0, grace_s == 0)
+
+
+@pytest.mark.parametrize("max_tasks", [1, None], ids=["retires", "is stopped"])
+@pytest.mark.parametrize(("grace_s", "is_cut_off"), [(60, False), (0.2, True)])
+async def test_a_leaving_agent_waits_for_an_isolated_effect(shared, max_tasks, grace_s, is_cut_off, tmp_path, caplog):
+    stop, kind = asyncio.Event(), uuid.uuid4().hex
+    agent = Agent(shared.servers, max_tasks=max_tasks, drain_grace_s=grace_s)
+    agent.add(kind, pay_late, isolation="process")
+    serving = asyncio.create_task(agent.serve(stop))
+    async with AsyncClient(shared.servers) as client:
+        assert (await client.submit(Task(kind, str(tmp_path)), wait=True, timeout_s=60)).status == "completed"
+    if max_tasks is None:
+        stop.set()
+    await asyncio.wait({serving}, timeout=30 if is_cut_off else 0.5)
+    (tmp_path / "release").touch()
+    await asyncio.wait_for(serving, 30)
+    assert ((tmp_path / "paid").exists(), caplog.text.count("still running: 'pay'")) == (not is_cut_off, is_cut_off)
+
+
+@pytest.mark.parametrize(("grace_s", "is_stuck", "is_cut_off"), [(60, False, False), (0.2, False, True), (60, True, True)])
+async def test_an_isolated_effect_outlasts_the_timeout_of_the_next_task(
+    shared, grace_s, is_stuck, is_cut_off, tmp_path, caplog, monkeypatch
+):
+    monkeypatch.setattr(parent, "KILL_AFTER_S", 1)
+    monkeypatch.setattr(executor, "CLEANUP_S", 0.1)
+    agent, kind = Agent(shared.servers, max_tasks=2, isolation="process", drain_grace_s=grace_s), uuid.uuid4().hex
+    agent.add(kind, pay_late)
+    agent.add(f"{kind}-next", overrun)
+    serving = asyncio.create_task(agent.serve())
+    async with AsyncClient(shared.servers) as client:
+        assert (await client.submit(Task(kind, str(tmp_path)), wait=True, timeout_s=60)).succeeded
+        task = await client.submit(Task(f"{kind}-next", is_stuck, run_ms=200, retry={"max_attempts": 1}))
+        await asyncio.wait({serving}, timeout=30 if is_cut_off else 2)
+        (tmp_path / "release").touch()
+        await asyncio.wait_for(serving, 30)
+        assert (await client.wait(task.id, timeout_s=30)).error["code"] == "timeout"
+    assert ((tmp_path / "paid").exists(), caplog.text.count("still running: 'pay'")) == (not is_cut_off, is_cut_off)

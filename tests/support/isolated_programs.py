@@ -1,6 +1,8 @@
 """Task functions for `isolation="process"`, which must be importable. Most of them log their actions to a file."""
 
 import asyncio
+import contextlib
+import time
 from pathlib import Path
 from typing import Any
 
@@ -68,3 +70,21 @@ async def quote_from_checkpoint(ctx: Context, key: str) -> Any:
     if ctx.attempt == 1:
         raise TaskFailed("interrupted", retryable=False)
     return ctx.checkpoint
+
+
+def pay_when_released(folder: str) -> None:
+    until = time.monotonic() + 60
+    while not Path(folder, "release").exists() and time.monotonic() < until:
+        time.sleep(0.02)
+    Path(folder, "paid").touch()
+
+
+async def pay_late(ctx: Context, folder: str) -> None:
+    with contextlib.suppress(TimeoutError):
+        await ctx.effect("pay", pay_when_released, folder, timeout=0.5)
+
+
+async def overrun(ctx: Context, is_stuck: bool) -> None:
+    if is_stuck:
+        time.sleep(60)
+    await asyncio.sleep(60)

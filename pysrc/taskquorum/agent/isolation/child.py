@@ -104,6 +104,8 @@ class _Child:
                 return max(0.0, float(UNTIL.unpack_from(shared, 0)[0]) - now)
 
         self._writer = writer
+        self._shared = shared
+        self._publishing: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         self._lease = SharedLease()
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
@@ -158,6 +160,7 @@ class _Child:
         attempt = Attempt(key, assignment, context, OutboxItem(key, context._state.progress), self._loop.time())
         self._attempt = attempt
         self._output.begin(key)
+        self._publish_effects()
         try:
             kind = (context.task_type, function)
             if kind not in self._executors:
@@ -235,4 +238,28 @@ class _Child:
         # `forget_steps` saves its checkpoint directly on the servers, bypassing the agent. The flag stops the agent from
         # overwriting it with an older checkpoint.
         fields["checkpoint_is_saved"] = state.saved_checkpoint is not None and not state.progress.has_saved
-        self._send({"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question, **fields}, ended.result or b"")
+        fields |= {"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question}
+        # The agent may kill this process as soon as it has the outcome, so the effects are published first.
+        self._publish_effects()
+        self._loop.call_soon(self._send, fields, ended.result or b"")
+
+    def _publish_effects(self) -> None:
+        """Copies the labels of running effect threads to the shared memory, from the loop's next iteration until it is idle."""
+        import asyncio
+        import contextvars
+
+        from taskquorum.agent.isolation.parent import EFFECTS, EFFECTS_POLL_S, UNTIL
+        from taskquorum.agent.replay import effect_threads
+
+        async def publish() -> None:
+            while True:
+                running = await effect_threads.outlast_agent(self._requests.agent_id, 0)
+                # `pack_into` clears its target first, which the agent could read as an empty list.
+                self._shared[UNTIL.size : UNTIL.size + EFFECTS.size] = EFFECTS.pack("\n".join(running).encode())
+                if not running and self._attempt is None:
+                    return
+                await asyncio.sleep(EFFECTS_POLL_S)
+
+        if self._publishing is not None:
+            self._publishing.cancel()
+        self._publishing = asyncio.Task(publish(), loop=self._loop, context=contextvars.Context())

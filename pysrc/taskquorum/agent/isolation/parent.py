@@ -21,7 +21,8 @@ import socket
 import struct
 import sys
 import tempfile
-from collections.abc import Mapping
+import time
+from collections.abc import Collection, Mapping
 from multiprocessing import spawn
 from typing import Any
 
@@ -40,6 +41,9 @@ KILL_AFTER_S = 5.0
 """Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
 FRAME = struct.Struct("!I")
 UNTIL = struct.Struct("d")
+EFFECTS = struct.Struct("2048s")
+"""The labels of a child's effect threads that are still running, one per line. They follow `UNTIL` in the shared memory."""
+EFFECTS_POLL_S = 0.05
 _CHILD = "import sys; sys.path[:] = sys.argv[2:]; from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
 
 log = logging.getLogger("taskquorum.agent")
@@ -56,6 +60,7 @@ class Processes:
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
+        self._is_grace_over = False
 
     async def run(self, attempt: Attempt) -> Ended:
         """Runs the attempt in an idle child process, or in a new one if none is idle."""
@@ -67,6 +72,11 @@ class Processes:
             if not child.is_alive:
                 await child.start(self._config, any(b"__main__" in function for function in self._functions.values()))
             ended = await child.run(attempt, self._functions[attempt.context.task_type])
+            if not child.is_alive:
+                child.cancel_kill()
+                attempt.interrupt = lambda _: None  # Otherwise the executor would cancel this wait when the attempt is revoked.
+                await self._outlast([child], self._config.drain_grace_s)
+                attempt.interrupt = None
         except BaseException:
             await self._end(child)
             raise
@@ -79,7 +89,26 @@ class Processes:
     def _take_idle(self) -> ChildProcess | None:
         return self._idle.pop() if self._idle else None
 
+    async def outlast_effects(self, timeout_s: float) -> list[str]:
+        """Waits up to `timeout_s` for effect threads as the agent leaves. Returns a label for each that is still running."""
+        running = await self._outlast(self._children, timeout_s)
+        self._is_grace_over = True
+        return running
+
+    async def _outlast(self, children: Collection[ChildProcess], timeout_s: float) -> list[str]:
+        until = time.monotonic() + timeout_s
+        while True:
+            running = [label for child in children if child.is_running for label in child.effects]
+            if not running or self._is_grace_over or time.monotonic() >= until:
+                return running
+            await asyncio.sleep(EFFECTS_POLL_S)
+
     async def _end(self, child: ChildProcess) -> None:
+        if child in self._children and not self._is_grace_over and (running := child.effects):
+            log.warning(
+                "an isolated process is ending while effects are still running: %s. Check whether they took effect.",
+                ", ".join(running),
+            )
         self._children.discard(child)
         await child.close()
 
@@ -118,8 +147,19 @@ class ChildProcess:
         self._killing: asyncio.TimerHandle | None = None
 
     @property
+    def is_running(self) -> bool:
+        return self._process is not None and self._process.returncode is None
+
+    @property
     def is_alive(self) -> bool:
-        return self._process is not None and self._process.returncode is None and self._killing is None
+        """Whether the process can take another attempt."""
+        return self.is_running and self._killing is None
+
+    @property
+    def effects(self) -> list[str]:
+        """The child's latest result of `effect_threads.outlast_agent`, which is readable even if the child is stuck or dead."""
+        labels: bytes = b"" if self._clock is None else EFFECTS.unpack_from(self._clock, UNTIL.size)[0]
+        return labels.rstrip(b"\0").decode(errors="replace").splitlines()
 
     async def start(self, config: AgentConfig, needs_main: bool) -> None:
         """Starts the process. `needs_main` is true if the child must import the main module, because a task function is defined
@@ -247,9 +287,12 @@ class ChildProcess:
             )
         )
 
-    async def close(self) -> None:
+    def cancel_kill(self) -> None:
         if self._killing is not None:
             self._killing.cancel()
+
+    async def close(self) -> None:
+        self.cancel_kill()
         self._kill()
         if self._writer is not None:
             self._writer.close()

@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 
 from taskquorum.agent.config import AgentConfig
-from taskquorum.agent.replay import effect_threads
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runner.task_logs import announce
 from taskquorum.agent.worker.registration import AGAIN_FIRST_S
@@ -25,6 +24,9 @@ UNREACHABLE_S = 10.0
 """Minimum number of seconds for which an idle agent tries to reach the cluster before it gives up, to outlast an election."""
 NAMED_MAX = 5
 """Maximum number of tasks listed in one log line."""
+
+OutlastEffects = Callable[[float], Awaitable[list[str]]]
+"""Waits up to the given seconds for effect threads, and returns a label for each that is still running."""
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -47,7 +49,11 @@ class Departure:
         return None if self._config.max_idle_s is None else max(self._config.max_idle_s, UNREACHABLE_S)
 
     async def drain(
-        self, running: Collection[Attempt], stop_functions: Callable[[float], Awaitable[None]], unregistered: asyncio.Task[bool]
+        self,
+        running: Collection[Attempt],
+        stop_functions: Callable[[float], Awaitable[None]],
+        outlast: OutlastEffects,
+        unregistered: asyncio.Task[bool],
     ) -> None:
         """Stops accepting tasks, waits up to the grace period for running attempts, and then deregisters.
 
@@ -64,7 +70,7 @@ class Departure:
             await self._stop_assignments(CLOSE_S)
         until = time.monotonic() + self._config.drain_grace_s
         await self.wait_until_idle(self._config.drain_grace_s, unregistered)
-        await self._wait_for_effects(until - time.monotonic())
+        await self._wait_for_effects(outlast, until - time.monotonic())
         if running:
             log.warning(
                 "drain timed out, requeued %s. Raise drain_grace_s to give tasks more time to finish.",
@@ -109,8 +115,8 @@ class Departure:
         self.is_draining = True
         announce(f"agent {self._config.id} is leaving because {retirement.reason}")
 
-    async def leave_after_retiring(self) -> None:
-        await self._wait_for_effects(self._config.drain_grace_s)
+    async def leave_after_retiring(self, outlast: OutlastEffects) -> None:
+        await self._wait_for_effects(outlast, self._config.drain_grace_s)
         await self._leave(UNREACHABLE_S)
 
     async def wait_until_unassignable(self) -> None:
@@ -118,9 +124,9 @@ class Departure:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.unassignable.wait(), UNREACHABLE_S)
 
-    async def _wait_for_effects(self, timeout_s: float) -> None:
+    async def _wait_for_effects(self, outlast: OutlastEffects, timeout_s: float) -> None:
         """Waits for effects whose threads have outlived their timeout, because the end of the process would cut them off."""
-        if running := await effect_threads.outlast_agent(self._config.id, timeout_s):
+        if running := await outlast(timeout_s):
             log.warning(
                 "the agent is leaving while effects are still running: %s. Raise drain_grace_s to give them more time.",
                 ", ".join(running[:NAMED_MAX]),

@@ -33,6 +33,7 @@ from taskquorum.agent.config import AgentConfig, Counts
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.isolation.parent import Processes
+from taskquorum.agent.replay import effect_threads
 from taskquorum.agent.replay.older_servers import is_refusal_of_older_server
 from taskquorum.agent.runner.executor import Executor, TaskType
 from taskquorum.agent.runner.outcome import Ended, Stop, failure
@@ -147,6 +148,13 @@ class Dispatcher:
         """Abandons all attempts, and waits up to `timeout_s` until their functions have returned."""
         self.abandon("the agent is shutting down")
         await self._executor.wait_until_stopped(timeout_s)
+
+    async def outlast_effects(self, timeout_s: float) -> list[str]:
+        """Waits up to `timeout_s` for effect threads, including isolated ones. Returns a label for each that is still running."""
+        own, isolated = await asyncio.gather(
+            effect_threads.outlast_agent(self._requests.agent_id, timeout_s), self._processes.outlast_effects(timeout_s)
+        )
+        return own + isolated
 
     async def close(self) -> None:
         await self._stops.close()

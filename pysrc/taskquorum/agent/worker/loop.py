@@ -157,10 +157,12 @@ class AgentLoop:
                     exc_info=error,
                 )
             if stopping.done() and not self._unregistered.is_set():
-                await self._departure.drain(self._dispatcher.running, self._dispatcher.stop_functions, unregistered)
+                await self._departure.drain(
+                    self._dispatcher.running, self._dispatcher.stop_functions, self._dispatcher.outlast_effects, unregistered
+                )
             elif retiring.done() and not self._unregistered.is_set():
                 retiring.result()
-                await self._departure.leave_after_retiring()
+                await self._departure.leave_after_retiring(self._dispatcher.outlast_effects)
         except asyncio.CancelledError:
             if self._is_disrupted:
                 # Report the function's outcome. Otherwise the task would be assigned again and disrupt the next agent too.
