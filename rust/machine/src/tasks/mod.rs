@@ -21,6 +21,7 @@ mod pending_cancel;
 mod prefetch;
 pub(crate) mod reopen;
 mod requeue;
+mod result_parts;
 pub(crate) mod retention;
 pub(crate) mod retention_cursor;
 mod retry;

@@ -23,6 +23,7 @@ use crate::core::version::CONSTRAINTS_VERSION;
 use crate::core::version::STEPS_VERSION;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
+use crate::tasks::result_parts::{ResultParts, assembled_parent};
 use crate::tasks::retention_cursor::RetentionCursor;
 use crate::tasks::task::{decode_task, parent_of, stored_bytes};
 
@@ -41,6 +42,8 @@ const USUAL_ROW_BYTES: usize = 512;
 struct Outline {
     #[prost(bytes = "vec", tag = "3")]
     parent_id: Vec<u8>,
+    #[prost(message, optional, tag = "28")]
+    join: Option<()>,
     #[prost(uint64, tag = "50")]
     payload_bytes: u64,
     #[prost(uint64, tag = "51")]
@@ -53,11 +56,42 @@ struct Outline {
     has_blobs: bool,
 }
 
-/// An ended task without a parent, questions, steps or blobs.
+/// An ended task without a parent, children, questions, steps or blobs.
 struct PlainTask {
     id: TaskId,
     row_bytes: usize,
     stored_bytes: u64,
+}
+
+/// The tasks that one command deletes, and the excess over the limits that remains afterwards.
+#[derive(Default)]
+struct Selection {
+    ids: Vec<Vec<u8>>,
+    graphs: BTreeSet<TaskId>,
+    blobs: ReleasedBlobs,
+    items_max: usize,
+    surplus: u64,
+    surplus_bytes: u64,
+    steps: u32,
+    step_bytes: u64,
+    effort: usize,
+}
+
+impl Selection {
+    fn add(&mut self, id: TaskId, row_bytes: usize, stored_bytes: u64) {
+        self.effort += 2 * row_effort(row_bytes);
+        self.surplus_bytes = self.surplus_bytes.saturating_sub(stored_bytes);
+        self.surplus = self.surplus.saturating_sub(1);
+        self.ids.push(id.to_vec());
+    }
+
+    /// To bound the work of one command, its steps have the limits that apply to a single task.
+    fn is_full(&self) -> bool {
+        self.ids.len() >= self.items_max
+            || self.steps >= STEPS_MAX
+            || self.step_bytes >= STEP_BYTES_MAX
+            || self.effort >= EFFORT_PORTION
+    }
 }
 
 /// The encoded rows of some tasks, copied into one buffer.
@@ -139,60 +173,90 @@ impl Machine {
         left: usize,
         cursor: &mut RetentionCursor,
     ) -> Result<Vec<Vec<u8>>, ReadError> {
-        let ended = self.ended_tasks();
-        let mut surplus = ended.saturating_sub(limits.tasks_max);
-        let mut surplus_bytes = (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max);
-        let mut released = ReleasedBlobs::default();
+        let mut chosen = Selection {
+            items_max: left,
+            surplus: self.ended_tasks().saturating_sub(limits.tasks_max),
+            surplus_bytes: (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max),
+            ..Selection::default()
+        };
+        self.choose_released(rows, &mut chosen, &mut cursor.parts)?;
         let before = cursor.wall_us.saturating_sub(us(limits.tasks_ms));
-        let mut ids = Vec::new();
         let (mut seen, mut is_cut_short) = (0, false);
-        // Track the number and size of the selected tasks' steps. To bound the work of one command, stop once they reach the
-        // limits that apply to a single task.
-        let (mut steps, mut step_bytes, mut effort) = (0, 0, 0);
         let mut read = Ok(());
         let start = cursor.by_end.clone();
         let plain = plain_tasks(rows, &start, |taken, ended_at| {
-            taken < left && (ended_at < before || (taken as u64) < surplus || surplus_bytes > 0)
+            taken < left && (ended_at < before || (taken as u64) < chosen.surplus || chosen.surplus_bytes > 0)
         })?;
         index::scan_keys(rows, &[index::BY_END], &start, &mut |index_key| {
             index_key.clone_into(&mut cursor.by_end);
             let Some((ended_at, id)) = index::time_and_rest(index_key) else { return false };
-            if ended_at >= before && surplus == 0 && surplus_bytes == 0 {
+            if ended_at >= before && chosen.surplus == 0 && chosen.surplus_bytes == 0 {
                 return false;
             }
-            let is_full = ids.len() >= left || steps >= STEPS_MAX || step_bytes >= STEP_BYTES_MAX || effort >= EFFORT_PORTION;
-            if is_full || seen >= SCAN_TASKS_MAX {
+            if chosen.is_full() || seen >= SCAN_TASKS_MAX {
                 is_cut_short = true;
                 return false;
             }
             seen += 1;
             let Ok(task) = TaskId::from_slice(id) else { return true };
-            if let Some(at) = plain.binary_search_by_key(&task, |plain| plain.id).ok().filter(|_| !self.is_needed(task)) {
-                effort += 2 * row_effort(plain[at].row_bytes);
-                surplus_bytes = surplus_bytes.saturating_sub(plain[at].stored_bytes);
-                surplus = surplus.saturating_sub(1);
-                ids.push(id.to_vec());
-                return true;
-            }
-            match self.forgettable(rows, task) {
-                Ok(None) => {}
-                Ok(Some(row)) => {
-                    effort += 2 * row_effort(row.encoded_len());
-                    match released.add(self, rows, task, &row) {
-                        Ok(blob_bytes) => surplus_bytes = surplus_bytes.saturating_sub(stored_bytes(&row) as u64 + blob_bytes),
-                        Err(error) => read = Err(error),
-                    }
-                    let own = row.steps.unwrap_or_default();
-                    (steps, step_bytes) = (steps + own.count, step_bytes + own.bytes);
-                    surplus = surplus.saturating_sub(1);
-                    ids.push(id.to_vec());
-                }
-                Err(error) => read = Err(error),
+            match plain.binary_search_by_key(&task, |plain| plain.id).ok().filter(|_| !self.is_needed(task)) {
+                Some(at) => chosen.add(task, plain[at].row_bytes, plain[at].stored_bytes),
+                None => read = self.choose_or_hold(rows, task, &mut chosen, &mut cursor.parts),
             }
             read.is_ok()
         })?;
-        cursor.end_task_scan(seen - ids.len(), is_cut_short);
-        read.map(|()| ids)
+        cursor.end_task_scan(seen.saturating_sub(chosen.ids.len()), is_cut_short || cursor.parts.has_released());
+        read.map(|()| chosen.ids)
+    }
+
+    /// Selects an expired task, unless it is needed or its graph's result may be assembled from it.
+    fn choose_or_hold(
+        &self,
+        rows: &dyn StateRead,
+        id: TaskId,
+        chosen: &mut Selection,
+        parts: &mut ResultParts,
+    ) -> Result<(), ReadError> {
+        let Some(row) = self.forgettable(rows, id)? else { return Ok(()) };
+        match assembled_parent(rows, &row)?.filter(|graph| !chosen.graphs.contains(graph)) {
+            Some(graph) => parts.hold(graph, id, &row.dependencies),
+            None => self.choose(rows, id, &row, chosen, parts)?,
+        }
+        self.choose_released(rows, chosen, parts)
+    }
+
+    fn choose_released(&self, rows: &dyn StateRead, chosen: &mut Selection, parts: &mut ResultParts) -> Result<(), ReadError> {
+        while !chosen.is_full()
+            && let Some((graph, id)) = parts.next_released()
+        {
+            // The task may have been deleted since it was held, and its id used again.
+            match self.forgettable(rows, id)?.filter(|row| parent_of(row) == Some(graph) && row.status().ended()) {
+                Some(row) => self.choose(rows, id, &row, chosen, parts)?,
+                None => chosen.effort += row_effort(USUAL_ROW_BYTES),
+            }
+        }
+        Ok(())
+    }
+
+    fn choose(
+        &self,
+        rows: &dyn StateRead,
+        id: TaskId,
+        row: &TaskRow,
+        chosen: &mut Selection,
+        parts: &mut ResultParts,
+    ) -> Result<(), ReadError> {
+        let blob_bytes = chosen.blobs.add(self, rows, id, row)?;
+        chosen.add(id, row.encoded_len(), stored_bytes(row) as u64 + blob_bytes);
+        if let Some(steps) = &row.steps {
+            chosen.steps += steps.count;
+            chosen.step_bytes += steps.bytes;
+        }
+        if row.join.is_some() {
+            chosen.graphs.insert(id);
+            parts.release_all(id);
+        }
+        Ok(())
     }
 
     fn keys_to_forget(
@@ -328,6 +392,7 @@ fn plain_tasks(rows: &dyn StateRead, start: &[u8], takes: impl Fn(usize, u64) ->
     rows.scan_each(Cf::Task, &ids, &mut |key, value| {
         if let (Ok(id), Ok(row)) = (TaskId::from_slice(key), codec::row::decode::<Outline>(value))
             && row.parent_id.is_empty()
+            && row.join.is_none()
             && row.dialogue.is_none()
             && row.steps.is_none()
             && !row.has_blobs

@@ -1,5 +1,7 @@
 //! [`RetentionCursor`] keeps the leader's position between the bounded scans that make up one pass over the expired data.
 
+use crate::tasks::result_parts::ResultParts;
+
 /// Shortest time between the end of a pass and the start of the next, in microseconds. A new pass starts from the oldest row,
 /// because tasks that were still needed may have become deletable.
 const REST_US: u64 = 30_000_000;
@@ -13,6 +15,7 @@ pub const CLOCK_JUMP_US: u64 = 60_000_000;
 #[derive(Default)]
 pub struct RetentionCursor {
     pub(super) by_end: Vec<u8>,
+    pub(super) parts: ResultParts,
     pub(super) by_key_age: Vec<u8>,
     pub(super) cluster_us: u64,
     pub(super) wall_us: u64,

@@ -17,14 +17,14 @@ fn run(cluster: &mut Cluster, bodies: impl IntoIterator<Item = Body>) {
     cluster.check();
 }
 
-fn assign(cluster: &Cluster, number: u64) -> Body {
+pub fn assign(cluster: &Cluster, number: u64) -> Body {
     let agent_epoch = cluster.machine.agent("a").expect("the agent").row().agent_epoch;
     let epoch = cluster.row(id(number)).expect("the task").epoch;
     let item = Assignment { task_id: id(number).to_vec(), epoch, agent_id: "a".into(), agent_epoch, ..Assignment::default() };
     Body::Assign(Assign { items: vec![item], ..Assign::default() })
 }
 
-fn complete(number: u64, result: &[u8]) -> Body {
+pub fn complete(number: u64, result: &[u8]) -> Body {
     let (task_id, result) = (id(number).to_vec(), result.to_vec());
     Body::Complete(Complete { task_id, epoch: 1, agent_id: "a".into(), result, ..Complete::default() })
 }

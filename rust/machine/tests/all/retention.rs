@@ -7,7 +7,8 @@ use codec::document::Retention as Limits;
 use codec::row::{Cf, ReadError, StateRead, index};
 use machine::RetentionCursor;
 
-use crate::common::{Cluster, Rows, blobs, id, spec, submit};
+use crate::common::{Cluster, Rows, blobs, id, register, spec, submit};
+use crate::groups::{assign, complete};
 
 /// Wraps the rows and records the start key of each scan over finished tasks.
 struct Noted<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);
@@ -194,4 +195,31 @@ fn a_start_time_is_kept_after_a_wrong_clock_has_been_corrected() {
     cluster.wall_us = now_us;
     cluster.run(vec![submit(TaskSpec { not_before_wall_us: now_us + hour_us, ..spec(id(1)) })]);
     assert!(cluster.rows.tasks().map(|(_, row)| row.status()).eq([codec::row::Status::Delayed]));
+}
+
+/// Task 2 is an early leaf of graph 1. Task 4 is a leaf that depends on task 3, and task 5 ends last.
+#[test]
+fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
+    for portion in [1, 100] {
+        let mut cluster = Cluster::new();
+        let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
+        let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
+        graph.tasks.extend((2..=5).map(|number| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) }));
+        graph.tasks[3].dependencies.push(id(3).to_vec());
+        cluster.run(vec![register("a", "n1", 8), Body::Submit(graph), submit(spec(id(6)))]);
+        for number in 2..=6 {
+            cluster.advance_ms(1_000);
+            cluster.run(vec![assign(&cluster, number), complete(number, b"1")]);
+        }
+        let mut cursor = RetentionCursor::default();
+        let by_age = Limits { tasks_ms: 1_500, ..Limits::default() };
+        for (limits, left) in [(by_age, &[1, 2, 4, 5, 6][..]), (Limits { tasks_max: 1, ..Limits::default() }, &[6])] {
+            while let Some(found) = cluster.machine.retention(&cluster.rows, &limits, portion, &mut cursor).expect("readable") {
+                cluster.run(vec![Body::Retention(found)]);
+                assert!(cluster.row(id(1)).is_none() || [2, 4, 5].iter().all(|leaf| cluster.row(id(*leaf)).is_some()));
+            }
+            assert_eq!(Vec::from_iter((1..=6).filter(|number| cluster.row(id(*number)).is_some())), left);
+            cluster.check();
+        }
+    }
 }
