@@ -34,6 +34,7 @@ _OPTIONS: Final = {
     "top_level": ("--top-level", "Only tasks that have no parent."),
     "has_children": ("--has-children", "Only tasks that have children."),
     "has_warnings": ("--has-warnings", "Only tasks that have warnings."),
+    "charged_to": ("--charged-to", "Only tasks that are charged to this budget or to one below it."),
 }
 """The flag and the help text of each filter."""
 _SWITCHES: Final = ("top_level", "has_children", "has_warnings")
@@ -50,6 +51,7 @@ def with_filters(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def run(**options: Any) -> None:
         given = {name: options.pop(name) for name in _OPTIONS}
+        given["budget"] = given.pop("charged_to")  # `retry --budget` sets a budget.
         filters = {name: value for name, value in given.items() if value is not None and value is not False}
         for name in filters.keys() & {"created_after", "created_before"}:
             filters[name] = _moment(_OPTIONS[name][0], filters[name])

@@ -443,6 +443,7 @@ class AsyncClient(
         top_level: bool = False,
         has_children: bool = False,
         has_warnings: bool = False,
+        budget: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -467,6 +468,7 @@ class AsyncClient(
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
+            budget: Only tasks that are charged to this budget or to one below it.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -486,6 +488,7 @@ class AsyncClient(
             "top_level": top_level,
             "has_children": has_children,
             "has_warnings": has_warnings,
+            "budget": budget,
         }
         given = {"cursor": cursor, "tenant": self.tenant, "count": "true" if count else None, "limit": str(limit)}
         params = filter_params(filters) | {key: value for key, value in given.items() if value is not None}

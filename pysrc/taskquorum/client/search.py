@@ -47,6 +47,8 @@ class TaskFilter(TypedDict, total=False):
     """Selects only tasks that have children."""
     has_warnings: bool
     """Selects only tasks that have warnings."""
+    budget: str
+    """The task's budget, or an ancestor of that budget."""
 
 
 @dataclass(frozen=True, slots=True)

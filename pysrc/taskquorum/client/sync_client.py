@@ -1171,6 +1171,7 @@ class Client(SyncBase):
         top_level: bool = False,
         has_children: bool = False,
         has_warnings: bool = False,
+        budget: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -1195,6 +1196,7 @@ class Client(SyncBase):
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
+            budget: Only tasks that are charged to this budget or to one below it.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -1215,6 +1217,7 @@ class Client(SyncBase):
                 top_level=top_level,
                 has_children=has_children,
                 has_warnings=has_warnings,
+                budget=budget,
                 limit=limit,
                 cursor=cursor,
                 count=count,

@@ -312,6 +312,8 @@ class GraphNode(Struct):
     progress: float
     started_at: datetime | None
     completed_at: datetime | None
+    awaits_signal: bool | UnsetType = UNSET
+    """Present if the status is `input_required` and the task waits only for signals."""
 
 
 class GraphEdge(Struct):

@@ -1,5 +1,7 @@
 //! Reads budgets and quotas, and explains why one of them prevents a task from starting.
 
+use std::collections::BTreeSet;
+
 use codec::TaskId;
 use codec::row::{self, BudgetId, BudgetRow, Cf, HeldBack, QuotaRow, SharedKind, StateRead, TaskRow};
 
@@ -21,6 +23,26 @@ fn kind_of(name: &str) -> Result<SharedKind> {
 pub(super) fn find_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<BudgetRow> {
     let (cf, key) = BudgetId(id).place(tenant);
     Ok(get::<BudgetRow>(rows, cf, &key)?.filter(|budget| budget.applies_to(tenant)).unwrap_or_default())
+}
+
+/// Returns those of the named budgets that are `wanted` or descend from it.
+pub(super) fn budgets_within(
+    rows: &dyn StateRead,
+    tenant: &str,
+    names: BTreeSet<&str>,
+    wanted: &str,
+) -> Result<BTreeSet<String>> {
+    let mut within = BTreeSet::new();
+    for name in names {
+        let (mut at, mut visited) = (name.to_owned(), BTreeSet::new());
+        while !at.is_empty() && at != wanted && visited.insert(at.clone()) {
+            at = find_budget(rows, tenant, &at)?.parent;
+        }
+        if at == wanted {
+            within.insert(name.to_owned());
+        }
+    }
+    Ok(within)
 }
 
 /// Writes a budget's limit and usage for each unit that it limits, such as tokens or money.

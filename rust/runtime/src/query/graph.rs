@@ -102,6 +102,9 @@ fn node(out: &mut Vec<u8>, id: TaskId, task: &TaskRow) {
     object.text_or_null("name", &task.name);
     object.text("task_type", &task.task_type);
     object.text("status", task.status().name());
+    if task.status() == codec::row::Status::InputRequired && !super::people::awaits_answer(task) {
+        object.boolean("awaits_signal", true);
+    }
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
     object.decimal("progress", task.progress_bp.into(), 4);
     object.time("started_at", task.started_wall_us);

@@ -97,6 +97,18 @@ pub(super) fn dialogue(
     Ok(())
 }
 
+/// Returns the signal of each open wait, which may be empty, and whether the wait asks a person.
+pub(super) fn waits(task: &TaskRow) -> impl Iterator<Item = (&str, bool)> {
+    task.dialogue.iter().flat_map(|dialogue| {
+        let suspend = dialogue.question.iter().map(|ask| (ask.signal.as_str(), ask.signal.is_empty() || !ask.prompt.is_empty()));
+        suspend.chain(dialogue.open.iter().map(|open| (open.signal.as_str(), open.is_for_person())))
+    })
+}
+
+pub(super) fn awaits_answer(task: &TaskRow) -> bool {
+    waits(task).any(|(_, is_for_person)| is_for_person)
+}
+
 /// The action of the audit record that the HTTP layer proposes directly after a person's answer.
 const ANSWER_ACTION: &str = "POST /tasks/{id}/input";
 

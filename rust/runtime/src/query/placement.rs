@@ -9,6 +9,7 @@ use super::conflict::waits_for;
 use super::document::pause_of;
 use super::json::{self, Object};
 use super::lock::waits_for_lock;
+use super::people::{awaits_answer, waits};
 use super::task::requirements;
 use super::{Result, meta, task_row};
 
@@ -47,6 +48,10 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     held_back(object.value("held_back"), rows, &task)?;
     object.raw_or_null("pause", pause_of(rows, id)?.as_deref());
     object.raw_or_null("waits_for", waits_for(rows, &task)?.or(waits_for_lock(rows, id, &task)?).as_deref());
+    if task.status() == Status::InputRequired {
+        object.boolean("awaits_answer", awaits_answer(&task));
+        object.texts("awaited_signals", waits(&task).map(|(signal, _)| signal).filter(|name| !name.is_empty()).take(NAMED_MAX));
+    }
     let holder = if task.finished_by.is_empty() { &task.assigned_agent_id } else { &task.finished_by };
     object.text_or_null("agent_id", holder);
     object.text_or_null("fetched_ahead_by", &task.ahead_agent_id);

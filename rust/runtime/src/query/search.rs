@@ -14,6 +14,7 @@ use codec::row::{self, Cf, StateRead, Status, index};
 use serde::Deserialize;
 use store::live;
 
+use super::budget::budgets_within;
 use super::children::has_children;
 use super::list::{CURSOR_END, after_cursor, cursor_at, foreign_cursor};
 use super::task_filter::{Filter, Searched};
@@ -44,6 +45,8 @@ pub struct TaskQuery {
     pub name: Option<String>,
     /// Text that is either a part of the id like `id`, or a part of the name or the type.
     pub text: Option<String>,
+    /// The task's budget, or an ancestor of that budget.
+    pub budget: Option<String>,
     pub error_code: Option<String>,
     /// A whole error message, or the pattern of a group of failures.
     pub error_message: Option<String>,
@@ -312,6 +315,11 @@ impl<'a> Search<'a> {
             return Err(error.into());
         }
         found.sort_by_cached_key(|(at, _)| *at);
+        if let Some(wanted) = &self.query.budget {
+            let names = found.iter().map(|(_, task)| task.budget()).collect();
+            let charged = budgets_within(self.rows, &self.query.tenant, names, wanted)?;
+            found.retain(|(_, task)| charged.contains(task.budget()));
+        }
         if !self.query.has_children {
             return Ok(found);
         }

@@ -1,7 +1,7 @@
 //! Decides whether a task matches the filters of a search.
 
 use codec::TaskId;
-use codec::command::Label;
+use codec::command::{Label, Sharing};
 use codec::row::{Status, TaskError};
 use prost::Message;
 
@@ -52,7 +52,7 @@ impl<'q> Filter<'q> {
     /// Returns true if the keys of one index are enough to decide which tasks match.
     pub fn needs_no_rows(&self) -> bool {
         let query = self.query;
-        let texts = [&query.parent, &query.id, &query.name, &query.text, &query.error_code, &query.error_message];
+        let texts = [&query.parent, &query.id, &query.name, &query.text, &query.budget, &query.error_code, &query.error_message];
         texts.iter().all(|text| text.is_none())
             && query.label.is_none()
             && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
@@ -63,7 +63,7 @@ impl<'q> Filter<'q> {
         self.id.as_ref().is_none_or(|part| part.matches(id))
     }
 
-    /// Checks the filters on a task's row. With `has_children`, the task may still turn out to have none.
+    /// Checks the filters on a task's row. `has_children` and `budget` also need other rows, which the search reads.
     pub fn matches(&self, id: TaskId, task: &Searched) -> bool {
         let has_text = |(text, part): &(String, Option<IdPart>)| {
             part.as_ref().is_some_and(|part| part.matches(id))
@@ -124,12 +124,20 @@ pub(super) struct Searched {
     pub error: Option<TaskError>,
     #[prost(bytes = "vec", tag = "73")]
     pub clone_of: Vec<u8>,
+    #[prost(message, optional, boxed, tag = "110")]
+    sharing: Option<Box<Sharing>>,
     #[prost(message, optional, tag = "160")]
     pub steps: Option<()>,
     #[prost(bool, tag = "170")]
     pub cancel_requested: bool,
     #[prost(bool, tag = "171")]
     pub has_warnings: bool,
+}
+
+impl Searched {
+    pub fn budget(&self) -> &str {
+        self.sharing.as_ref().map_or("", |sharing| &sharing.budget)
+    }
 }
 
 /// The beginning or the end of a task id.
