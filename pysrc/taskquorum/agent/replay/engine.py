@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -38,6 +39,7 @@ from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Ledger, Life, Phase
 from taskquorum.agent.replay.legacy_answers import LegacyAnswers
 from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
+from taskquorum.agent.replay.mismatches import Mismatch
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.repeated_effects import RepeatedEffects
@@ -77,6 +79,8 @@ class Replay:
         """The error message for a call that was never awaited, if an error in between may explain why. It is reported more
         leniently.
         """
+        self.mismatch: Mismatch | None = None
+        """The cause of a refused replay. It is recorded only if the task is not handed back to another version."""
         self.replayed_count = 0
         self.changes = InputChanges(state.branches, lambda code, message: state.caution(code, message))
         self.watching = Watching(state.branches, lambda code, message: state.caution(code, message))
@@ -251,6 +255,7 @@ class Replay:
 
     def _claim(self, call: DurableCall, match: Match) -> None:
         entry = match.entry
+        report = functools.partial(self._report, entry, call)
         self.ledger.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
         if "start_ms" in entry.notes and not entry.is_reopened:
@@ -258,16 +263,18 @@ class Replay:
         if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.ledger.matcher.enclosing):
             call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
         if match.doubt and call.has_match and call.kind == "effect":
-            self.refuse(
+            report(
+                self.refuse,
                 "step_changed",
                 f"{call.title} was already started with a different match= value, so it is not run again. Keep match= the "
                 "same in every attempt, or submit a new task.",
             )
         elif match.doubt:
-            self.state.doubt("step_changed", match.doubt)
+            report(self.state.doubt, "step_changed", match.doubt)
         elif match.is_by_gist:
             if entry.has_outcome and not self.ledger.matcher.is_edited_by_deploy(call, entry):
-                self.state.caution(
+                report(
+                    self.state.caution,
                     "input_changed",
                     f"{call.title} got its recorded response, although its system prompt, model or settings are different now. "
                     "If you have edited them, give each deploy its own agent version. If they identify the call, use ctx.scope.",
@@ -275,23 +282,34 @@ class Replay:
         elif (entry.status != "open" or entry.id in self.ledger.matcher.enclosing) and (
             how := self.ledger.matcher.difference(call, entry)
         ):
-            self.state.caution(
+            report(
+                self.state.caution,
                 "input_changed",
                 f"{call.title} was matched with its record, although {how}. If the result depends on that, pass the value as "
                 "an argument of plain data. Otherwise pass match=.",
             )
         elif call.kind != "sleep" and self.ledger.matcher.has_other_site(call, entry):
-            self.state.caution("step_ambiguous", repeated_across_checkpoints(call))
+            report(self.state.caution, "step_ambiguous", repeated_across_checkpoints(call))
         if entry.has_outcome and self.ledger.matcher.is_guess(call):
-            self.state.caution("step_ambiguous", ambiguity(call))
+            report(self.state.caution, "step_ambiguous", ambiguity(call))
         if not self.waits.fits(call, entry):
-            self.refuse(
+            report(
+                self.refuse,
                 "step_changed",
                 f"an earlier attempt used the name of {call.title} for a different kind of call. Give this call another name.",
             )
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
         self._follow(call, entry)
+
+    def _report(self, entry: Entry, call: DurableCall | None, how: Callable[[str, str], None], code: str, message: str) -> None:
+        """Refuses or warns, and links that to the record. Of a task's warnings, only the first one is linked."""
+        mismatch, was_ending = Mismatch(code, entry, call, call.input if call else None), self.ledger.ending is not None
+        how(code, message)
+        if self.ledger.ending is not None and not was_ending:
+            self.mismatch = mismatch
+        elif not was_ending and not self.state.strict_replay and "mismatch" not in self.history.notes:
+            mismatch.record(self.journal, self.state.key[1])
 
     def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function
@@ -519,14 +537,16 @@ class Replay:
         entry = self.history.entries.get(first.id) if first and first.id else None
         if first is not None and entry is not None and entry.is_reopened and entry.number <= self.ledger.recorded_until:
             reason = f"{first.title} is about to run again after an error, but {missed} may have depended on that error"
-            self.state.doubt("replay_diverged", f"{reason}. Give the failing step retry=, or retry the task from that step.")
+            remedy = "Give the failing step retry=, or retry the task from that step."
+            self._report(entry, None, self.state.doubt, "replay_diverged", f"{reason}. {remedy}")
             return
         instead = "" if first is None else f" before starting {first.title}"
         remedy = (
             "Base decisions only on the task's data and on the results of steps, use ctx.timeout for timeouts, or retry "
             "the task from that step."
         )
-        self.state.doubt("replay_diverged", f"the replay did not reach the record of {missed}{instead}. {remedy}")
+        message = f"the replay did not reach the record of {missed}{instead}. {remedy}"
+        self._report(left[0], None, self.state.doubt, "replay_diverged", message)
 
     def create(self, call: DurableCall) -> None:
         doubt = self.ledger.matcher.create(call)

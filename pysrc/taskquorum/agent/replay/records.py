@@ -111,3 +111,4 @@ class TaskNotes(TypedDict, total=False):
     has_failed: bool
     raised_by: dict[str, Any] | None  # The call whose error has failed the last attempt.
     last_resorts: int  # How often handled errors have been reopened.
+    mismatch: dict[str, Any]  # For people: the record that a replay error or warning is about (mismatches.py).

@@ -123,6 +123,9 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
                 replay.journal.note(running_effects=effect_threads.names(state.key[0]))
                 await replay.journal.flush()
             _hand_back_if_incompatible(state, replay, error)
+            if replay.mismatch is not None and isinstance(replay.ledger.ending, TaskFailed):
+                replay.mismatch.record(replay.journal, state.key[1])
+                await replay.journal.flush()
         cause = (
             error if replay.ledger.ending is None else replay.ledger.ending if is_budget_exhausted(replay.ledger.ending) else None
         )

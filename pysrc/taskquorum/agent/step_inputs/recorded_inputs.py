@@ -64,9 +64,9 @@ def choosing(is_on: bool | None) -> Iterator[None]:
 
 
 def of_call(function: Callable[..., Any], arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> RecordedInput | None:
-    """Copies the arguments of a call. A callable class can name its positional arguments in `INPUT_NAMES`."""
-    if names := getattr(type(function), "INPUT_NAMES", None):
-        return of_values(dict(zip(names, arguments, strict=False)))
+    """Copies the arguments of a call. A callable class can choose the values with a method `inputs_to_record`."""
+    if choose := getattr(type(function), "inputs_to_record", None):
+        return of_values(choose(function))
     parameters: list[str] = []
     with contextlib.suppress(TypeError, ValueError):  # Some built-in functions have no signature.
         parameters = list(inspect.signature(function).parameters)

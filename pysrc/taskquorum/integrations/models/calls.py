@@ -272,8 +272,6 @@ class _Work(ModelWork):
     It is an object instead of a closure, because a replay would compare a closure's variables as well as the step's arguments.
     """
 
-    INPUT_NAMES = ("model", "content")
-
     def __init__(
         self, calls: ModelCalls, ctx: Context, request: ModelRequest, function: Callable[[LiveCall], Any], channel: Channel | None
     ) -> None:
@@ -283,6 +281,10 @@ class _Work(ModelWork):
         self.estimate, self.gist = self._meter.estimate, conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
             self.inline_bytes_max = EMBEDDINGS_INLINE_BYTES_MAX
+
+    def inputs_to_record(self) -> dict[str, Any]:
+        request = self._request
+        return {"model": request.model, "content": request.content if request.describe is None else request.describe()}
 
     def previews(self, result: bytes) -> list[Preview]:
         if (channel := self._channel) is None or not isinstance(record := decode(result), dict):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -25,6 +25,7 @@ class ModelRequest:
         max_output_tokens: The request's limit on generated tokens, if it has one.
         base_url: The URL of the provider's API. If genai-prices knows the URL, it takes precedence over `provider`.
         operation: The value of the span attribute `gen_ai.operation.name`.
+        describe: Returns a more readable form of `content`, which `record_inputs` then records instead.
     """
 
     model: str
@@ -33,6 +34,7 @@ class ModelRequest:
     max_output_tokens: int | None = None
     base_url: str | None = None
     operation: str = "chat"
+    describe: Callable[[], Any] | None = None
 
     def estimate_input_tokens(self) -> int:
         """Returns a rough count of the tokens in `content`."""

@@ -183,7 +183,13 @@ def _request(
     ]
     name = str(getattr(model, "model", None) or type(model).__name__)
     base_url = getattr(getattr(model, "_client", model), "base_url", None)
-    return ModelRequest(name, content, max_output_tokens=model_settings.max_tokens, base_url=base_url and str(base_url))
+    return ModelRequest(
+        name,
+        content,
+        max_output_tokens=model_settings.max_tokens,
+        base_url=base_url and str(base_url),
+        describe=lambda: dict(zip(("instructions", "input", "tools", "handoffs", "output_schema"), content, strict=True)),
+    )
 
 
 def _limited(model: Model, arguments: tuple[Any, ...], live: LiveCall) -> tuple[Any, ...]:
