@@ -10,21 +10,23 @@ from tests.support.fleet import agent_in_thread
 
 REPORT = """Tidal power is the most predictable renewable source, but it is still expensive to build.
 
-Output. Tides can be forecast years ahead, so a grid can plan around a plant's four daily peaks.
-
-Cost. Construction dominates. Maintenance under water adds to it, while fuel costs nothing.
-
-Recommendation. Consider tidal power for islands that now burn diesel, and wind elsewhere."""
+Consider tidal power for islands that now burn diesel, and wind elsewhere."""
+SEARCH = {"id": "1", "function": {"name": "read_notes", "arguments": '{"topic": "tidal power"}'}}
+REQUEST = [
+    {"role": "user", "content": "Write a short report on tidal power."},
+    {"role": "assistant", "tool_calls": [SEARCH]},
+    {"role": "tool", "tool_call_id": "1", "content": "Notes on output, cost and ecology."},
+]
 MODEL = "example-large"
 models = ModelCalls(prices={MODEL: Price(input=2, output=10)})
 
 
-async def ask_model(name: str, response: Any, usage: Usage, seconds: float) -> Any:
+async def ask_model(name: str, response: Any, usage: Usage, seconds: float, request: Any = None) -> Any:
     async def send(call: LiveCall) -> ModelResult:
         await asyncio.sleep(seconds)
         return ModelResult(response, usage)
 
-    return (await models.run(ModelRequest(MODEL, name), send, name=name)).response
+    return (await models.run(ModelRequest(MODEL, request or name), send, name=name)).response
 
 
 async def investigate(ctx: Context, aspect: str) -> str:
@@ -45,7 +47,7 @@ async def investigate(ctx: Context, aspect: str) -> str:
 async def research(ctx: Context, topic: str) -> str:
     aspects = await ask_model("plan", ["output", "cost", "ecology"], Usage(350, 60), 0.8)
     await ctx.gather(Task("investigate", aspect, name=f"investigate {aspect}") for aspect in aspects)
-    report: str = await ask_model("write report", REPORT, Usage(2_800, 430), 1.9)
+    report: str = await ask_model("write report", REPORT, Usage(2_800, 430), 1.9, REQUEST)
     if await ctx.ask("Publish the report?", schema={"type": "boolean"}):
         await ctx.effect("publish", asyncio.sleep, 0.4, "https://example.org/reports/tidal-power")
     return report
@@ -53,7 +55,7 @@ async def research(ctx: Context, topic: str) -> str:
 
 def finished_run(urls: list[str], client: Client) -> str:
     """Runs the example to its end, and returns the task's id."""
-    agent = Agent(urls, id="researcher", slots=4)
+    agent = Agent(urls, id="researcher", slots=4, record_inputs=True)
     agent.add("research", research)
     agent.add("investigate", investigate)
     with agent_in_thread(agent):

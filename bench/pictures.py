@@ -36,11 +36,8 @@ def take(folder: Path, names: list[str], work_s: float) -> None:
     with Cluster(3, timers=PRODUCT_TIMERS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
-            ids = {"run": finished_run(urls, client), **fill(client, STEP_S)}
-            first = Watched(chromium, cluster.leader().url)
-            first.open("cluster")
-            first.page.wait_for_timeout(work_s * 1000)
-            for name in names:
+
+            def shoot(name: str, ids: dict[str, str]) -> None:
                 place, scheme = PICTURES[name]
                 page = Watched(chromium, cluster.leader().url, viewport=SIZE, color_scheme=scheme)
                 page.open(place.format(**ids))
@@ -50,6 +47,17 @@ def take(folder: Path, names: list[str], work_s: float) -> None:
                     raise RuntimeError(f"{name}.png has {size:,} bytes (at most {BYTES_MAX:,}). Page errors: {page.errors}")
                 print(f"{folder / name}.png: {size:,} bytes")
                 page.close()
+
+            # This one comes first, because the other examples include faults that raise alerts.
+            if "dashboard-run" in names:
+                shoot("dashboard-run", {"run": finished_run(urls, client)})
+            if others := [name for name in names if name != "dashboard-run"]:
+                ids = fill(client, STEP_S)
+                first = Watched(chromium, cluster.leader().url)
+                first.open("cluster")
+                first.page.wait_for_timeout(work_s * 1000)
+                for name in others:
+                    shoot(name, ids)
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""Fixtures that give the dashboard tests a busy cluster and a browser."""
+"""Fixtures that give the dashboard tests a busy cluster or a single node, and a browser."""
 
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from taskquorum import Client
-from tests.support.browser import browser, missing
-from tests.support.cluster import QUICK_ELECTIONS, Cluster
+from tests.support.browser import Watched, browser, missing
+from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.stage import at_work, fill
 
 SETTINGS = "[alerts]\nassignment_ms = 600000\navailability = 0\nelection_failures = 1000\ndisk_free = 0\n"
@@ -30,3 +30,33 @@ def stage() -> Iterator[Stage]:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
             yield Stage(cluster, fill(client, seconds=4), chromium)
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Any]:
+    if missing():
+        pytest.skip(missing())
+    with browser() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def node(chromium: Any) -> Iterator[Node]:
+    cluster = Cluster(1)
+    cluster.configure("allow_skip_time = true\n")
+    with cluster:
+        yield cluster.leader()
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    with Client(node.url) as opened:
+        yield opened
+
+
+@pytest.fixture
+def page(chromium: Any, node: Node) -> Iterator[Watched]:
+    watched = Watched(chromium, node.url, viewport={"width": 1280, "height": 800})
+    yield watched
+    assert (watched.errors, watched.outside) == ([], [])
+    watched.close()

@@ -113,7 +113,7 @@ def test_a_tasks_page_shows_its_question_and_takes_the_answer_from_the_keyboard(
     page.page.keyboard.press("Enter")
     assert client.wait(task_id, timeout_s=30).result is True
     page.open()
-    page.page.get_by_text("Today by task type and model").click()
+    page.page.get_by_label("Today's totals").locator("summary").click()
     page.page.get_by_role("region", name="Today by task type").get_by_role("link", name="decide").wait_for()
     page.see("USD", ".figures")
 

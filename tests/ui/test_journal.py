@@ -9,13 +9,13 @@ from taskquorum import Client, Context, Task
 from tests.support.browser import Watched
 from tests.support.cluster import Node
 from tests.support.waiting import until
-
-from .test_steps_and_questions import MARKUP, chromium, client, fact, fits_a_phone, node, page, rows, select, serving  # noqa: F401
+from tests.ui.pages import MARKUP, fact, fits_a_phone, select, serving
+from tests.ui.test_steps_and_questions import rows
 
 pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
 
-def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client: Client, page: Watched) -> None:  # noqa: F811
+def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client: Client, page: Watched) -> None:
     attempts = itertools.count()
 
     async def review(ctx: Context, data: None) -> None:
@@ -43,13 +43,13 @@ def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client:
         (MARKUP, "step", "completed"),
         ("Begin?", "question", "answered"),
         (f"Publish {MARKUP}?", "question", "waiting"),
-        ("paid", "signal", "waiting"),
+        ("paid", "signal", "awaiting signal"),
         ("post", "effect", "completed"),
         ("review", "task", "input required"),
         ("slow", "step", "cancelled"),
     ]
-    numbers = page.page.locator(".run-number").all_text_contents()
-    assert sorted(map(int, numbers)) == [step["number"] for step in client.steps(task.id)]
+    number = next(step["number"] for step in client.steps(task.id) if step["name"] == "post")
+    assert fact(select(page, "post"), "Number") == f"{number} (effect)"
     assert fact(page.page, "Attempts") == "2 (1 replay)"
     details = select(page, "Begin?")
     assert (details.locator("[data-key=Answer] pre").inner_text(), fact(details, "Answered by")) == ("true", "Dana")

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Client, Context, Dag, Task, TaskFailed
-from tests.support.browser import Watched, browser, missing
+from tests.support.browser import Watched
 from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
+from tests.ui.pages import shows_tasks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.external]
 
@@ -47,14 +48,6 @@ async def supervise(ctx: Context, count: int) -> Any:
 
 
 @pytest.fixture(scope="module")
-def chromium() -> Iterator[Any]:
-    if missing():
-        pytest.skip(missing())
-    with browser() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
 def node(chromium: Any) -> Iterator[Node]:
     with Cluster(1) as cluster:
         agent = Agent(cluster.leader().url, slots=32, drain_grace_s=0)
@@ -79,12 +72,6 @@ def page(chromium: Any, node: Node) -> Iterator[Watched]:
     yield watched
     assert (watched.errors, watched.outside) == ([], [])
     watched.close()
-
-
-def shows_tasks(page: Watched, *ids: str) -> None:
-    """Waits until the list has exactly these tasks."""
-    keys = "[...document.querySelectorAll('.results tr[data-key]')].map((row) => row.dataset.key).sort().join()"
-    page.page.wait_for_function(f"(ids) => document.querySelector('.results') && {keys} === ids", arg=",".join(sorted(ids)))
 
 
 def finished_graph(client: Client, count: int, zeros: tuple[int, ...]) -> tuple[str, dict[str, str]]:
@@ -135,25 +122,27 @@ def test_each_filter_works_with_the_keyboard_and_is_kept_in_the_url(client: Clie
     odd = client.submit(Task("reject", ["odd_code", ODD_TEXT], name=f"report {ODD_TEXT}", labels={"team": ODD_TEXT})).id
     plain = client.submit(Task("unserved")).id
     client.wait(odd, timeout_s=60)
-    searches = [("Id", odd[-8:], odd), ("Name", ODD_TEXT.upper(), odd), ("Label", f"team={ODD_TEXT}", odd)]
-    for label, text, found in [*searches, ("Error code", "odd_code", odd), ("Type", " unserved ", plain)]:
+    box = page.page.get_by_role("searchbox")
+    searches = [f"id:{odd[-8:]}", ODD_TEXT, f'name:"{ODD_TEXT.upper()}"', f'label:team="{ODD_TEXT}"', "error:odd_code"]
+    for text, found in [*((one, odd) for one in searches), (" type:unserved ", plain)]:
         page.open("tasks")
         page.page.get_by_role("link", name="Clear filters").wait_for(state="detached")
-        page.page.get_by_role("textbox", name=label, exact=True).press_sequentially(text)
+        box.press_sequentially(text)
         page.page.keyboard.press("Enter")
         shows_tasks(page, found)
     page.page.reload()
     shows_tasks(page, plain)
-    assert page.page.get_by_role("textbox", name="Type").input_value() == "unserved"
-    page.page.get_by_role("combobox", name="Status").select_option("failed")
+    assert box.input_value() == "type:unserved"
+    page.page.get_by_text("Filters", exact=True).press("Enter")
+    page.page.get_by_role("button", name="status:failed").press("Enter")
     page.see("No top-level run matches this search.")
     page.page.go_back()
     shows_tasks(page, plain)
-    page.page.get_by_role("combobox", name="Submitted").select_option("Between…")
-    page.page.get_by_label("Submitted before").fill("2020-01-01T00:00")
-    shows_tasks(page)
-    page.page.get_by_role("combobox", name="Submitted").select_option("Last hour")
-    shows_tasks(page, plain)
+    assert box.input_value() == "type:unserved"
+    for period, found in (("before:2020-01-01", ()), ("since:1h", (plain,))):
+        box.fill(f"type:unserved {period}")
+        box.press("Enter")
+        shows_tasks(page, *found)
 
 
 def test_cancelling_all_matches_leaves_later_tasks_alone(client: Client, page: Watched) -> None:

@@ -4,63 +4,21 @@ import asyncio
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from bench.example_run import MODEL, ask_model
-from taskquorum import Agent, Client, Context, Retry, Task, TaskFailed
+from taskquorum import Client, Context, Retry, Task, TaskFailed
 from taskquorum.integrations.models import Usage
 from tests.support.blobs import skip_hours
-from tests.support.browser import Watched, browser, missing
-from tests.support.cluster import Cluster, Node
-from tests.support.fleet import agent_in_thread
+from tests.support.browser import Watched
+from tests.support.cluster import Node
 from tests.support.waiting import until
+from tests.ui.pages import MARKUP, fact, fits_a_phone, select, serving
 
 pytestmark = [pytest.mark.cluster, pytest.mark.external]
-
-MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Any]:
-    if missing():
-        pytest.skip(missing())
-    with browser() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def node(chromium: Any) -> Iterator[Node]:
-    cluster = Cluster(1)
-    cluster.configure("allow_skip_time = true\n")
-    with cluster:
-        yield cluster.leader()
-
-
-@pytest.fixture
-def client(node: Node) -> Iterator[Client]:
-    with Client(node.url) as opened:
-        yield opened
-
-
-@pytest.fixture
-def page(chromium: Any, node: Node) -> Iterator[Watched]:
-    watched = Watched(chromium, node.url, viewport={"width": 1280, "height": 800})
-    yield watched
-    assert (watched.errors, watched.outside) == ([], [])
-    watched.close()
-
-
-def serving(node: Node, *functions: Callable[..., Any], **options: Any) -> AbstractContextManager[None]:
-    """Runs an agent with one task type for each function."""
-    agent = Agent(node.url, slots=4, drain_grace_s=0, **options)
-    for function in functions:
-        agent.add(function.__name__, function)
-    return agent_in_thread(agent)
-
 
 ROWS = """(rows) => rows.map((row) => [
     "  ".repeat(row.ariaLevel - 1) + row.querySelector(".run-text").textContent,
@@ -79,23 +37,6 @@ def shows(page: Watched, *expected: tuple[str, ...]) -> None:
     with suppress(TimeoutError):
         until(lambda: rows(page)[1:] == list(expected), "the tree has the expected rows", 30)
     assert rows(page)[1:] == list(expected)
-
-
-def select(page: Watched, name: str) -> Any:
-    """Clicks the first row with this name, and returns the details once they show it."""
-    page.page.get_by_role("tree").get_by_text(name, exact=True).first.click()
-    details = page.page.get_by_role("region", name="Details")
-    details.locator("h2").get_by_text(name, exact=True).wait_for()
-    return details
-
-
-def fact(place: Any, name: str) -> str:
-    return str(place.locator(f"dl.facts > [data-key='{name}'] dd").first.inner_text())
-
-
-def fits_a_phone(page: Watched) -> bool:
-    page.page.set_viewport_size({"width": 360, "height": 740})
-    return bool(page.page.evaluate("document.documentElement.scrollWidth") <= 360)
 
 
 # ---- the tree ------------------------------------------------------------------------------------

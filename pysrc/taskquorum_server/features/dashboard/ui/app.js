@@ -84,6 +84,12 @@ async function importView(wanted) {
   return imported;
 }
 
+/** On a narrow page, the menu is one row that scrolls sideways. */
+function revealLink() {
+  const link = links.find((one) => one.dataset.view === place.view);
+  link?.closest("nav")?.scrollTo({ left: link.offsetLeft - window.innerWidth / 2 });
+}
+
 async function open() {
   const [before, beforeTenant] = [place, placeTenant];
   [place, placeTenant] = [route(), tenant()];
@@ -94,11 +100,13 @@ async function open() {
   content?.stop();
   content = null;
   if (!isSame) {
+    if (!at("said").querySelector(".bad")) show(at("said"));
     view?.leave?.();
     view = null;
     window.scrollTo(0, 0);
     if (before.view !== place.view || before.id !== place.id) at("title").focus({ preventScroll: true });
   }
+  if (view === null) revealLink();
   const visit = ++visits;
   const imported = view ?? (await importView(place).catch(() => null));
   if (visit !== visits) return;

@@ -3,6 +3,7 @@
 const NUMBER = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 1 });
 const EXACT = new Intl.NumberFormat("en-GB", { maximumFractionDigits: 6 });
 const MONEY = new Intl.NumberFormat("en-GB", { minimumFractionDigits: 2, maximumFractionDigits: 6 });
+const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const MOMENT = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 export const NONE = "–";
@@ -14,13 +15,17 @@ export const number = (value) => (known(value) ? NUMBER.format(value) : NONE);
 /** Amounts of a budget's unit that people read and type as 1: money is kept in millionths. */
 export const scaleOf = (unit) => (unit === "money" ? 1e6 : 1);
 
-/** An amount of a unit. Money has all its digits and its currency, as in "0.50 USD". */
-export const amountOf = (amount, unit, currency = "") =>
-  unit === "money" ? `${MONEY.format(amount / scaleOf(unit))} ${currency}`.trim() : number(amount);
-
 /** An amount with all its digits, and its unit or currency. */
 export const exactly = (amount, unit, currency) =>
-  unit === "money" ? amountOf(amount, unit, currency) : `${EXACT.format(amount)} ${unit}`;
+  unit === "money" ? `${MONEY.format(amount / scaleOf(unit))} ${currency ?? ""}`.trim() : `${EXACT.format(amount)} ${unit}`;
+
+/** An amount for reading at a glance, without its unit: "5.29", "0.0042", "1,200" or "33.8K". */
+export function rounded(amount, unit) {
+  if (!known(amount)) return NONE;
+  if (unit !== "money") return (Math.abs(amount) < 10_000 ? NUMBER : COMPACT).format(amount);
+  const money = amount / scaleOf(unit);
+  return MONEY.format(Number(Math.abs(money) < 0.1 ? money.toPrecision(2) : money.toFixed(2)));
+}
 
 /** A size such as "512 B" or "3.4 MB". */
 export function bytes(size) {

@@ -1,7 +1,7 @@
 // What several views show: states, tables, facts, links to objects.
 
 import { h } from "./dom.js";
-import { between, duration, moment, short } from "./format.js";
+import { between, duration, exactly, moment, rounded, short } from "./format.js";
 import { now } from "./live.js";
 
 const TONES = {
@@ -20,6 +20,25 @@ export const toneOf = (name) => TONE_OF.get(name) ?? "idle";
 
 /** A state as a dot and its name: colour never says it alone. */
 export const state = (name, tone = toneOf(name)) => h("span.state", { class: tone }, (name ?? "unknown").replaceAll("_", " "));
+
+/** Whether a wait asks a person for something. Any other wait only listens for a signal. */
+export const asksPerson = (wait) => Boolean(wait.prompt) || !wait.signal;
+
+/** A task's status in words. The API's `input_required` covers both questions and signals. */
+export const statusName = (task) =>
+  task.awaits_signal || (task.waits_for && !asksPerson(task.waits_for)) ? "awaiting signal" : task.status;
+
+export const taskState = (task) => state(statusName(task));
+
+/** A rounded amount followed by `label`. Its tooltip has all the digits. */
+export const quantity = (amount, unit, currency = "", label = unit === "money" ? currency : unit) =>
+  amount === undefined ? "–" : h("span", { title: exactly(amount, unit, currency) }, `${rounded(amount, unit)} ${label}`.trim());
+
+/** The amounts of a cost, such as "0.042 USD, 1,200 tokens", or null if it has none. */
+export function quantities(cost, currency) {
+  const parts = Object.entries(cost ?? {}).map(([unit, amount], at) => [at > 0 && ", ", quantity(amount, unit, currency)]);
+  return parts.length ? parts : null;
+}
 
 /** How long ago a time was, with the time itself on its title. */
 export function ago(text) {

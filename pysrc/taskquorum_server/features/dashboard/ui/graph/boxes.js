@@ -3,7 +3,7 @@
 
 import { h } from "../dom.js";
 import { between, duration, number, plural } from "../format.js";
-import { ENDED, toneOf } from "../parts.js";
+import { ENDED, statusName, toneOf } from "../parts.js";
 
 /**
  * @typedef {object} GraphNode
@@ -96,11 +96,11 @@ function path([first, ...others]) {
 
 /** @param {GraphNode} task */
 function taskFace(task) {
-  const [title, status] = [task.name ?? task.task_type, task.status.replaceAll("_", " ")];
+  const [title, status] = [task.name ?? task.task_type, statusName(task).replaceAll("_", " ")];
   const [isRunning, ran] = [task.status === "running", between(task.started_at, task.completed_at)];
   const settled = ran === null ? status : `${status} in ${duration(ran)}`;
   return {
-    tone: toneOf(task.status),
+    tone: toneOf(statusName(task)),
     label: `${title} (${task.task_type}): ${status}`,
     title,
     detail: isRunning ? `${task.assigned_agent_id}, ${Math.round(task.progress * 100)} %` : settled,

@@ -5,14 +5,17 @@ import { h } from "../dom.js";
 import { clock, duration, level, moment, number } from "../format.js";
 import { answerer } from "../forms_question.js";
 import { now } from "../live.js";
-import { agentLink, ago, button, facts, marks, state, taskLink } from "../parts.js";
+import { agentLink, ago, button, ENDED, facts, marks, quantities, state, taskLink } from "../parts.js";
 import { href } from "../route.js";
+import { awaitedSignals, sendSignal } from "../task_dialogs.js";
+import { drawRequest, drawResponse } from "./messages.js";
+import { drawMismatch } from "./mismatch.js";
 import { drawOutput } from "./output.js";
 import { rewind } from "./rewind.js";
 import { keyOf, ownerOf } from "./rows.js";
 import { noted } from "./steps.js";
 import { hasStopped } from "./store.js";
-import { costText, errorSection, section, valueSection } from "./values.js";
+import { errorSection, section, valueSection } from "./values.js";
 
 /** @import { Row } from "./rows.js" */
 /** @import { Focus, Run } from "./store.js" */
@@ -33,10 +36,11 @@ export function drawDetails(run, row) {
       "header",
       { key: "title" },
       h("h2", null, h("bdi", null, row.name.slice(0, 200)), h("bdi.muted", null, row.suffix)),
-      state(row.status, row.tone),
+      state(row.mismatch ? `${row.status}, but the replay differs` : row.status, row.tone),
       isCause && row.parent && h("span.run-tag", null, "root cause"),
     ),
     actions(run, row),
+    row.mismatch && drawMismatch(row.mismatch, inputOf(run, row)),
     row.label === null ? taskDetails(run, row, focus) : stepDetails(run, row, focus),
   );
 }
@@ -60,9 +64,17 @@ function actions(run, row) {
       button(from === row ? "Retry from here…" : "Retry from this child…", () =>
         rewind(retried.task, from.step, false, run.currency),
       ),
+    row.step?.status === "asked" &&
+      row.step.question?.signal &&
+      !hasStopped(row.task) &&
+      button("Send this signal…", () => sendSignal(row.task, row.step?.question.signal)),
     row.label === null && h("a.button", { href: `#/tasks/${row.task.id}` }, "Open task"),
   );
 }
+
+/** @type {(run: Run, row: Row) => any} */
+const inputOf = (run, { task, step }) =>
+  step?.notes?.input ?? run.tasks.get(task.id)?.journal?.inputs.get(step?.notes?.input_key);
 
 /** @param {Focus | null} focus */
 const loggedTraceback = (focus) =>
@@ -78,18 +90,32 @@ function stepDetails(run, row, focus) {
   const output = section("Output", drawOutput(task, row.label));
   if (!step) return output;
   const { notes = {}, question, error } = step;
-  const input = notes.input ?? run.tasks.get(task.id)?.journal?.inputs.get(notes.input_key);
+  const input = inputOf(run, row);
+  const isModelCall = typeof notes.model === "string" || (typeof input?.model === "string" && "content" in input);
+  const shortened = notes.input_cut ? " (shortened)" : "";
   const [tokensIn, tokensOut, waited] = ["input_tokens", "output_tokens", "waited_ms"].map((name) => noted(step, name));
   const attempt = ownerOf(row)?.attempts.findLast((one) => one.epoch <= step.epoch);
   const isReused = task.forked_from && row.end !== null && row.end < Date.parse(task.created_at);
   const isWork = row.kind === "step" || row.kind === "effect";
   return [
     error && errorSection(error, error.details?.traceback ?? (step.ended_attempt && loggedTraceback(focus))),
+    isModelCall && [
+      step.status === "completed" && valueSection("Response", step.result, task.tenant, drawResponse),
+      input !== undefined
+        ? valueSection(`Request${shortened}`, input, task.tenant, drawRequest)
+        : h(
+            "p.note",
+            { key: "unrecorded" },
+            notes.input_cut
+              ? "The task had no room left to record this request."
+              : "To see requests too, run the agent with record_inputs=True.",
+          ),
+    ],
     facts([
       ["Model", typeof notes.model === "string" ? h("bdi", null, notes.model) : null],
       ["Tokens", tokensIn === null && tokensOut === null ? null : `${number(tokensIn ?? 0)} in, ${number(tokensOut ?? 0)} out`],
-      ["Cost", costText(step.cost, run.currency)],
-      ["Cost with nested steps", row.children.length ? costText(row.cost, run.currency) : null],
+      ["Cost", quantities(step.cost, run.currency)],
+      ["Cost with nested steps", row.children.length ? quantities(row.cost, run.currency) : null],
       [
         "Duration",
         `${duration(Math.max(0, (row.end ?? now()) - row.start))}${waited ? `, ${duration(waited)} of it waiting` : ""}`,
@@ -105,8 +131,11 @@ function stepDetails(run, row, focus) {
     ]),
     question?.prompt && valueSection("Question", question.prompt, task.tenant),
     notes.replaced && h("p.note", { key: "replaced" }, "This result was supplied in a retry or fork. The function did not run."),
-    step.status === "completed" && row.kind !== "sleep" && valueSection(question ? "Answer" : "Result", step.result, task.tenant),
-    input !== undefined && valueSection(notes.input_cut ? "Input (shortened)" : "Input", input, task.tenant),
+    !isModelCall &&
+      step.status === "completed" &&
+      row.kind !== "sleep" &&
+      valueSection(question ? "Answer" : "Result", step.result, task.tenant),
+    !isModelCall && input !== undefined && valueSection(`Input${shortened}`, input, task.tenant),
     output,
   ];
 }
@@ -128,8 +157,10 @@ function taskDetails(run, row, focus) {
   return [
     row.parent && why && !hasStopped(task) && h("p.why", { key: "why" }, why.why),
     task.error && errorSection(task.error, traceback),
+    signals(task),
     section("Output", drawOutput(task, null)),
     task.status === "completed" && valueSection("Result", task.result, task.tenant),
+    (task.checkpoint ?? null) !== null && valueSection("Checkpoint", task.checkpoint, task.tenant),
     "task_data" in task && valueSection("Data", task.task_data, task.tenant),
     focus?.log.some((line) => line.text !== traceback) || focus?.attempt ? log(row, focus, traceback) : null,
     attempts(run, row, focus),
@@ -137,10 +168,10 @@ function taskDetails(run, row, focus) {
       "Task",
       facts([
         ["Type", h("bdi", null, task.task_type)],
-        ["Cost", row.parent && costText(row.cost, run.currency)],
-        ["Cost without children", task.children?.length ? costText(run.costs.get(task.id)?.own, run.currency) : null],
-        ["Cost limit", costText(task.max_cost, run.currency)],
-        ["Budget", task.budget],
+        ["Cost", row.parent && quantities(row.cost, run.currency)],
+        ["Cost without children", task.children?.length ? quantities(run.costs.get(task.id)?.own, run.currency) : null],
+        ["Cost limit", quantities(task.max_cost, run.currency)],
+        ["Budget", task.budget && h("a", { href: href("tasks", { budget: task.budget, tenant: task.tenant }) }, task.budget)],
         ["Priority", number(task.priority)],
         ["Expected", predicted?.p50_ms ? `${duration(predicted.p50_ms)} (90 % within ${duration(predicted.p90_ms)})` : null],
         ["Expected start", why?.predicted_start && task.status === "ready" ? ago(why.predicted_start) : null],
@@ -153,6 +184,18 @@ function taskDetails(run, row, focus) {
       ]),
     ),
   ];
+}
+
+/** @param {Row["task"]} task */
+function signals(task) {
+  /** @type {(name: string, status: unknown) => Element} */
+  const item = (name, status) => h("li", null, h("bdi.id", null, name), status);
+  const queued = ENDED.has(task.status) ? "never read" : "queued";
+  const items = [
+    ...awaitedSignals(task).map((name) => item(name, state("awaited", "idle"))),
+    ...Object.entries(task.signals_queued ?? {}).map(([name, count]) => item(name, state(`${number(count)} ${queued}`, "wait"))),
+  ];
+  return section("Signals", items.length > 0 && h("ul.run-attempts", { tabindex: 0 }, items));
 }
 
 /**

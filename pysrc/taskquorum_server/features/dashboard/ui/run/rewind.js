@@ -5,10 +5,10 @@ import { ask, field, say } from "../actions.js";
 import { get, request } from "../api.js";
 import { h, show } from "../dom.js";
 import { number, plural } from "../format.js";
+import { quantities } from "../parts.js";
 import { reload } from "../route.js";
-import { parseTyped } from "./exact_json.js";
+import { idempotencyKey, typedValue } from "../task_dialogs.js";
 import { suffixOf } from "./steps.js";
-import { costText } from "./values.js";
 
 /** @import { Step, Task } from "./steps.js" */
 
@@ -41,8 +41,7 @@ export async function rewind(task, step, isFork, currency) {
     if (replace === result.isOn()) show(plan, drawn);
   });
   const canReplace = preview.steps.some((/** @type {Step} */ one) => one.number === step?.number && one.can_replace);
-  // If a response is lost, confirming again must not create a second fork.
-  const key = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  const key = idempotencyKey();
   const submit = async () => {
     const body = { from_step: step?.number, task_data: data.read(), result: result.read() };
     const headers = { "Taskquorum-Blob-Member": "$blob", ...(isFork ? { "Idempotency-Key": key } : {}) };
@@ -83,11 +82,7 @@ function editor(name, offer, label, value, onToggle) {
   const read = () => {
     if (!isOn()) return undefined;
     const typed = /** @type {HTMLTextAreaElement} */ (area).value;
-    try {
-      return isText ? typed : parseTyped(typed.trim());
-    } catch (error) {
-      throw new Error(`The ${name} is not valid JSON: ${/** @type {Error} */ (error).message}. Put text in double quotes.`);
-    }
+    return isText ? typed : typedValue(name, typed);
   };
   return { element: h("div.run-editor", null, h("label", null, box, offer), wrapper), isOn, read };
 }
@@ -103,10 +98,10 @@ function drawPlan(preview, isFork, currency) {
   const kept = steps.filter((step) => step.action === "keep" || step.action === "replace");
   const again = steps.filter((step) => step.action === "run_again" || step.action === "verify");
   const effects = again.filter((step) => step.kind === "effect");
-  const [saved, paid] = [costText(preview.cost_kept, currency), costText(preview.cost_run_again, currency)];
+  const [saved, paid] = [quantities(preview.cost_kept, currency), quantities(preview.cost_run_again, currency)];
   return [
-    column("Kept", kept, saved && `Not paid again: ${saved}`),
-    column("Run again", again, paid && `Cost last time: ${paid}`),
+    column("Kept", kept, saved && ["Not paid again: ", saved]),
+    column("Run again", again, paid && ["Cost last time: ", paid]),
     h(
       "p",
       { class: effects.length ? "run-error" : "muted" },
@@ -126,7 +121,7 @@ const nameOf = (step) => `${step.name}${suffixOf(step)}`;
 /**
  * @param {string} title
  * @param {Step[]} steps
- * @param {string | null} note
+ * @param {unknown} note
  */
 function column(title, steps, note) {
   /** @type {Record<string, string>} */

@@ -2,13 +2,13 @@
 // Turns the loaded tasks and steps of a run into the rows of its tree.
 
 import { now } from "../live.js";
-import { toneOf } from "../parts.js";
+import { statusName, toneOf } from "../parts.js";
 import { attemptsOf } from "./attempts.js";
 import { emittingSteps } from "./output.js";
-import { identityOf, kindOf, labelOf, raisingSteps, spanOf, statusOf, suffixOf, sum } from "./steps.js";
+import { identityOf, kindOf, labelOf, mismatchOf, raisingSteps, spanOf, statusOf, suffixOf, sum } from "./steps.js";
 import { hasStopped, mayHaveRows } from "./store.js";
 
-/** @import { Cost, Step, Task } from "./steps.js" */
+/** @import { Cost, Mismatch, Step, Task } from "./steps.js" */
 /** @import { Run, Selection } from "./store.js" */
 /** @import { Attempt } from "./attempts.js" */
 
@@ -30,6 +30,7 @@ import { hasStopped, mayHaveRows } from "./store.js";
  * @property {Cost} cost The cost including everything below the row.
  * @property {Row[]} children
  * @property {Row | null} parent
+ * @property {Mismatch} [mismatch] The replay error or warning that is about this step.
  * @property {number} depth
  * @property {boolean | null} isExpanded Null if there is nothing below the row.
  */
@@ -94,8 +95,8 @@ function taskRow(run, listed, step) {
     kind: "task",
     name: task.name ?? step?.name ?? task.task_type,
     suffix: step ? suffixOf(step) : "",
-    status: task.status.replaceAll("_", " "),
-    tone: toneOf(task.status),
+    status: statusName(task).replaceAll("_", " "),
+    tone: toneOf(statusName(task)),
     start: (step?.notes?.start_ms && spanOf(step)[0]) || Date.parse(task.created_at),
     end: stoppedAt ? Date.parse(stoppedAt) : null,
     attempts: attemptsOf(task),
@@ -116,6 +117,7 @@ function childRows(run, task, listed) {
   const journal = run.tasks.get(task.id)?.journal;
   const children = new Map(listed.map((child) => [child.id, child]));
   const raising = journal && task.error ? raisingSteps(task, journal) : [];
+  const mismatch = journal && mismatchOf(task, journal);
   const labels = new Set();
   /** @type {Map<string, Row>} */
   const rows = new Map();
@@ -128,7 +130,8 @@ function childRows(run, task, listed) {
     let label = labelOf(step, journal?.generation ?? 0);
     while (labels.has(label)) label += "'"; // A step named "a#2" has the label of the second step named "a".
     labels.add(label);
-    rows.set(identity, child ? taskRow(run, child, step) : stepRow(task, label, step));
+    const row = child ? taskRow(run, child, step) : stepRow(task, label, step);
+    rows.set(identity, mismatch?.step === stored ? { ...row, mismatch, tone: mismatch.isFatal ? "bad" : "wait" } : row);
   }
   const top = [...children.values()].map((child) => taskRow(run, child, null));
   for (const row of rows.values()) {

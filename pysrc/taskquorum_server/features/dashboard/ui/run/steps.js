@@ -3,6 +3,7 @@
 
 import { request } from "../api.js";
 import { now } from "../live.js";
+import { asksPerson } from "../parts.js";
 import { parseResponse } from "./exact_json.js";
 
 /** @typedef {Record<string, any>} Step A row of `GET /tasks/{id}/steps`. */
@@ -119,9 +120,13 @@ export function statusOf(step, hasTaskStopped, nowMs) {
   if (step.status === "sleeping" && step.until_ms <= nowMs) return ["completed", "good"];
   if (hasTaskStopped) return [step.status === "begun" ? "outcome unknown" : "unfinished", "idle"];
   if (step.status === "sleeping") return ["sleeping", "wait"];
-  if (step.status === "asked") return ["waiting", "wait"];
+  if (step.status === "asked")
+    return step.question && !asksPerson(step.question) ? ["awaiting signal", "idle"] : ["waiting", "wait"];
   return step.reopened ? ["reopened", "wait"] : ["running", "busy"];
 }
+
+/** @param {Task} task */
+const lastEpoch = (task) => task.events?.findLast((/** @type {any} */ event) => event.type === "assigned")?.epoch;
 
 /**
  * Returns the step whose error ended the task's latest attempt, followed by the nested step that raised the error, if any.
@@ -130,12 +135,27 @@ export function statusOf(step, hasTaskStopped, nowMs) {
  * @returns {Step[]}
  */
 export function raisingSteps(task, { steps, notes: { raised_by: raised } }) {
-  const epoch = task.events?.findLast((/** @type {any} */ event) => event.type === "assigned")?.epoch;
   const found =
-    raised && raised.epoch === epoch
+    raised && raised.epoch === lastEpoch(task)
       ? [raised, raised.inner].map((one) => one && steps.get(identityOf(one)))
       : [[...steps.values()].find((one) => one.status === "failed" && one.reopens_at_retry)];
   return found.filter((step) => step && step.status !== "completed");
+}
+
+/** @typedef {{step: Step, code: string, message: string | undefined, isFatal: boolean, input: unknown}} Mismatch */
+
+/**
+ * Returns the step that the task's replay error or warning is about, unless that step has been recorded again since.
+ * @param {Task} task
+ * @param {Journal} journal
+ * @returns {Mismatch | null}
+ */
+export function mismatchOf(task, { steps, inputs, notes: { mismatch } }) {
+  const step = mismatch && steps.get(identityOf(mismatch));
+  if (!step || step.epoch > mismatch.epoch) return null;
+  const isFatal = task.status === "failed" && task.error?.code === mismatch.code && mismatch.epoch === lastEpoch(task);
+  const report = isFatal ? task.error : task.warnings?.find((/** @type {any} */ one) => one.code === mismatch.code);
+  return report ? { step, code: report.code, message: report.message, isFatal, input: inputs.get(mismatch.input_key) } : null;
 }
 
 /**

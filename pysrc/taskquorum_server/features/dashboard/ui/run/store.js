@@ -3,7 +3,7 @@
 
 import { find, Problem, request } from "../api.js";
 import { ENDED } from "../parts.js";
-import { labelOf, raisingSteps, read, readSteps, sum } from "./steps.js";
+import { labelOf, mismatchOf, raisingSteps, read, readSteps, sum } from "./steps.js";
 
 /** @import { Cost, Journal, Task } from "./steps.js" */
 /** @typedef {{task: Task, journal: Journal | null}} Loaded A task with its events, children and steps. */
@@ -193,7 +193,8 @@ export class Run {
   async #findCause(signal) {
     let { task, journal } = await this.#read(this.id, signal);
     for (let depth = 0; depth < DEPTH_MAX && FAILED.has(task.status); depth++) {
-      const step = journal && raisingSteps(task, journal).at(-1);
+      const mismatch = journal && mismatchOf(task, journal);
+      const step = mismatch?.isFatal ? mismatch.step : journal && raisingSteps(task, journal).at(-1);
       const child = task.children?.find((/** @type {Task} */ one) => one.id === step?.child_id);
       const next = task.error?.cause?.task_id ?? child?.id;
       if (!next) return { task: task.id, step: journal && step ? labelOf(step, journal.generation) : null };

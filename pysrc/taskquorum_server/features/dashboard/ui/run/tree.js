@@ -2,7 +2,7 @@
 // Draws a run's rows as a tree on a time axis. Only the rows on screen exist in the page, so a run can have many thousands.
 
 import { h } from "../dom.js";
-import { amountOf, duration, exactly, plural } from "../format.js";
+import { duration, exactly, plural, rounded } from "../format.js";
 import { now } from "../live.js";
 import { redraw, reload } from "../route.js";
 import { axisOf } from "./axis.js";
@@ -69,7 +69,7 @@ export function drawTree(run, rows, selected, select) {
         h(
           "span.run-figure.run-cost",
           { title: row.cost[unit] ? exactly(row.cost[unit], unit, run.currency) : null },
-          row.cost[unit] ? amountOf(row.cost[unit], unit, "") : "",
+          row.cost[unit] ? rounded(row.cost[unit], unit) : "",
         ),
       ),
     );
@@ -108,6 +108,7 @@ function nameOf(run, row) {
   const retries =
     row.step && row.label !== null ? noted(row.step, "retries") : row.task.retry_count - (row.tone === "bad" ? 1 : 0);
   const tags = [
+    row.mismatch && "replay differs",
     row.label !== null && row.kind !== "step" && row.kind !== row.name && row.kind,
     (row.step || row.label === null) && retries && retries > 0 && plural(retries, "retry", "retries"),
     row.step?.notes?.replaced && "replaced",
@@ -119,7 +120,6 @@ function nameOf(run, row) {
     h("span.state", { class: row.tone, title: row.status }, h("span.unseen", null, `${row.status} `)),
     h("span.run-text", null, h("bdi", null, row.name.slice(0, 200)), h("bdi.muted", null, row.suffix)),
     tags.map((tag) => (tag ? h("span.run-tag", null, tag) : null)),
-    row.step && h("span.run-number", null, String(row.step.number)),
   );
 }
 

@@ -1,15 +1,13 @@
 // @ts-check
-// Draws the values of a run in full: results, errors with their tracebacks, costs and blobs.
+// Draws the values of a run in full: results, errors with their tracebacks, and blobs.
 
 import { say } from "../actions.js";
 import { hasToken, request } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, exactly, NONE } from "../format.js";
+import { bytes, NONE } from "../format.js";
 import { button, copyButton } from "../parts.js";
 import { redraw } from "../route.js";
 import { isRawNumber, parseResponse } from "./exact_json.js";
-
-/** @import { Cost } from "./steps.js" */
 
 /** A value with more fields, or with deeper nesting, is shown as JSON. */
 const OUTLINE_FIELDS_MAX = 400;
@@ -26,7 +24,7 @@ const fetched = new Map();
 let prefersJson = false;
 
 /** @type {(value: any) => boolean} */
-const isContainer = (value) => typeof value === "object" && value !== null && !isRawNumber(value);
+export const isContainer = (value) => typeof value === "object" && value !== null && !isRawNumber(value);
 /** @type {(value: any) => boolean} */
 const isBlob = (value) => typeof value?.$blob === "string" && /^[0-9a-f]{64}$/.test(value.$blob);
 
@@ -40,22 +38,13 @@ export const section = (title, content, tools) =>
   content ? h("section", { key: title }, h("header", null, h("h3", null, title), h("span.tools", null, tools)), content) : null;
 
 /**
- * Formats a cost, such as "0.042 USD, 1,200 tokens".
- * @param {Cost | undefined} cost
- * @param {string} currency
- */
-export const costText = (cost, currency) =>
-  Object.entries(cost ?? {})
-    .map(([unit, amount]) => exactly(amount, unit, currency))
-    .join(", ") || null;
-
-/**
  * Draws a whole value, with a download for each blob in it. Strings keep their line breaks unless the user chooses JSON.
  * @param {string} title
  * @param {any} stored
  * @param {string} tenant
+ * @param {(value: any) => Element | null} [readable] Draws a value that it recognizes, in place of the outline.
  */
-export function valueSection(title, stored, tenant) {
+export function valueSection(title, stored, tenant, readable) {
   const blobs = isContainer(stored) ? inspect(stored).blobs : [];
   const downloads = blobs.length > 0 && h("p.tools", null, ...blobs.map((blob) => downloadLink(blob, tenant)));
   const isMoved = isBlob(stored) && stored.json === true && stored.bytes <= FETCHED_BYTES_MAX;
@@ -68,13 +57,21 @@ export function valueSection(title, stored, tenant) {
     prefersJson = !prefersJson;
     redraw();
   };
+  const drawn = readable?.(value) ?? (facts?.fitsOutline && h("div.run-value", { tabindex: 0 }, outline(value)));
   const body =
-    facts?.fitsOutline && !prefersJson
-      ? h("div.run-value", { tabindex: 0 }, outline(value))
+    drawn && !prefersJson
+      ? drawn
       : h("pre.run-value", { tabindex: 0, class: isText && "run-prose", dir: isText ? "auto" : null }, text);
-  const tools = [facts?.fitsOutline && button("JSON", onclick, { "aria-pressed": String(prefersJson) }), copyButton(text)];
+  const tools = [drawn && button("JSON", onclick, { "aria-pressed": String(prefersJson) }), copyButton(text)];
   return section(title, [body, downloads], tools);
 }
+
+/**
+ * Draws a part of a larger value.
+ * @param {any} value
+ */
+export const inlineValue = (value) =>
+  isContainer(value) && !inspect(value).fitsOutline ? h("code", null, inspect(value).json) : outline(value);
 
 /** @param {object} value */
 function inspect(value) {

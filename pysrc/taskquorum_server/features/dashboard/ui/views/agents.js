@@ -4,7 +4,7 @@ import { drainAgent, resumeAgent } from "../actions.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { duration, level, number, percent } from "../format.js";
-import { agentLink, ago, bar, button, facts, marks, part, state, table, taskLink } from "../parts.js";
+import { agentLink, ago, bar, button, facts, marks, part, state, table, taskLink, taskState } from "../parts.js";
 import { href } from "../route.js";
 
 export const title = (data) => data?.agent?.agent_id ?? "Agents";
@@ -124,7 +124,7 @@ function leases(agent) {
   const rows = [...agent.held, ...agent.fetched_ahead.map((task) => ({ ...task, status: "prefetched" }))];
   const columns = [
     { name: "Task", cell: (task) => taskLink(task.task_id) },
-    { name: "Status", cell: (task) => state(task.status) },
+    { name: "Status", cell: (task) => taskState(task) },
     { name: "Epoch", num: true, cell: (task) => number(task.epoch) },
   ];
   return part(

@@ -3,8 +3,8 @@
 import { grantBudget, refuseBudget } from "../actions.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { amountOf, exactly, number } from "../format.js";
-import { ago, bar, button, part, state, table } from "../parts.js";
+import { exactly, number } from "../format.js";
+import { ago, bar, button, part, quantity, state, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
 export const title = "Budgets and quotas";
@@ -16,7 +16,13 @@ export async function load({ query: { cursor } }, signal) {
   return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
 }
 
-const amount = (row, name) => amountOf(row.of[name], row.unit, row.currency);
+const amount = (row, name) => quantity(row.of[name], row.unit, row.currency, row.unit === "money" ? row.currency : "");
+const runs = ({ id }) => h("a.wrapped", { href: href("tasks", { budget: id, tenant: tenant() }), title: "Show its tasks" }, h("b", null, id));
+const period = (budget) => h(
+  "span.wrapped.note",
+  null,
+  budget.period ? [`Each ${budget.period} (${budget.timezone}), renews `, ago(budget.renews_at)] : "Does not renew",
+);
 const used = ({ spent, reserved, limit }) => (limit > 0 ? (spent + reserved) / limit : 1);
 
 export function draw({ budgets, next, quotas }, { query: { cursor } }) {
@@ -25,7 +31,7 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
   );
   const tone = ({ of }) => (of.left <= 0 ? "bad" : of.left < of.limit / 10 ? "wait" : "");
   const columns = [
-    { name: "Budget", cell: (row) => row.first && h("b", null, row.id) },
+    { name: "Budget", fill: true, cell: (row) => row.first && [runs(row), period(row)] },
     { name: "Parent", from: "m", cell: (row) => row.first && (row.parent ?? "–") },
     { name: "Unit", cell: (row) => row.unit },
     {
@@ -93,7 +99,7 @@ function questions(budgets) {
     h(
       "header",
       null,
-      h("b", null, budget.id),
+      runs(budget),
       state("exhausted", "wait"),
       h("span.muted", null, "for ", ago(budget.question.asked_at)),
     ),

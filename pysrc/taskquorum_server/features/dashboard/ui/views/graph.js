@@ -10,7 +10,7 @@ import { between, duration, number, plural } from "../format.js";
 import { centre, drawLayout, hasFailed, sizeOf } from "../graph/boxes.js";
 import { Viewport } from "../graph/viewport.js";
 import { arrange } from "../layers.js";
-import { agentLink, bar, button, ENDED, part, state, table, taskLink } from "../parts.js";
+import { agentLink, bar, button, ENDED, part, state, table, taskLink, taskState } from "../parts.js";
 import { Resource } from "../resource.js";
 import { href, replaceQuery, tenant } from "../route.js";
 
@@ -135,7 +135,7 @@ function summary({ root, nodes }) {
   return h(
     "div.headline",
     { key: "state" },
-    state(root.status),
+    taskState(root),
     bar(finished / nodes.length, `${number(finished)} of ${plural(nodes.length, "task")} finished`),
     [...counts].map(([name, count]) => h("span.count", { key: name }, state(name), " ", h("b.num", null, number(count)))),
     !ENDED.has(root.status) &&
@@ -183,7 +183,7 @@ function group(box, { id, query }) {
   const columns = [
     { name: "Task", cell: (task) => taskLink(task.id) },
     { name: "Name", fill: true, cell: (task) => h("bdi.clipped", { title: task.name }, task.name ?? "–") },
-    { name: "Status", cell: (task) => state(task.status) },
+    { name: "Status", cell: (task) => taskState(task) },
     { name: "Agent", from: "s", cell: (task) => agentLink(task.assigned_agent_id) },
     { name: "Last attempt", num: true, from: "s", cell: (task) => duration(between(task.started_at, task.completed_at)) },
   ];

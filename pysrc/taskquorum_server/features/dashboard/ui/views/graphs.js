@@ -3,7 +3,7 @@
 
 import { h } from "../dom.js";
 import { moment, number } from "../format.js";
-import { ago, bar, state, table, taskLink, took } from "../parts.js";
+import { ago, bar, table, taskLink, taskState, took } from "../parts.js";
 import { href, tenant } from "../route.js";
 import { scan } from "../search/scan.js";
 
@@ -35,7 +35,7 @@ export function draw({ items, next_cursor: cursor, searched_until: until }, { qu
       cell: (task) => h("a.clipped", { href: `#/graphs/${task.id}` }, task.task_type, " ", h("bdi", null, task.name)),
     },
     { name: "Task", from: "s", cell: (task) => taskLink(task.id) },
-    { name: "Status", cell: (task) => state(task.status) },
+    { name: "Status", cell: (task) => taskState(task) },
     { name: "Children", from: "s", cell: children },
     { name: "Age", num: true, cell: (task) => ago(task.created_at) },
     { name: "Duration", num: true, from: "s", cell: took },

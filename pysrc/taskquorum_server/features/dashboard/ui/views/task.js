@@ -6,16 +6,31 @@ import { h } from "../dom.js";
 import { duration, number, plural } from "../format.js";
 import { questionForm } from "../forms_question.js";
 import { now } from "../live.js";
-import { agentLink, ago, bar, button, ENDED, facts, marks, part, state, taskLink } from "../parts.js";
+import {
+  agentLink,
+  ago,
+  asksPerson,
+  bar,
+  button,
+  ENDED,
+  facts,
+  marks,
+  part,
+  quantities,
+  state,
+  taskLink,
+  taskState,
+} from "../parts.js";
 import { redraw, reload, replaceQuery, route } from "../route.js";
 import { drawDetails } from "../run/details.js";
 import { emittingSteps, followOnly } from "../run/output.js";
 import { rewind } from "../run/rewind.js";
 import { keyOf, rowsOf } from "../run/rows.js";
 import { drawCandidates, drawEvents } from "../run/scheduling.js";
+import { drawSplit } from "../run/split.js";
 import { HELD, hasStopped, Run } from "../run/store.js";
 import { drawTree, scrollToRow } from "../run/tree.js";
-import { costText } from "../run/values.js";
+import { deleteTask, sendSignal } from "../task_dialogs.js";
 
 /** @import { Place } from "../route.js" */
 /** @import { Row } from "../run/rows.js" */
@@ -105,7 +120,7 @@ export function draw(run, place) {
     h(
       "div.headline",
       { key: "state" },
-      state(task.status),
+      taskState(task),
       task.name && h("bdi.muted", null, task.name),
       h("code.muted", null, task.id),
       Object.keys(task.labels).length > 0 && marks(task.labels),
@@ -117,7 +132,7 @@ export function draw(run, place) {
     warnings(task),
     questions(run),
     summary(run, visible[0]),
-    h("div.run", { key: "run" }, drawTree(run, visible, selected, select), drawDetails(run, selected)),
+    drawSplit(drawTree(run, visible, selected, select), drawDetails(run, selected)),
     [...run.tasks.values()].some((one) => one.task.children_next_cursor) &&
       h("p.note", { key: "cut" }, "The run has more children than the tree can show. The graph shows all of them."),
     selected.label === null && [drawCandidates(focus?.why), drawEvents(selected.task.events)],
@@ -152,6 +167,10 @@ function tools(run) {
     (task.join || task.parent_task_id || task.dependencies.length > 0) && h("a.button", { href: `#/graphs/${task.id}` }, "Graph"),
     ["parked", "failed"].includes(task.status) && button("Retry…", retry),
     RESCHEDULABLE.has(task.status) && !task.cancel_requested && button("Reschedule…", () => rescheduleTask(task)),
+    !ENDED.has(task.status) && !(task.join && !task.attempts) && button("Send signal…", () => sendSignal(task)),
+    ENDED.has(task.status) &&
+      !task.parent_task_id &&
+      button("Delete…", () => deleteTask(task, run.costs.get(task.id)?.tasks - 1), { class: "danger" }),
     !ENDED.has(task.status) && button("Cancel…", () => cancelTask(task), { class: "danger" }),
   );
 }
@@ -192,7 +211,7 @@ function questions(run) {
   const open = [...tasks.values()].flatMap((task) => {
     /** @type {(import("../forms_question.js").Question & {signal: string | null})[]} */
     const asked = task.questions ?? (task.waits_for ? [task.waits_for] : []);
-    return asked.filter((question) => !question.signal).map((question) => ({ task, question }));
+    return asked.filter(asksPerson).map((question) => ({ task, question }));
   });
   const cards = open
     .slice(0, QUESTIONS_SHOWN_MAX)
@@ -219,7 +238,9 @@ function summary(run, root) {
   const runningMs = attempts.reduce((total, one) => total + Math.max(0, (one.end ?? time) - one.start), 0);
   const replays = attempts.filter((one) => one.isReplay).length;
   const knowsAll = attempts.length === task.attempts;
-  const steps = run.tasks.get(run.id)?.journal?.steps.size;
+  const journal = run.tasks.get(run.id)?.journal;
+  const steps = journal?.steps.size;
+  const hasForgotten = Boolean(journal?.generation) && task.checkpoint !== null;
   return h(
     "div.run-summary",
     { key: "summary" },
@@ -227,8 +248,11 @@ function summary(run, root) {
       ["Submitted", [ago(task.created_at), " ago"]],
       ["Duration", duration(Math.max(0, (root.end ?? time) - root.start))],
       ["On an agent", knowsAll && attempts.length ? duration(runningMs) : null],
-      [cost?.complete === false ? "Total cost, at least" : "Total cost", costText(root.cost, run.currency)],
-      ["Steps", steps ? `${number(steps)}${run.isPartial ? " so far" : ""}` : null],
+      [cost?.complete === false ? "Total cost, at least" : "Total cost", quantities(root.cost, run.currency)],
+      [
+        hasForgotten ? "Steps kept (others were deleted)" : "Steps",
+        steps || hasForgotten ? `${number(steps)}${run.isPartial ? " so far" : ""}` : null,
+      ],
       ["Child tasks", cost?.tasks > 1 ? number(cost?.tasks - 1) : null],
       [
         "Attempts",

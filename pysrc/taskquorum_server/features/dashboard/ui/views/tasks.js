@@ -4,12 +4,14 @@
 import { Problem } from "../api.js";
 import { h } from "../dom.js";
 import { moment, number, plural } from "../format.js";
-import { agentLink, ago, bar, button, marks, part, state, table, taskLink, took } from "../parts.js";
+import { agentLink, ago, bar, button, marks, part, table, taskLink, taskState, took } from "../parts.js";
 import { Resource } from "../resource.js";
 import { redraw, tenant } from "../route.js";
+import { drawBox, fillBox } from "../search/box.js";
 import { changeAll, statusesFor } from "../search/bulk.js";
-import { drawFilter, drawScope, filterOf, isFiltered, isTopLevel, searchHref } from "../search/filter.js";
+import { drawScope, filterOf, isFiltered, isTopLevel, searchHref } from "../search/filter.js";
 import { scan } from "../search/scan.js";
+import { submitTask } from "../task_dialogs.js";
 import * as today from "./today.js";
 
 /** @typedef {import("../route.js").Place} Place */
@@ -33,8 +35,6 @@ const TODAY_PAUSE_MS = 5_000;
 /** @type {Resource<any> | null} */
 let totals = null;
 let showsAllGroups = false;
-/** @type {Query} */
-let drawnQuery = {};
 
 export function leave() {
   totals?.stop();
@@ -63,25 +63,15 @@ export async function load({ query }, signal) {
 export function draw(data, { query }) {
   return [
     totals?.data && totals.problem === null && h("div", { key: "today" }, today.draw(totals.data)),
-    drawFilter(query),
+    button("Submit a task…", submitTask, { key: "submit", class: "main beside-title" }),
+    drawBox(query),
     h("div.headline", { key: "scope" }, drawScope(query), isFiltered(query) && bulkButtons(query)),
     results(data, query),
   ];
 }
 
-/**
- * A redraw never changes the text of the focused field, but the browser's Back button must.
- * @type {(data: Data | null, place: Place) => void}
- */
-export function drawn(_, { query }) {
-  const field = document.activeElement;
-  if (field instanceof HTMLInputElement && field.type === "text" && field.closest(".search")) {
-    if (query[field.name] !== drawnQuery[field.name] && field.value.trim() === (drawnQuery[field.name] ?? "")) {
-      field.value = field.defaultValue;
-    }
-  }
-  drawnQuery = query;
-}
+/** @type {(data: Data | null, place: Place) => void} */
+export const drawn = (_, { query }) => fillBox(query);
 
 /** @type {(data: Data | null, query: Query) => unknown} */
 function results(data, query) {
@@ -163,6 +153,7 @@ function failures(page, query) {
 /** @param {any} task */
 function detail(task) {
   if (task.status === "running" && task.progress > 0) return bar(task.progress, `${Math.round(task.progress * 100)} %`);
+  if (task.waits_for) return h("bdi.clipped.muted", null, (task.waits_for.prompt ?? task.waits_for.signal ?? "").slice(0, 200));
   if (task.status === "completed" || !task.error) return "";
   return h(
     "span.clipped.muted",
@@ -188,8 +179,8 @@ function list(page, query) {
         ),
     },
     { name: "Id", from: "s", cell: (task) => taskLink(task.id) },
-    { name: "Status", cell: (task) => state(task.status) },
-    { name: "Progress or error", from: "m", fill: true, cell: detail },
+    { name: "Status", cell: (task) => taskState(task) },
+    { name: "Detail", from: "m", fill: true, cell: detail },
     { name: "Labels", from: "l", cell: (task) => marks(task.labels) },
     { name: "Agent", from: "xl", cell: (task) => agentLink(task.assigned_agent_id) },
     { name: "Priority", num: true, from: "xl", cell: (task) => number(task.priority) },

@@ -1,10 +1,10 @@
 // @ts-check
-// Shows today's outcomes and cost above the list of tasks, with the details by task type and model on request.
+// Shows today's outcomes and cost in one line above the list of tasks, with the details by task type and model on request.
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { amountOf, duration, exactly, NONE, number, percent, plural } from "../format.js";
-import { table } from "../parts.js";
+import { duration, number, percent, plural } from "../format.js";
+import { quantities, quantity, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
 /** @typedef {Record<string, number>} Cost */
@@ -27,28 +27,37 @@ export function draw(usage) {
   const { total, currency } = usage;
   if (!usage.task_types.length) return [];
   const ended = total.completed + total.failed;
-  const units = Object.entries(total.cost).map(([unit, amount]) => ({ unit, text: exactly(amount, unit, currency) }));
-  const [cost, ...otherCosts] = [
-    ...units.filter(({ unit }) => unit === "money"),
-    ...units.filter(({ unit }) => unit !== "money"),
-  ];
+  const cost = quantities(total.cost, currency);
+  const { money, ...otherCosts } = total.cost;
+  const figures = h(
+    "dl.figures",
+    null,
+    figure("Completed today (UTC)", number(total.completed), `${number(total.cancelled)} cancelled`),
+    figure(
+      "Failed today",
+      number(total.failed),
+      `${percent(ended ? total.failed / ended : null)}, ${plural(total.retries, "retry", "retries")}`,
+    ),
+    figure("Mean duration", duration(total.mean_duration_ms), `${duration(total.mean_wait_ms)} wait for an agent`),
+    figure("Cost today", quantity(money, "money", currency), quantities(otherCosts, currency)),
+  );
   return h(
-    "section.part",
+    "details",
     { key: "today", "aria-label": "Today's totals" },
     h(
-      "dl.figures",
+      "summary",
       null,
-      figure("Completed today (UTC)", number(total.completed), `${number(total.cancelled)} cancelled`),
-      figure(
-        "Failed today",
-        h("span", { class: total.failed ? "bad" : null }, number(total.failed)),
-        `${percent(ended ? total.failed / ended : null)}, ${plural(total.retries, "retry", "retries")}`,
-      ),
-      figure("Mean duration", duration(total.mean_duration_ms), `${duration(total.mean_wait_ms)} wait for an agent`),
-      figure("Cost today", cost?.text ?? NONE, otherCosts.map(({ text }) => text).join(", ")),
+      `${usage.complete ? "Today" : "Today, at least"}: ${number(total.completed)} completed, `,
+      h("span", { class: total.failed ? "bad" : null }, `${number(total.failed)} failed`),
+      cost && [", ", cost],
     ),
-    !usage.complete && h("p.note", null, "This node did not see the whole day, so the real totals may be higher."),
-    h("details", { key: "details" }, h("summary", null, "Today by task type and model"), h("div.part", null, tables(usage))),
+    h(
+      "div.part",
+      null,
+      figures,
+      !usage.complete && h("p.note", null, "This node did not see the whole day, so the real totals may be higher."),
+      tables(usage),
+    ),
   );
 }
 
@@ -59,8 +68,8 @@ function tables({ task_types, models, currency }) {
     { name: "Failed", num: true, cell: (row) => number(row.failed) },
     { name: "Retries", num: true, from: "s", cell: (row) => number(row.retries) },
     { name: "Mean duration", num: true, from: "m", cell: (row) => duration(row.mean_duration_ms) },
-    { name: "Tokens", num: true, from: "s", cell: (row) => number(row.cost.tokens) },
-    { name: "Cost", num: true, cell: (row) => ("money" in row.cost ? amountOf(row.cost.money, "money", currency) : NONE) },
+    { name: "Tokens", num: true, from: "s", cell: (row) => quantity(row.cost.tokens, "tokens", "", "") },
+    { name: "Cost", num: true, cell: (row) => quantity(row.cost.money, "money", currency) },
   ];
   /** @param {TypeTotals} row */
   const typeName = ({ task_type }) =>
