@@ -55,3 +55,18 @@ pub(super) fn assembled_parent(rows: &dyn StateRead, child: &TaskRow) -> Result<
         && graph.value(rows, id, ValueKind::Result)?.is_none_or(|own| own == NULL);
     Ok(is_assembled.then_some(id))
 }
+
+/// Returns whether the child depends on a sibling that stays, which would look like a leaf of their graph without the child.
+pub(super) fn would_leave_a_leaf(rows: &dyn StateRead, child: &TaskRow, deleted: &BTreeSet<TaskId>) -> Result<bool, ReadError> {
+    if assembled_parent(rows, child)?.is_none_or(|graph| deleted.contains(&graph)) {
+        return Ok(false);
+    }
+    for id in child.dependencies.iter().filter_map(|id| TaskId::from_slice(id).ok()).filter(|id| !deleted.contains(id)) {
+        if let Some(value) = rows.get(Cf::Task, &id.0)?
+            && task_row(id, &value)?.parent_id == child.parent_id
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

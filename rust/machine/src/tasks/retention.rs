@@ -23,7 +23,7 @@ use crate::core::version::CONSTRAINTS_VERSION;
 use crate::core::version::STEPS_VERSION;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
-use crate::tasks::result_parts::{ResultParts, assembled_parent};
+use crate::tasks::result_parts::{ResultParts, assembled_parent, would_leave_a_leaf};
 use crate::tasks::retention_cursor::RetentionCursor;
 use crate::tasks::task::{decode_task, parent_of, stored_bytes};
 
@@ -67,7 +67,8 @@ struct PlainTask {
 #[derive(Default)]
 struct Selection {
     ids: Vec<Vec<u8>>,
-    graphs: BTreeSet<TaskId>,
+    /// The ids of the tasks that are not plain.
+    linked: BTreeSet<TaskId>,
     blobs: ReleasedBlobs,
     items_max: usize,
     surplus: u64,
@@ -218,7 +219,7 @@ impl Machine {
         parts: &mut ResultParts,
     ) -> Result<(), ReadError> {
         let Some(row) = self.forgettable(rows, id)? else { return Ok(()) };
-        match assembled_parent(rows, &row)?.filter(|graph| !chosen.graphs.contains(graph)) {
+        match assembled_parent(rows, &row)?.filter(|graph| !chosen.linked.contains(graph)) {
             Some(graph) => parts.hold(graph, id, &row.dependencies),
             None => self.choose(rows, id, &row, chosen, parts)?,
         }
@@ -231,6 +232,10 @@ impl Machine {
         {
             // The task may have been deleted since it was held, and its id used again.
             match self.forgettable(rows, id)?.filter(|row| parent_of(row) == Some(graph) && row.status().ended()) {
+                Some(row) if would_leave_a_leaf(rows, &row, &chosen.linked)? => {
+                    chosen.effort += row_effort(row.encoded_len());
+                    parts.hold(graph, id, &[]);
+                }
                 Some(row) => self.choose(rows, id, &row, chosen, parts)?,
                 None => chosen.effort += row_effort(USUAL_ROW_BYTES),
             }
@@ -252,10 +257,8 @@ impl Machine {
             chosen.steps += steps.count;
             chosen.step_bytes += steps.bytes;
         }
-        if row.join.is_some() {
-            chosen.graphs.insert(id);
-            parts.release_all(id);
-        }
+        chosen.linked.insert(id);
+        parts.release_all(id);
         Ok(())
     }
 

@@ -223,3 +223,21 @@ fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
         }
     }
 }
+
+/// In the chain of tasks 2, 3 and 4, the first is needed by task 6. It would look like a leaf without task 3.
+#[test]
+fn an_inner_task_of_a_graph_stays_as_long_as_its_dependency() {
+    let mut cluster = Cluster::new();
+    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
+    let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
+    graph.tasks.extend((2..=5).map(|number| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) }));
+    (2..=3).for_each(|at| graph.tasks[at].dependencies.push(id(at as u64).to_vec()));
+    let outside = TaskSpec { dependencies: vec![id(2).to_vec()], ..spec(id(6)) };
+    cluster.run(vec![register("a", "n1", 8), Body::Submit(graph), submit(outside)]);
+    for number in 2..=5 {
+        cluster.advance_ms(1_000);
+        cluster.run(vec![assign(&cluster, number), complete(number, b"1")]);
+    }
+    let limits = Limits { tasks_ms: 500, ..Limits::default() };
+    assert_eq!(cluster.machine.retention(&cluster.rows, &limits, 100, &mut RetentionCursor::default()).expect("readable"), None);
+}
