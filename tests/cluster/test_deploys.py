@@ -18,7 +18,7 @@ class Deploy(Fleet):
         self.ran = []
 
     @asynccontextmanager
-    async def release(self, version, steps, slots=4, **options):
+    async def release(self, version, steps, slots=4, prompt=None, **options):
         def note(value):
             self.ran.append(value)
 
@@ -26,7 +26,7 @@ class Deploy(Fleet):
             if data == "child":
                 return version
             for name in steps:
-                await ctx.step(name, note, data)
+                await ctx.step(name, note, prompt or data)
             try:
                 await ctx.ask("Go?")
             except asyncio.CancelledError:
@@ -148,3 +148,18 @@ async def test_a_task_that_is_cancelled_during_a_deploy_cleans_up_or_warns(deplo
         async with deploy.release("3", successor):
             ended = await deploy.client.wait(task, timeout_s=30)
     assert (ended.status, deploy.ran, [one["code"] for one in ended.warnings]) == ("cancelled", ran, warnings)
+
+
+@pytest.mark.parametrize("length", [1, 2_000])
+async def test_a_version_that_only_notes_a_changed_input_does_not_pin_the_task(deploy, length):
+    options = {"record_inputs": True, "version_wait_s": 0}
+    async with deploy.release("1", ["draft"], prompt="a" * length, **options):
+        task = await deploy.waiting()
+    async with deploy.release("2", ["draft"], prompt="b" * length, pin=True, **options):
+        await deploy.client.give_input(task, True)
+        await deploy.reaches(task, "failed")
+    ((path, _, old, new, _),) = (await deploy.client.history(task)).journal["notes"]["mismatch"]["differences"]
+    assert (path, old[0], new[0]) == ("args[0]", "a", "b")
+    async with deploy.release("1", ["draft"], prompt="a" * length, **options):
+        await deploy.client.retry(task)
+        assert (await deploy.reaches(task, "completed")).result == "1"

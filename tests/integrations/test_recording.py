@@ -1,5 +1,8 @@
 """Tests `record_model_calls` with libraries that have no adapter."""
 
+import json
+
+import anthropic
 import httpx
 import openai
 import pytest
@@ -10,8 +13,9 @@ from taskquorum.integrations.langchain import DurableMiddleware
 from taskquorum.integrations.models import record_model_calls, requests
 from taskquorum.integrations.openai import durable
 from taskquorum.testing import TaskEnvironment
-from tests.integrations.fake_provider import API_KEY, TEXT, longest_reply
+from tests.integrations.fake_provider import ANTHROPIC_MODEL, API_KEY, TEXT, longest_reply
 from tests.integrations.replays import in_both_runs
+from tests.integrations.wire_formats import Reply
 
 MESSAGES = [{"role": "user", "content": "Why?"}]
 
@@ -164,3 +168,22 @@ def test_a_sub_agent_without_middleware_repeats_no_tool(provider):
     task = TaskEnvironment(strict_replay=True, answers={"enough": "yes"})
     assert in_both_runs(lambda ctx: agent.invoke({"messages": ["Go."]})["messages"][-1].text, task) == TEXT
     assert searched == [1] and len(provider.requests) == 4 and task.attempts == 3
+
+
+@pytest.mark.parametrize("api", ["chat", "responses", "messages"])
+def test_the_record_of_a_stream_lists_its_tool_calls(provider, api):
+    calls = [("refund", {"order": 7}), ("mail", {"to": "the customer"})]
+    provider.script = lambda _: Reply(tool_calls=calls)
+
+    def job(ctx, _):
+        if api == "messages":
+            return len(
+                list(anthropic.Anthropic().messages.create(model=ANTHROPIC_MODEL, messages=MESSAGES, max_tokens=99, stream=True))
+            )
+        if api == "responses":
+            return len(list(openai.OpenAI().responses.create(model="gpt-4o", input="Why?", stream=True)))
+        return len(list(openai.OpenAI().chat.completions.create(model="gpt-4o", messages=MESSAGES, stream=True)))
+
+    (task := TaskEnvironment()).run(job)
+    listed = [one["function"] for one in task.steps[0]["result"]["response"]["tool_calls"]]
+    assert [(one["name"], json.loads(one["arguments"])) for one in listed] == calls

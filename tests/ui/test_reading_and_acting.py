@@ -258,3 +258,46 @@ def test_three_tasks_fit_on_the_first_screen_below_the_totals_and_failures(node,
     page.page.get_by_label("Today's totals").wait_for()
     third = page.page.locator(".results tbody tr").nth(2).bounding_box()
     assert third["y"] + third["height"] < height
+
+
+def test_a_bulk_action_does_not_ignore_text_that_was_typed_without_enter(client, page):
+    junk, kept = [client.submit(Task("mixed", name=name)).id for name in ("junk", "kept")]
+    page.open("tasks?task_type=mixed")
+    shows_tasks(page, junk, kept)
+    page.page.get_by_role("searchbox").fill("name:junk  type:mixed")
+    press(page, "Cancel matching…")
+    shows_tasks(page, junk)
+    press(page, "Cancel matching…")
+    press(page, "Cancel 1 task")
+    page.see("Cancelled 1 task.")
+    assert client.get(kept).status == "ready"
+
+
+def test_a_fork_marks_the_step_of_its_own_warning(node, client, page):
+    values = {"a": 1, "b": 1}
+
+    async def drifting(ctx, _):
+        for name in "abc":
+            await ctx.step(name, str, values.get(name))
+        if values == {"a": 1, "b": 1}:
+            values["a"] = 2
+            raise ConnectionError
+
+    with serving(node, drifting):
+        original = client.wait(client.submit(Task("drifting")).id, timeout_s=60)
+        values.update(a=1, b=2)
+        fork = client.wait(client.fork(original.id, from_step=3)["id"], timeout_s=60)
+    page.open(f"tasks/{fork.id}")
+    assert page.page.get_by_role("treeitem").filter(has_text="replay differs").locator(".run-text").inner_text() == "b"
+
+
+def test_the_failure_of_a_hosted_tool_is_shown(node, client, page):
+    async def hosted(ctx, _):
+        async def send(live):
+            return ModelResult({"output": [{"type": "mcp_call", "name": "refund", "arguments": "{}", "error": "denied"}]})
+
+        await ModelCalls().run(ModelRequest("gpt-4o", "Refund it"), send, name="ask")
+
+    with serving(node, hosted):
+        page.open(f"tasks/{client.wait(client.submit(Task('hosted')).id, timeout_s=60).id}")
+    assert select(page, "ask").locator(".run-messages li").last.inner_text().split() == ["tool", "error", "refund", "denied"]

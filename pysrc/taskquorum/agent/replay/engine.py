@@ -80,7 +80,6 @@ class Replay:
         leniently.
         """
         self.mismatch: Mismatch | None = None
-        """The cause of a refused replay. It is recorded only if the task is not handed back to another version."""
         self.replayed_count = 0
         self.changes = InputChanges(state.branches, lambda code, message: state.caution(code, message))
         self.watching = Watching(state.branches, lambda code, message: state.caution(code, message))
@@ -303,13 +302,12 @@ class Replay:
         self._follow(call, entry)
 
     def _report(self, entry: Entry, call: DurableCall | None, how: Callable[[str, str], None], code: str, message: str) -> None:
-        """Refuses or warns, and links that to the record. Of a task's warnings, only the first one is linked."""
-        mismatch, was_ending = Mismatch(code, entry, call, call.input if call else None), self.ledger.ending is not None
+        """Refuses or warns. A refusal, or else the replay's first warning, is linked to the record."""
+        was_ending, given = self.ledger.ending is not None, call.input if call else None
         how(code, message)
-        if self.ledger.ending is not None and not was_ending:
-            self.mismatch = mismatch
-        elif not was_ending and not self.state.strict_replay and "mismatch" not in self.history.notes:
-            mismatch.record(self.journal, self.state.key[1])
+        if not was_ending and (self.mismatch is None or self.ledger.ending is not None):
+            self.mismatch = Mismatch(code, message, entry, given)
+            self.mismatch.note(self.journal, self.state.key[1], entry.notes.get("input"))
 
     def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function

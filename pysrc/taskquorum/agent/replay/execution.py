@@ -30,7 +30,7 @@ from taskquorum.agent.replay.call import (
     new_call,
     scope,
 )
-from taskquorum.agent.replay.history import History, StepId
+from taskquorum.agent.replay.history import StepId
 from taskquorum.agent.replay.host import Executing
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import ProxyLimitError, for_function
@@ -245,7 +245,7 @@ class Execution:
         """Queues an extra row ahead of the step's own record, and returns its key. A replay copes with a missing row."""
         journal, key = self._ledger.journal, blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
         if key not in journal.history.details:
-            journal.write(extra_row(call, name, key, len(row)), row).add_done_callback(lambda done: done.exception())
+            journal.write(_extra_row(call, name, key, len(row)), row).add_done_callback(lambda done: done.exception())
         return key
 
     async def _call_with_room(self, call: DurableCall, work: Work, round_: int) -> Any:
@@ -403,7 +403,9 @@ class Execution:
             call.extra_notes["input"] = orjson.loads(given.text)
             return
         key = blake2b(repr(call.id).encode() + given.text, digest_size=16).hexdigest()
-        if key not in history.input_rows and not has_room_for_input(history):
+        has_room = len(history.input_rows) < recorded_inputs.ROWS_MAX and len(history.entries) < STEPS_MAX // 2
+        has_room &= history.bytes + sum(history.input_rows.values()) < recorded_inputs.JOURNAL_BYTES_MAX
+        if key not in history.input_rows and not has_room:
             call.extra_notes["input_cut"] = True
             return
         call.extra_notes["input_key"] = key
@@ -415,7 +417,7 @@ class Execution:
         if call.input is None or call.id is None or self._ledger.journal.older_server is not None:
             return
         text, call.input = call.input.text, None
-        wire = extra_row(call, "input", call.extra_notes["input_key"], len(text))
+        wire = _extra_row(call, "input", call.extra_notes["input_key"], len(text))
         # Ignore a failed write, because the task does not depend on the row.
         self._ledger.journal.write(wire, text).add_done_callback(lambda done: done.exception())
 
@@ -424,7 +426,7 @@ class Execution:
         journal, (whole, lost) = self._ledger.journal, describe_whole(error)
         if len(whole) > DETAILS_BYTES_MAX and call.id is not None and journal.older_server is None:
             key = call.extra_notes["error_key"] = blake2b(repr(call.id).encode() + whole, digest_size=16).hexdigest()
-            wire = extra_row(call, "error", key, len(whole))
+            wire = _extra_row(call, "error", key, len(whole))
             call.activity = Activity.RECORDING
             try:
                 if key not in journal.history.details:
@@ -443,7 +445,7 @@ class Execution:
         if key not in journal.history.input_rows and journal.older_server is None:
             journal.history.input_rows[key] = 0
             call = DurableCall("step", step.name, step.key, id=step, called_after=journal.history.entries[step].called_after)
-            journal.mark(extra_row(call, "cost", key, 0) | {"cost": cost})
+            journal.mark(_extra_row(call, "cost", key, 0) | {"cost": cost})
 
     async def _record(
         self, call: DurableCall, status: Status | Mark, round_: int, more: Mapping[str, Any], result: bytes | None = None
@@ -502,12 +504,7 @@ class Execution:
         return self._has_reached_all
 
 
-def has_room_for_input(history: History) -> bool:
-    has_rows = len(history.input_rows) < recorded_inputs.ROWS_MAX and len(history.entries) < STEPS_MAX // 2
-    return has_rows and history.bytes + sum(history.input_rows.values()) < recorded_inputs.JOURNAL_BYTES_MAX
-
-
-def extra_row(call: DurableCall, name: str, key: str, size: int) -> dict[str, Any]:
+def _extra_row(call: DurableCall, name: str, key: str, size: int) -> dict[str, Any]:
     """Returns a row that holds a step's input, error, changes or later cost. The note `is_input` hides it from lists of steps."""
     assert call.id is not None
     notes = {"is_input": True, "optional": True, "unordered": True, "bytes": size}

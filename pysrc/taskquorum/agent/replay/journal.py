@@ -29,6 +29,8 @@ from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, PAY
 from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
+OPTIONAL_NOTES_BYTES_MAX: Final = 5 << 10
+"""Beyond this size, the 8 KiB of a task's notes are left to the notes that a replay needs."""
 BATCH_BYTES_MAX: Final = 4 << 20
 """Maximum size of the records or child tasks in one request. A single larger item is still sent."""
 SEQUENCE_GAP: Final = 1_000_000
@@ -123,6 +125,8 @@ class Journal:
     def note(self, **notes: Unpack[TaskNotes]) -> None:
         """Updates the task's replay notes. The change is sent with the next request."""
         self.history.notes = self._extras["notes"] = self.history.notes | notes
+        if "mismatch" in self.history.notes and len(orjson.dumps(self.history.notes)) > OPTIONAL_NOTES_BYTES_MAX:
+            del self.history.notes["mismatch"]
         self._send_soon()
 
     def warn(self, code: str, message: str) -> None:

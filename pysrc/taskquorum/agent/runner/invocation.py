@@ -114,6 +114,8 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
         if is_interrupted or (error is None and replay.ledger.ending is None):
             _cancel_steps(replay)
         replay.interrupt_callers()
+        if replay.mismatch is not None and not is_interrupted and not isinstance(replay.ledger.ending, Suspended):
+            await replay.mismatch.note_large_input(replay.journal, state)
         if not is_interrupted or (state.is_cancelled and not state.lost_reason):
             await _settle(replay, waits_for_steps=not is_interrupted and (error is not None or replay.ledger.ending is not None))
         elif not state.lost_reason and any(isinstance(one, LeaseSuspended) for one in (error, replay.ledger.ending)):
@@ -123,9 +125,6 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
                 replay.journal.note(running_effects=effect_threads.names(state.key[0]))
                 await replay.journal.flush()
             _hand_back_if_incompatible(state, replay, error)
-            if replay.mismatch is not None and isinstance(replay.ledger.ending, TaskFailed):
-                replay.mismatch.record(replay.journal, state.key[1])
-                await replay.journal.flush()
         cause = (
             error if replay.ledger.ending is None else replay.ledger.ending if is_budget_exhausted(replay.ledger.ending) else None
         )

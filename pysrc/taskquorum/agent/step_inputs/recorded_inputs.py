@@ -34,7 +34,15 @@ ROWS_MAX: Final = 1_000
 JOURNAL_BYTES_MAX: Final = 16 << 20
 """No extra row is added to a journal of this size, which leaves the rest of its 64 MiB to results."""
 
-_LIMITS: Final = ((INPUT_BYTES_MAX, 2_000, 20), (8_000, 200, 12), (1_000, 50, 8), (200, 20, 6), (60, 6, 3), (40, 3, 2))
+_LIMITS: Final = (
+    (INPUT_BYTES_MAX, 2_000, 20),
+    (8_000, 200, 12),
+    (1_000, 50, 8),
+    (200, 20, 8),
+    (200, 20, 6),
+    (60, 6, 3),
+    (40, 3, 2),
+)
 """The limits on characters in a string, items in a container and depth. They are tried in order until the copy fits."""
 _OVERLAP: Final = 4_096
 """Characters beyond a cut that are still searched for keys, so that the cut does not leave the first half of one."""

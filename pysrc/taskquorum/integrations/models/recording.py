@@ -21,6 +21,7 @@ from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange, parsed
 from taskquorum.integrations.models.http_hook import with_body
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
+from taskquorum.integrations.models.streamed_tool_calls import StreamedToolCalls
 
 
 def record_model_calls(**options: Unpack[ModelOptions]) -> None:
@@ -157,6 +158,7 @@ class _Relay:
         self._seen.is_stream, self._hides_usage = True, hides_usage
         self._unsent: list[str] = []
         self._texts: list[str] = []
+        self._tool_calls = StreamedToolCalls()
 
     @property
     def is_finishing(self) -> bool:
@@ -171,7 +173,9 @@ class _Relay:
     def end(self) -> ModelResult:
         if not self._live.is_closed and (rest := "".join(self._unsent)):
             self._send(rest)
-        return ModelResult({"text": "".join(self._texts)})
+        # This summary is for people. A replay delivers the recorded pieces.
+        summary = {"role": "assistant", "text": "".join(self._texts), "tool_calls": self._tool_calls.assembled()}
+        return ModelResult(summary | {"stop_reason": min(self._seen.stop_reasons, default=None)})
 
     def _send(self, lines: str) -> None:
         self._seen.feed(raw := lines.encode())
@@ -179,6 +183,8 @@ class _Relay:
         if self._hides_usage:
             lines = b"".join(line for line, event in events if event.get("choices") or not event.get("usage")).decode()
         self._texts.append(_text([event for _, event in events]))
+        for _, event in events:
+            self._tool_calls.add(event)
         self._live.emit(self._texts[-1])
         self._live.send(Piece(lines, self.is_finishing, self._headers))
         self._headers, self._unsent = None, []

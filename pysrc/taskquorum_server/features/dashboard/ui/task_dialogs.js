@@ -14,6 +14,16 @@ import { parseTyped } from "./run/exact_json.js";
 /** Returns the key for one dialog. If a response is lost, confirming again must not repeat the action. */
 export const idempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
+/** @returns {(path: string, body: unknown) => Promise<Response>} */
+function postOnce() {
+  const headers = { "Idempotency-Key": idempotencyKey(), "Taskquorum-Blob-Member": "$blob" };
+  return (path, body) =>
+    request("POST", path, { body, headers }).catch((error) => {
+      if (!error.code?.startsWith("idempotency")) throw error;
+      throw new Error("Your first request was carried out, without these changes. To send another one, open the dialog again.");
+    });
+}
+
 /** @type {(name: string, typed: string) => unknown} */
 export function typedValue(name, typed) {
   try {
@@ -32,7 +42,7 @@ const line = (name, more) => h("input", { name, autocomplete: "off", autocapital
 const options = (names) => names.map((value) => h("option", { value }));
 
 export async function submitTask() {
-  const [headers, owner] = [{ "Idempotency-Key": idempotencyKey(), "Taskquorum-Blob-Member": "$blob" }, tenant()];
+  const [post, owner] = [postOnce(), tenant()];
   const [list, about] = [h("datalist", { id: "choices" }), h("div.part.note", { "aria-live": "polite" })];
   const type = /** @type {HTMLInputElement} */ (line("type", { required: true, list: "choices" }));
   // The hints are optional, so the dialog does not wait for them.
@@ -65,7 +75,7 @@ export async function submitTask() {
         name: given.title.trim() || undefined,
         budget: given.budget.trim() || undefined,
       };
-      return (await request("POST", "/tasks/distributed", { body, headers })).json();
+      return (await post("/tasks/distributed", body)).json();
     },
   });
   if (submitted !== null) location.hash = `#/tasks/${submitted.id}`;
@@ -94,7 +104,7 @@ export const awaitedSignals = (task) => [
 
 /** @type {(task: Task, name?: string) => Promise<void>} */
 export async function sendSignal(task, name = awaitedSignals(task)[0]) {
-  const headers = { "Idempotency-Key": idempotencyKey() };
+  const post = postOnce();
   const sent = await ask({
     title: `Send a signal to ${task.name ?? task.task_type}`,
     text: ["If the task is not waiting for this signal, the signal is queued until the task reads it."],
@@ -106,7 +116,7 @@ export async function sendSignal(task, name = awaitedSignals(task)[0]) {
     act: "Send signal",
     submit: ({ signal, data }) => {
       const path = `/tasks/${task.id}/signals/${enc(awaitedSignals(task).includes(signal) ? signal : signal.trim())}`;
-      return request("POST", path, { body: typedValue("data", data.trim() || "null"), headers });
+      return post(path, typedValue("data", data.trim() || "null"));
     },
   });
   if (sent === null) return;
@@ -122,7 +132,8 @@ export async function deleteTask(task, descendants) {
     text: [`This deletes the task${children}, with all data, results, steps and logs. It cannot be undone.`],
     act: "Delete the task",
     danger: true,
-    submit: () => request("DELETE", `/tasks/distributed/${task.id}`),
+    submit: () =>
+      request("DELETE", `/tasks/distributed/${task.id}`).catch((error) => error.status === 404 || Promise.reject(error)),
   });
   if (deleted === null) return;
   // Changing the view removes the current message.

@@ -40,7 +40,7 @@ export function drawDetails(run, row) {
       isCause && row.parent && h("span.run-tag", null, "root cause"),
     ),
     actions(run, row),
-    row.mismatch && drawMismatch(row.mismatch, inputOf(run, row)),
+    row.mismatch && drawMismatch(row.mismatch),
     row.label === null ? taskDetails(run, row, focus) : stepDetails(run, row, focus),
   );
 }
@@ -72,10 +72,6 @@ function actions(run, row) {
   );
 }
 
-/** @type {(run: Run, row: Row) => any} */
-const inputOf = (run, { task, step }) =>
-  step?.notes?.input ?? run.tasks.get(task.id)?.journal?.inputs.get(step?.notes?.input_key);
-
 /** @param {Focus | null} focus */
 const loggedTraceback = (focus) =>
   focus?.log.findLast((line) => line.level === "error" && /^\s*(\| )?\s*File "/m.test(line.text))?.text;
@@ -90,7 +86,7 @@ function stepDetails(run, row, focus) {
   const output = section("Output", drawOutput(task, row.label));
   if (!step) return output;
   const { notes = {}, question, error } = step;
-  const input = inputOf(run, row);
+  const input = notes.input ?? run.tasks.get(task.id)?.journal?.inputs.get(notes.input_key);
   const isModelCall = typeof notes.model === "string" || (typeof input?.model === "string" && "content" in input);
   const shortened = notes.input_cut ? " (shortened)" : "";
   const [tokensIn, tokensOut, waited] = ["input_tokens", "output_tokens", "waited_ms"].map((name) => noted(step, name));

@@ -24,7 +24,7 @@ const ROLES = new Map(
   }),
 );
 /** The reasons for the end of a response that need no remark. */
-const USUAL_ENDS = /^(stop|end_turn|stop_sequence|tool_calls?|tool_use|function_call)$/i;
+const USUAL_ENDS = /^(stop|end_turn|stop_sequence|tool_calls?|tool_use|function_call|completed)$/i;
 
 /** @type {WeakMap<object, Part[]>} */
 const parsed = new WeakMap();
@@ -58,17 +58,29 @@ function partsOf(item, outer, tools, depth = 0) {
   if (call) {
     const tool = call.name ?? call.tool_name ?? kind;
     if (id) tools.set(id, tool);
-    return [
-      { role: "tool", label: "tool call", tool, body: decoded(call.arguments ?? call.input ?? call.args ?? call.action ?? call) },
-    ];
+    const { arguments: text, input, args, action, output, error } = call;
+    const given = text ?? input ?? args ?? action;
+    // A tool that the provider runs has its outcome in the same item.
+    const bodies = { "tool call": given ?? call, "tool result": given && output, "tool error": given && error };
+    return Object.entries(bodies).flatMap(([label, body]) =>
+      body || label === "tool call" ? [{ role: "tool", label, tool, body: decoded(body) }] : [],
+    );
   }
-  if (role === "tool" || item.functionResponse || /(tool_result|call_output|tool-return)$/.test(kind)) {
+  const isRetry = kind === "retry-prompt" && Boolean(item.tool_name);
+  if (role === "tool" || isRetry || item.functionResponse || /(tool_result|call_output|tool-return)$/.test(kind)) {
     const result = item.functionResponse ?? item;
     const [tool, body] = [
       result.tool_name ?? result.name ?? tools.get(id),
       result.content ?? result.output ?? result.response ?? null,
     ];
-    return [{ role: "tool", label: item.is_error ? "tool error" : "tool result", tool, body: decoded(body) }];
+    return [
+      {
+        role: "tool",
+        label: item.is_error || isRetry || (item.outcome ?? "success") !== "success" ? "tool error" : "tool result",
+        tool,
+        body: decoded(body),
+      },
+    ];
   }
   const isThought = item.thought === true || /thinking|reasoning/.test(kind);
   const speaker = isThought ? "reasoning" : role;
@@ -81,16 +93,20 @@ function partsOf(item, outer, tools, depth = 0) {
     : null;
   const inner = [item.thinking, item.summary, item.text, item.content, item.parts, calls, item.invalid_tool_calls];
   const parts = [
-    ...partsOf(item.reasoning_content, "reasoning", tools, depth + 1),
+    ...partsOf(item.reasoning_content ?? item.reasoning, "reasoning", tools, depth + 1),
     ...inner.flatMap((one) => partsOf(one, speaker, tools, depth + 1)),
+    ...partsOf(item.function_call && { function: item.function_call }, role, tools, depth + 1),
+    ...[item.citations, item.annotations].flatMap((body) => (body?.length ? [{ role, label: "citations", body }] : [])),
     ...partsOf(item.refusal, "refusal", tools, depth + 1),
   ];
   return parts.length ? parts : [{ role: speaker, label: speaker, body: isThought ? "(not disclosed)" : item }];
 }
 
 /** @type {(record: any) => Part[]} */
-function responseParts({ response }) {
-  if (response === undefined) return [];
+function responseParts({ response, ...record }) {
+  // A step that only calls `ctx.note_model` returns a value of its own.
+  if (response === undefined || !("usage" in record && "duration_ms" in record)) return [];
+  if (response?.error) return [{ role: "refusal", label: "failed", body: response }];
   const choices = response?.choices ?? response?.candidates;
   const alternatives = Array.isArray(choices) ? choices : [response];
   const isMessage = (/** @type {any} */ one) => Array.isArray(one?.parts) || one?.role || one?.response_metadata;
@@ -112,12 +128,17 @@ function requestParts({ content }) {
   if (!messages) return [];
   const tools = new Map();
   const parts = [messages].flat().flatMap((one) => {
+    if (Array.isArray(one) && !content.messages) return [{ role: "user", label: "input", body: one }];
     if (Array.isArray(one)) return partsOf({ role: one[0], content: one[1], tool_calls: one[2] }, "user", tools);
     if (typeof one === "string" && /^… \d+ more$/.test(one)) return partsOf(one, "not recorded", tools);
     return partsOf(one, one?.part_kind ? "assistant" : "user", tools);
   });
-  const system = content.system ?? content.instructions ?? content.systemInstruction?.parts;
-  return [...partsOf(system, "system", tools), ...parts];
+  const system = content.system ?? content.instructions ?? (content.systemInstruction ?? content.system_instruction)?.parts;
+  return [
+    ...partsOf(system, "system", tools),
+    ...partsOf(content.previous_response_id ?? content.conversation, "continues", tools),
+    ...parts,
+  ];
 }
 
 /** @type {(value: any, read: (value: any) => Part[], shownMax: number) => Element | null} */

@@ -142,7 +142,7 @@ export function raisingSteps(task, { steps, notes: { raised_by: raised } }) {
   return found.filter((step) => step && step.status !== "completed");
 }
 
-/** @typedef {{step: Step, code: string, message: string | undefined, isFatal: boolean, input: unknown}} Mismatch */
+/** @typedef {{step: Step, code: string, message: string, isFatal: boolean, differences?: string[][], has_more?: boolean}} Mismatch */
 
 /**
  * Returns the step that the task's replay error or warning is about, unless that step has been recorded again since.
@@ -150,12 +150,14 @@ export function raisingSteps(task, { steps, notes: { raised_by: raised } }) {
  * @param {Journal} journal
  * @returns {Mismatch | null}
  */
-export function mismatchOf(task, { steps, inputs, notes: { mismatch } }) {
+export function mismatchOf(task, { steps, notes: { mismatch } }) {
   const step = mismatch && steps.get(identityOf(mismatch));
   if (!step || step.epoch > mismatch.epoch) return null;
-  const isFatal = task.status === "failed" && task.error?.code === mismatch.code && mismatch.epoch === lastEpoch(task);
-  const report = isFatal ? task.error : task.warnings?.find((/** @type {any} */ one) => one.code === mismatch.code);
-  return report ? { step, code: report.code, message: report.message, isFatal, input: inputs.get(mismatch.input_key) } : null;
+  const failure = task.status === "failed" ? task.error : null;
+  const report = [failure, ...(task.warnings ?? [])].find(
+    (one) => one?.code === mismatch.code && one.message.includes(mismatch.message),
+  );
+  return report ? { ...mismatch, step, message: report.message, isFatal: report === failure } : null;
 }
 
 /**

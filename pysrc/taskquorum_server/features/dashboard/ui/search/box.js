@@ -1,6 +1,7 @@
 // @ts-check
 // The search box. Its text is the URL's query, written as words and filters such as `invoice status:failed since:1h`.
 
+import { say } from "../actions.js";
 import { h } from "../dom.js";
 import { button } from "../parts.js";
 import { periodMs, searchHref } from "./filter.js";
@@ -82,6 +83,8 @@ function checked(prefix, value) {
   if (prefix === "since" && periodMs(value) === null) throw new Error(`since: takes an age such as 15m, 1h or 7d, got ${value}.`);
   if (prefix === "has" && value !== "warnings") throw new Error(`has: takes only "warnings", got ${value}.`);
   if (prefix === "has") return "true";
+  if (prefix === "status" && /^awaiting/i.test(value))
+    throw new Error("Use status:input_required, which also finds tasks with a question.");
   if (prefix === "status") return value.toLowerCase().replaceAll(" ", "_");
   if (prefix !== "after" && prefix !== "before") return value;
   // JavaScript reads a date without a time as UTC, and February 30 as a day in March.
@@ -109,7 +112,9 @@ export function drawBox(query) {
   function onsubmit(event) {
     event.preventDefault();
     try {
-      location.hash = searchHref(query, parse(input().value));
+      const wanted = parse(input().value);
+      input().value = textOf(wanted);
+      location.hash = searchHref(query, wanted);
     } catch (error) {
       input().setCustomValidity(/** @type {Error} */ (error).message);
       input().reportValidity();
@@ -137,6 +142,16 @@ export function drawBox(query) {
     }),
     h("details", null, h("summary.button", null, "Filters"), h("ul", null, menu)),
   );
+}
+
+/**
+ * Runs an action on the matching tasks. If the box has other text than the search shown, it searches for that text instead.
+ * @param {() => unknown} action
+ */
+export function whenSearched(action) {
+  if (input().value === input().defaultValue) return action();
+  input().form?.requestSubmit();
+  say("The search has changed. Check its results, and then choose the action again.");
 }
 
 /**

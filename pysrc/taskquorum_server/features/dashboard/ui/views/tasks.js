@@ -7,7 +7,7 @@ import { moment, number, plural } from "../format.js";
 import { agentLink, ago, bar, button, marks, part, table, taskLink, taskState, took } from "../parts.js";
 import { Resource } from "../resource.js";
 import { redraw, tenant } from "../route.js";
-import { drawBox, fillBox } from "../search/box.js";
+import { drawBox, fillBox, whenSearched } from "../search/box.js";
 import { changeAll, statusesFor } from "../search/bulk.js";
 import { drawScope, filterOf, isFiltered, isTopLevel, searchHref } from "../search/filter.js";
 import { scan } from "../search/scan.js";
@@ -87,8 +87,9 @@ function bulkButtons(query) {
   return h(
     "span.tools",
     { key: "bulk" },
-    applies("retry") && button("Retry matching…", () => changeAll("retry", filterOf(query))),
-    applies("cancel") && button("Cancel matching…", () => changeAll("cancel", filterOf(query)), { class: "danger" }),
+    applies("retry") && button("Retry matching…", () => whenSearched(() => changeAll("retry", filterOf(query)))),
+    applies("cancel") &&
+      button("Cancel matching…", () => whenSearched(() => changeAll("cancel", filterOf(query))), { class: "danger" }),
   );
 }
 
@@ -129,7 +130,7 @@ function failures(page, query) {
         " ",
         h("bdi", null, group.count === 1 ? group.example.message : group.error_message),
       ),
-      button("Retry…", () => changeAll("retry", { ...filterOf(query), ...error }), {
+      button("Retry…", () => whenSearched(() => changeAll("retry", { ...filterOf(query), ...error })), {
         "aria-label": `Retry ${plural(group.count, "task")} that failed with ${group.error_code}`,
       }),
     );
