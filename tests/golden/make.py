@@ -26,7 +26,7 @@ BLOB = b"the bytes of a blob"
 BLOB_SHA256 = hashlib.sha256(BLOB).hexdigest()
 SHARED = (
     "/state/config/versions", "/state/leased", "/locks/door", "/budgets/spring", "/quotas/provider", "/tenants/research",
-    "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks", "/state/file",
+    "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks", "/state/file", "/budgets/reset",
 )  # fmt: skip
 """API paths whose responses later releases must reproduce."""
 
@@ -48,8 +48,8 @@ class Maker:
         body = {"task_type": task_type, "task_data": PADDING, "id": str(uuid.uuid4()), **more}
         return str(self.call("POST", "/tasks/distributed", body)["id"])
 
-    def agent(self, name: str) -> int:
-        body = {"id": name, "task_types": [name], "resources": {"slots": 4}, "capabilities": {"nlp": 0.5}, "labels": LABELS}
+    def agent(self, name: str, labels: dict[str, str] = LABELS) -> int:
+        body = {"id": name, "task_types": [name], "resources": {"slots": 4}, "capabilities": {"nlp": 0.5}, "labels": labels}
         return int(self.call("POST", "/agents", body)["agent_epoch"])
 
     def poll(self, name: str, epoch: int, **more: object) -> list[Any]:
@@ -57,9 +57,9 @@ class Maker:
         fields = {"agent_epoch": epoch, "poll_seq": self.polls, "held": [], "results": [], "progress": [], "max": 9, "wait_ms": 0}
         return list(self.call("POST", f"/agents/{name}/poll", {**fields, **more})["assignments"])
 
-    def run(self, name: str, **more: object) -> dict[str, Any]:
+    def run(self, name: str, agent_labels: dict[str, str] = LABELS, **more: object) -> dict[str, Any]:
         """Registers an agent called `name`, and starts a task of type `name` on it."""
-        epoch = self.agent(name)
+        epoch = self.agent(name, agent_labels)
         task = self.submit(name, **more)
         held = until(lambda: self.poll(name, epoch, wait_ms=1000), f"{name} is assigned")
         assert held[0]["task_id"] == task, held
@@ -154,6 +154,26 @@ class Maker:
         self.cost_limits()
         self.journal()
         self.blobs()
+        self.constraints()
+
+    def constraints(self) -> None:
+        """Creates budgets that renew or were reset, a deleted task, a stopping attempt and a task that was handed back."""
+        self.call("PUT", "/budgets/monthly", {"limits": {"tokens": 50}, "period": "month", "timezone": "Europe/Rome"})
+        self.call("PUT", "/budgets/reset", {"limits": {"tokens": 50}})
+        spender = self.run("deleted", budget="reset")
+        self.end(spender, "complete", result=1, cost={"tokens": 9})
+        self.call("POST", "/budgets/reset/reset")
+        self.call("DELETE", f"/tasks/distributed/{spender['task']}")
+        slow = self.run("slow-to-stop", LABELS | {"taskquorum.stop_ms": "60000"}, writes=["site"])
+        self.call("POST", f"/tasks/{slow['task']}/cancel", {"mode": "kill"})
+        old = self.run("versioned", LABELS | {"taskquorum.version": "1"})
+        self.end(old, "steps", steps=[{"name": "draft", "kind": "step", "result": 1}])
+        self.call("DELETE", "/agents/versioned")
+        epoch = self.agent("versioned", LABELS | {"taskquorum.version": "2"})
+        new = old | {"epoch": until(lambda: self.poll("versioned", epoch, wait_ms=1000), "version 2 has the task")[0]["epoch"]}
+        self.end(new, "start")
+        self.end(new, "steps/await", hand_back={"code": "step_changed", "message": "on purpose", "wait_ms": 86_400_000})
+        self.with_steps.append(old["task"])
 
     def steps(self) -> None:
         """Creates a task that has a step in every status and awaits a child, and a budget that asks its owner for more."""
