@@ -140,3 +140,13 @@ export async function deleteTask(task, descendants) {
   window.addEventListener("hashchange", () => say("The task was deleted."), { once: true });
   location.replace(href("tasks", { tenant: task.tenant }));
 }
+
+/**
+ * Opens the dialog for a retry or a fork, whose code is loaded on first use.
+ * @type {(task: Task, step: Record<string, any> | null, isFork: boolean, currency: string) => Promise<void>}
+ */
+export const rewind = (...given) =>
+  import("./run/rewind.js").then(
+    (module) => module.rewind(...given),
+    () => say("The dialog could not be loaded from the node. Reload the page to try again.", true),
+  );
