@@ -4,13 +4,13 @@
 import { say } from "../actions.js";
 import { h } from "../dom.js";
 import { button } from "../parts.js";
-import { periodMs, searchHref } from "./filter.js";
+import { periodMs, STATUSES, searchHref } from "./filter.js";
 
 /** @import { Query } from "./filter.js" */
 
 /** For each prefix, its parameter in the URL, the text that the menu inserts after it, and its explanation. */
 const FILTERS = new Map([
-  ["status", ["status", "failed", "One status, or several separated by commas"]],
+  ["status", ["status", "failed", `One or more, as in failed,parked: ${STATUSES.join(", ")}`]],
   ["since", ["since", "1h", "Submitted within 15m, 1h, 7d and so on"]],
   ["has", ["has_warnings", "warnings", "Tasks that have warnings"]],
   ["type", ["task_type", "", "The exact task type"]],

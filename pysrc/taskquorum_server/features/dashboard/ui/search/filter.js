@@ -10,6 +10,7 @@ import { href, tenant } from "../route.js";
 /** @typedef {Record<string, string | boolean>} Filter */
 
 export const UNFINISHED = ["blocked", "delayed", "waiting", "ready", "assigned", "running", "input_required", "parked"];
+export const STATUSES = [...UNFINISHED, "cancelling", "completed", "failed", "skipped", "cancelled"];
 export const FAILED = ["failed", "parked"];
 
 /** @type {Record<string, string>} The filters that have the same name in the URL and in the API, with their labels. */
