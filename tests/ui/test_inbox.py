@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from taskquorum import Agent, Client, Context, Task
-from tests.support.browser import Watched, browser, missing
+from tests.support.browser import Watched
 from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
 from tests.support.waiting import until
@@ -39,26 +39,12 @@ async def decide(ctx: Context, question: dict[str, Any]) -> Any:
 
 
 @pytest.fixture(scope="module")
-def chromium() -> Iterator[Any]:
-    if missing():
-        pytest.skip(missing())
-    with browser() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
 def node(chromium: Any) -> Iterator[Node]:
     with Cluster(1) as cluster:
         agent = Agent(cluster.servers, slots=4, drain_grace_s=0)
         agent.add("decide", decide)
         with agent_in_thread(agent):
             yield cluster.leader()
-
-
-@pytest.fixture
-def client(node: Node) -> Iterator[Client]:
-    with Client(node.url) as opened:
-        yield opened
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from taskquorum import Dag, Task, TaskFailed
+from taskquorum.common.protocol import STATUSES
 from taskquorum.integrations.models import ModelCalls, ModelRequest, ModelResult
 from tests.ui.pages import MARKUP, fact, fits_a_phone, select, serving, shows_tasks
 
@@ -197,6 +198,55 @@ def test_a_task_is_submitted_signalled_and_deleted(node, client, page):
     page.errors[:] = [error for error in page.errors if "404" not in error]
 
 
+def press_and_lose_the_response(page, name, method="POST"):
+    def lose(route):
+        if route.request.method != method:
+            return route.fallback()
+        assert route.fetch().ok
+        return route.abort()
+
+    page.page.route("**/tasks/**", lose)
+    press(page, name)
+    page.see("the node is not responding", "dialog")
+    page.page.unroute_all(behavior="wait")
+
+
+def send_twice(page, name, data):
+    """Loses the first response, confirms the dialog with other data, and then with the original data."""
+    field = page.page.get_by_label("Data (JSON)")
+    field.fill(data)
+    press_and_lose_the_response(page, name)
+    field.fill('"changed"')
+    press(page, name)
+    page.see("Your first request was carried out", "dialog")
+    field.fill(data)
+    press(page, name)
+    field.wait_for(state="detached")
+
+
+def test_confirming_again_after_a_lost_response_repeats_nothing(node, client, page):
+    async def collect(ctx, data):
+        return [data, await ctx.wait_for_signal("item"), await ctx.wait_for_signal("item")]
+
+    page.open()
+    press(page, "Submit a task…")
+    page.page.get_by_role("combobox", name="Type").fill("collect")
+    send_twice(page, "Submit", '"order"')
+    (task,) = client.search(task_type="collect")
+    for data in ('"first"', '"second"'):
+        press(page, "Send signal…")
+        page.page.get_by_role("combobox", name="Signal").fill("item")
+        send_twice(page, "Send signal", data)
+    with serving(node, collect):
+        assert client.wait(task.id, timeout_s=60).result == ["order", "first", "second"]
+    press(page, "Delete…")
+    press_and_lose_the_response(page, "Delete the task", "DELETE")
+    press(page, "Delete the task")
+    page.see("The task was deleted.")
+    # The browser itself logs each lost or rejected request.
+    page.errors[:] = [error for error in page.errors if not re.search("ERR_FAILED|status of (404|409|422)", error)]
+
+
 def test_lists_and_graphs_tell_a_signal_from_a_question(node, client, page):
     async def listen(ctx, asks):
         return await (ctx.ask("Go?") if asks else ctx.wait_for_signal("go"))
@@ -246,6 +296,14 @@ def test_the_search_box_finds_parts_of_names_and_refuses_what_it_would_have_to_i
         assert search(page, text).evaluate("(box) => box.validationMessage") and page.page.url == url, text
 
 
+def test_the_filter_menu_names_every_status(page):
+    page.open()
+    page.page.get_by_text("Filters", exact=True).click()
+    hint = page.page.get_by_role("button", name="status:failed").inner_text()
+    assert sorted(hint.split(": ")[-1].split(", ")) == sorted(STATUSES)
+    assert fits_a_phone(page)
+
+
 @pytest.mark.parametrize(("width", "height"), [(1280, 800), (390, 664)])
 def test_three_tasks_fit_on_the_first_screen_below_the_totals_and_failures(node, client, page, width, height):
     async def failing(ctx, code):
@@ -291,13 +349,27 @@ def test_a_fork_marks_the_step_of_its_own_warning(node, client, page):
     assert page.page.get_by_role("treeitem").filter(has_text="replay differs").locator(".run-text").inner_text() == "b"
 
 
-def test_the_failure_of_a_hosted_tool_is_shown(node, client, page):
-    async def hosted(ctx, _):
-        async def send(live):
-            return ModelResult({"output": [{"type": "mcp_call", "name": "refund", "arguments": "{}", "error": "denied"}]})
+def test_failures_refusals_and_early_ends_of_a_model_are_shown(node, client, page):
+    cases = {
+        "hosted": (
+            {"output": [{"type": "mcp_call", "name": "refund", "arguments": "{}", "error": "denied"}]},
+            "tool error refund denied",
+        ),
+        "refused": ({"choices": [{"message": {"role": "assistant", "refusal": "No"}}]}, "refusal No"),
+        "cut": ({"role": "assistant", "content": "Once", "stop_reason": "max_tokens"}, "stopped early max_tokens"),
+        "broken": ({"error": "overloaded"}, "failed error overloaded"),
+        "hidden": ({"output": [{"type": "reasoning", "summary": []}]}, "reasoning (not disclosed)"),
+    }
 
-        await ModelCalls().run(ModelRequest("gpt-4o", "Refund it"), send, name="ask")
+    async def unusual(ctx, _):
+        for name, (response, _) in cases.items():
 
-    with serving(node, hosted):
-        page.open(f"tasks/{client.wait(client.submit(Task('hosted')).id, timeout_s=60).id}")
-    assert select(page, "ask").locator(".run-messages li").last.inner_text().split() == ["tool", "error", "refund", "denied"]
+            async def send(live, response=response):
+                return ModelResult(response)
+
+            await ModelCalls().run(ModelRequest("gpt-4o", name), send, name=name)
+
+    with serving(node, unusual):
+        page.open(f"tasks/{client.wait(client.submit(Task('unusual')).id, timeout_s=60).id}")
+    for name, (_, shown) in cases.items():
+        assert select(page, name).locator(".run-messages li").last.inner_text().split() == shown.split()
