@@ -47,7 +47,7 @@ class Mismatch(NamedTuple):
             journal.note(mismatch=note)
 
     async def note_large_input(self, journal: Journal, state: Holding) -> None:
-        """Completes the note if the recorded input has a row of its own, which a replay does not keep in memory."""
+        """Fetches a large recorded input and adds its differences to the note. A replay keeps only small inputs in memory."""
         key, after = self.entry.notes.get("input_key"), 0
         with contextlib.suppress(Exception):  # The task's outcome must not depend on the note.
             while self.input is not None and key in journal.history.input_rows and after is not None:
