@@ -140,16 +140,22 @@ fn a_blob_counts_once_and_only_if_all_its_references_are_finished_tasks() {
     cluster.check();
 }
 
-#[test]
-fn a_large_graph_is_deleted_in_portions_once_it_has_ended() {
-    let mut cluster = Cluster::new();
+/// Returns graph 1, whose children are the tasks from 2 to `last`.
+fn graph_up_to(last: u64) -> codec::command::Submit {
     let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
     let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
-    graph.tasks.extend((2..=1_500).map(|number| TaskSpec {
+    graph.tasks.extend((2..=last).map(|number| TaskSpec {
         name: number.to_string(),
         parent_id: id(1).to_vec(),
         ..spec(id(number))
     }));
+    graph
+}
+
+#[test]
+fn a_large_graph_is_deleted_in_portions_once_it_has_ended() {
+    let mut cluster = Cluster::new();
+    let graph = graph_up_to(1_500);
     let delete = || Body::DeleteTask(codec::command::DeleteTask { task_id: id(1).to_vec() });
     let cancel = Body::Cancel(Cancel { task_id: id(1).to_vec(), ..Cancel::default() });
     for (bodies, left) in [(vec![Body::Submit(graph), delete()], 1_500), (vec![cancel, delete()], 500), (vec![delete()], 0)] {
@@ -172,9 +178,7 @@ fn a_task_can_be_deleted_and_submitted_again_within_one_entry() {
 #[test]
 fn the_children_of_a_graph_are_kept_while_a_task_needs_its_result() {
     let mut cluster = Cluster::new();
-    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
-    let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
-    graph.tasks.push(TaskSpec { name: "part".into(), parent_id: id(1).to_vec(), ..spec(id(2)) });
+    let graph = graph_up_to(2);
     let mut dependent = TaskSpec { dependencies: vec![id(1).to_vec()], ..spec(id(3)) };
     dependent.set_on_dependency_failure(codec::command::DependencyFailure::Run);
     let cancel = |number| Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() });
@@ -202,9 +206,7 @@ fn a_start_time_is_kept_after_a_wrong_clock_has_been_corrected() {
 fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
     for portion in [1, 100] {
         let mut cluster = Cluster::new();
-        let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
-        let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
-        graph.tasks.extend((2..=5).map(|number| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) }));
+        let mut graph = graph_up_to(5);
         graph.tasks[3].dependencies.push(id(3).to_vec());
         cluster.run(vec![register("a", "n1", 8), Body::Submit(graph), submit(spec(id(6)))]);
         for number in 2..=6 {
@@ -228,9 +230,7 @@ fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
 #[test]
 fn an_inner_task_of_a_graph_stays_as_long_as_its_dependency() {
     let mut cluster = Cluster::new();
-    let parent = TaskSpec { join: Some(Join { policy: JoinPolicy::All as i32, ..Join::default() }), ..spec(id(1)) };
-    let Body::Submit(mut graph) = submit(parent) else { unreachable!() };
-    graph.tasks.extend((2..=5).map(|number| TaskSpec { parent_id: id(1).to_vec(), ..spec(id(number)) }));
+    let mut graph = graph_up_to(5);
     (2..=3).for_each(|at| graph.tasks[at].dependencies.push(id(at as u64).to_vec()));
     let outside = TaskSpec { dependencies: vec![id(2).to_vec()], ..spec(id(6)) };
     cluster.run(vec![register("a", "n1", 8), Body::Submit(graph), submit(outside)]);
