@@ -131,3 +131,16 @@ def test_an_unknown_class_is_forecast_by_its_type_then_by_everything() -> None:
     forecast = policy.view.predictor.forecast
     assert [forecast(*asked)[3] for asked in ((0, 0), (1, 0), (2, 1), (None, None))] == ["class", "type", "all", "all"]
     assert forecast(1, 0)[0] == pytest.approx(5000, rel=0.01)
+
+
+def test_an_attempt_too_short_to_report_its_start_counts_from_its_assignment():
+    policy, batch = start([class_told(0)], [agent_told(0)])
+    policy.apply(batch, 0)
+    for task in range(10):
+        began, ended = FakeBatch(), FakeBatch()
+        began.add("taken", task)
+        policy.apply(began, task * SECOND)
+        ended.add("freed", task, run_us=1, success=1)
+        policy.apply(ended, task * SECOND + 20_000)
+    assert policy.view.predictor.forecast(0, 0)[0] == pytest.approx(20)
+    assert policy.view.shares.median[0] == pytest.approx(20_000)

@@ -247,13 +247,14 @@ class View:
     def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
         """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
         klass, agent, run_us = deltas.klass[ended], deltas.agent[ended].astype(np.int64), deltas.run_us[ended].astype(np.int64)
-        expected = deltas.expected[ended]
+        expected, held_us = deltas.expected[ended], now_us - deltas.since[ended]
+        # An attempt that ends before its start is reported arrives with a run time of 1 µs.
+        run_us = np.where(run_us == 1, np.maximum(held_us, 1), run_us)
         self.has_failures = 0 in deltas.success[ended].tobytes()
         self.ended.append((klass, agent, run_us))
         self.predictor.learn(
-            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
-            now_us - deltas.since[ended],
-        )  # fmt: skip
+            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended], held_us
+        )
         self.feedback.observe(
             self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, deltas.ids[ended], now_us
         )
