@@ -373,3 +373,16 @@ def test_failures_refusals_and_early_ends_of_a_model_are_shown(node, client, pag
         page.open(f"tasks/{client.wait(client.submit(Task('unusual')).id, timeout_s=60).id}")
     for name, (_, shown) in cases.items():
         assert select(page, name).locator(".run-messages li").last.inner_text().split() == shown.split()
+
+
+def test_an_expected_duration_is_shown_only_for_a_type_that_has_run(node, client, page):
+    async def familiar(ctx, _):
+        pass
+
+    with serving(node, familiar):
+        client.wait(client.submit(Task("familiar")).id, timeout_s=60)
+    for name, shown in (("familiar", 1), ("novel", 0)):
+        page.open(f"tasks/{client.submit(Task(name)).id}")
+        details = select(page, name)
+        page.see("Now:")
+        assert details.locator("[data-key=Expected]").count() == shown, name

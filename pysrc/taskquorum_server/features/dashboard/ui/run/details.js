@@ -148,7 +148,7 @@ function taskDetails(run, row, focus) {
   /** @type {[string, any][]} */
   const capabilities = Object.entries(task.requirements.capabilities);
   const traceback = task.error && !focus?.attempt ? loggedTraceback(focus) : undefined;
-  const predicted = why?.predicted;
+  const predicted = why?.predicted?.level === "all" ? null : why?.predicted;
   return [
     row.parent && why && !hasStopped(task) && h("p.why", { key: "why" }, why.why),
     task.error && errorSection(task.error, traceback),
