@@ -13,6 +13,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model import FakeBatch, agent_told, class_told
 from test_policy import start
 
+from taskquorum_server.scheduling.columns import MEAN_RUN_US
 from taskquorum_server.scheduling.policy import Policy
 
 SECOND = 1_000_000
@@ -144,3 +145,4 @@ def test_an_attempt_too_short_to_report_its_start_counts_from_its_assignment():
         policy.apply(ended, task * SECOND + 20_000)
     assert policy.view.predictor.forecast(0, 0)[0] == pytest.approx(20)
     assert policy.view.shares.median[0] == pytest.approx(20_000)
+    assert policy.view.shares.mean[MEAN_RUN_US] == pytest.approx(20_000)

@@ -200,7 +200,7 @@ class View:
             limit=column(batch, "limit").astype(np.int64), gang=column(batch, "gang").astype(np.int64),
             flags=column(batch, "flags"), deadline=deadline, path=path, first=first, second=second,
             ready=column(batch, "ready_us"), expected=expected_us(batch, size),
-            success=column(batch, "success"), run_us=run_us, size=size, bound=np.zeros(op.size, np.int64),
+            success=column(batch, "success"), run_us=run_us.copy(), size=size, bound=np.zeros(op.size, np.int64),
             since=np.full(op.size, now_us),
         )  # fmt: skip
         self.fleet.record_class_mix(op, klass)
@@ -247,14 +247,13 @@ class View:
     def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
         """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
         klass, agent, run_us = deltas.klass[ended], deltas.agent[ended].astype(np.int64), deltas.run_us[ended].astype(np.int64)
-        expected, held_us = deltas.expected[ended], now_us - deltas.since[ended]
-        # An attempt that ends before its start is reported arrives with a run time of 1 µs.
-        run_us = np.where(run_us == 1, np.maximum(held_us, 1), run_us)
+        expected = deltas.expected[ended]
         self.has_failures = 0 in deltas.success[ended].tobytes()
         self.ended.append((klass, agent, run_us))
         self.predictor.learn(
-            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended], held_us
-        )
+            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
+            now_us - deltas.since[ended],
+        )  # fmt: skip
         self.feedback.observe(
             self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, deltas.ids[ended], now_us
         )

@@ -236,6 +236,10 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 if t.state[row] == HELD or t.state[row] == PENDING:
                     d.expected[i], d.bound[i] = max(1, t.ends[row] - t.since[row]), t.bound[row]
                     d.since[i] = t.since[row]
+                    # An attempt that ends before its start is reported arrives with a run time of 1 µs. Use the time for which
+                    # it held its slot, or short tasks would count as free in fair shares and predictions.
+                    if d.run_us[i] == 1:
+                        d.run_us[i] = max(1, now_us - t.since[row])
             if d.run_us[i] > 0:
                 learn_mean(s, int(np.int64(d.run_us[i])))
                 if d.success[i]:
@@ -245,10 +249,7 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
             # Only free the capacity if the task still holds it on this agent. A task that is back in the queue has already freed
             # it.
             if row >= 0 and (t.state[row] == HELD or t.state[row] == PENDING) and t.agent[row] == d.agent[i]:
-                # An attempt that ends before its start is reported has a run time of 1 µs. Charge the time for which it held its
-                # slot, or short tasks would cost their priority and tenant nothing.
-                run_us = int(np.int64(d.run_us[i]))
-                _leave(t, q, g, c, a, s, row, max(1, now_us - t.since[row]) if run_us == 1 else run_us)
+                _leave(t, q, g, c, a, s, row, int(np.int64(d.run_us[i])))
 
 
 @inlined
