@@ -302,7 +302,7 @@ class Replay:
         self._follow(call, entry)
 
     def _report(self, entry: Entry, call: DurableCall | None, how: Callable[[str, str], None], code: str, message: str) -> None:
-        """Refuses or warns. A refusal, or else the replay's first warning, is linked to the record."""
+        """Fails or warns through `how`. Notes which step caused the failure or the first warning, for the dashboard."""
         was_ending, given = self.ledger.ending is not None, call.input if call else None
         how(code, message)
         if not was_ending and (self.mismatch is None or self.ledger.ending is not None):

@@ -30,7 +30,7 @@ from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
 OPTIONAL_NOTES_BYTES_MAX: Final = 5 << 10
-"""Beyond this size, the 8 KiB of a task's notes are left to the notes that a replay needs."""
+"""A task has 8 KiB for notes. Notes for people stop at this size, to leave room for those that a replay needs."""
 BATCH_BYTES_MAX: Final = 4 << 20
 """Maximum size of the records or child tasks in one request. A single larger item is still sent."""
 SEQUENCE_GAP: Final = 1_000_000

@@ -27,7 +27,7 @@ _ABSENT: Final = object()
 
 
 class Mismatch(NamedTuple):
-    """A record that the replay has not reached, or whose call has changed. `input` is that of the replay."""
+    """A record that the replay has not reached, or whose call has changed. `input` holds the call's new arguments."""
 
     code: str
     message: str

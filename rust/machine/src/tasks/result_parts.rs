@@ -1,7 +1,7 @@
 //! Holds back the expired leaves of a completed graph until the graph itself expires, because its result is read from them.
 //!
-//! A row does not show whether its task is a leaf. Retention meets tasks in the order of their ends, so it holds every child and
-//! releases it when it meets a sibling that depends on it.
+//! A row does not show whether its task is a leaf. Retention scans tasks in the order in which they finished, so it treats each
+//! child as a leaf until it finds a sibling that depends on that child.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -56,7 +56,7 @@ pub(super) fn assembled_parent(rows: &dyn StateRead, child: &TaskRow) -> Result<
     Ok(is_assembled.then_some(id))
 }
 
-/// Returns whether the child depends on a sibling that stays, which would look like a leaf of their graph without the child.
+/// Returns whether deleting the child could make one of its remaining dependencies look like a leaf of the graph.
 pub(super) fn would_leave_a_leaf(rows: &dyn StateRead, child: &TaskRow, deleted: &BTreeSet<TaskId>) -> Result<bool, ReadError> {
     if assembled_parent(rows, child)?.is_none_or(|graph| deleted.contains(&graph)) {
         return Ok(false);

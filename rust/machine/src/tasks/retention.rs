@@ -86,7 +86,7 @@ impl Selection {
         self.ids.push(id.to_vec());
     }
 
-    /// To bound the work of one command, its steps have the limits that apply to a single task.
+    /// Keeps one command short. It takes no more tasks once it deletes as many steps as a single task may have.
     fn is_full(&self) -> bool {
         self.ids.len() >= self.items_max
             || self.steps >= STEPS_MAX

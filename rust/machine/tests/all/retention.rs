@@ -226,7 +226,7 @@ fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
     }
 }
 
-/// In the chain of tasks 2, 3 and 4, the first is needed by task 6. It would look like a leaf without task 3.
+/// Tasks 2, 3 and 4 form a chain. Task 2 is kept because task 6 needs it, so deleting task 3 would make task 2 look like a leaf.
 #[test]
 fn an_inner_task_of_a_graph_stays_as_long_as_its_dependency() {
     let mut cluster = Cluster::new();

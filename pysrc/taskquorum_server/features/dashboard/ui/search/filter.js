@@ -50,7 +50,7 @@ export const isFiltered = (query) => periodMs(query.since) !== null || Object.ke
 const scopeOf = (query) => query.scope ?? (isFiltered(query) ? "all" : "runs");
 
 /**
- * A search by id or parent always includes children. Words count as an id from the 8 characters that the list shows.
+ * A search by id or parent always includes children. Text counts as an id if it is a whole id or 8 hex digits.
  * @param {Query} query
  */
 const namesTask = (query) => Boolean(query.id || query.parent) || /^[0-9a-f]{8}([0-9a-f-]{28})?$/i.test(query.text ?? "");
