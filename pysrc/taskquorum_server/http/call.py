@@ -206,6 +206,8 @@ class Call(Caller):
             extra = b"Taskquorum-Revision: %d\r\n%b" % (revision, extra)
         if content_type != OCTETS:
             body = blob_references.shown(body, self.request.headers)
+        if len(body) > LARGE_RESPONSE_BYTES:
+            body = self.lifetime.bodies.shared(self.tenant, body)
         self.request.answer(status, body, content_type, extra)
         self._hooks.record_response(self.request)
 

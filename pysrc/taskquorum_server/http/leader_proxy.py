@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -18,7 +19,8 @@ from taskquorum.errors import ProblemError, UnavailableError, problem_error
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.caller import Caller
 from taskquorum_server.http.peers import Connection, IdleConnections
-from taskquorum_server.http.streams import EventStream
+from taskquorum_server.http.stream_writer import SLICE_BYTES
+from taskquorum_server.http.streams import EventStream, Read
 from taskquorum_server.node.node import Node
 
 LOG = logging.getLogger("taskquorum.api")
@@ -27,6 +29,8 @@ FORWARDED: Final = "taskquorum-forwarded"
 FORWARD_S: Final = 12.0
 HEAD_BYTES_MAX: Final = 1 << 16
 ANSWER_BYTES_MAX: Final = 8 << 20
+RELAY_BUFFER_BYTES: Final = 8 << 10
+"""A relay stops reading from the leader when it has buffered twice this size. It also limits the leader's response headers."""
 _RETURNED_HEADERS: Final = ("taskquorum-revision", "retry-after")
 """The leader's response headers that are passed on to the client, in addition to the content type."""
 _BROKEN: Final = (OSError, ValueError, EOFError, asyncio.LimitOverrunError, TimeoutError)
@@ -159,10 +163,31 @@ def relay_from_leader(call: Call, admit: Callable[[EventStream], None], ended: C
     _Relay(call, _address_for(call), ended).begin(admit)
 
 
+class _RelayedStream(EventStream):
+    """A stream of bytes that the leader has rendered, which can stop in the middle of a message."""
+
+    _last_bytes = b"\n\n"
+
+    def __init__(self, call: Call, read: Read, ended: Callable[[], None]) -> None:
+        super().__init__(call, SSE, read, lambda: b"" if self._is_in_message else b":\n\n", ended, lambda _: lambda: None)
+
+    @property
+    def _is_in_message(self) -> bool:
+        return self._last_bytes != b"\n\n"
+
+    def end(self, *last: bytes) -> None:
+        if self._is_in_message and self._stream is not None:
+            self._stream.abort()  # The client must not take a part of a message for the whole.
+        super().end(*last)
+
+    def _shown(self, messages: list[bytes]) -> list[bytes]:
+        for message in messages:
+            self._last_bytes = (self._last_bytes + message[-2:])[-2:]
+        return messages
+
+
 class _Relay:
-    """Relays the leader's stream one chunk at a time. A chunk holds only whole messages, so keepalives can be sent between
-    chunks.
-    """
+    """Relays the leader's stream one slice at a time, so that the rest of a large message waits on the leader."""
 
     def __init__(self, call: Call, address: str, ended: Callable[[EventStream], None]) -> None:
         self._call = call
@@ -170,7 +195,7 @@ class _Relay:
         self._ended = ended
         self._pieces: list[bytes] = []
         self._taken = asyncio.Event()
-        self._stream = EventStream(call, SSE, self._read, ended=self._cancel, subscribe=lambda _: lambda: None)
+        self._stream = _RelayedStream(call, self._read, self._cancel)
 
     def begin(self, admit: Callable[[EventStream], None]) -> None:
         admit(self._stream)
@@ -194,14 +219,17 @@ class _Relay:
 
     async def _run(self) -> None:
         call = self._call
-        head = f"GET {_target(call)} HTTP/1.1\r\nHost: {self._address}\r\nConnection: close\r\n"
+        # The relay closes the connection itself. If the leader closed it, its kernel could drop the data that is still unread.
+        head = f"GET {_target(call)} HTTP/1.1\r\nHost: {self._address}\r\n"
         if (last := call.request.headers.get("last-event-id")) is not None:
             head += f"Last-Event-ID: {last}\r\n"
         try:
             with contextlib.suppress(*_BROKEN), contextlib.ExitStack() as closing:
                 async with asyncio.timeout(FORWARD_S):
-                    reader, writer = connection = await _connect(call, self._address)
+                    reader, writer = connection = await _connect(call, self._address, RELAY_BUFFER_BYTES)
                     closing.callback(writer.close)
+                    # The event loop reads all that the socket holds, so a buffer that grows would be copied for each client.
+                    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SLICE_BYTES)
                     status, headers = await _send(call, connection, head, b"")
                     if status != 200:
                         _answer(call, status, headers, await _read_body(reader, headers))
@@ -214,10 +242,13 @@ class _Relay:
     async def _copy(self, reader: asyncio.StreamReader) -> None:
         """Reads and relays a chunked HTTP/1.1 body (RFC 9112 §7.1), in the form in which nodes write it."""
         while 0 < (size := int(await reader.readuntil(b"\r\n"), 16)) <= ANSWER_BYTES_MAX:
-            self._pieces.append((await reader.readexactly(size + 2))[:-2])
-            self._taken.clear()
-            self._stream.pump()
-            await self._taken.wait()
+            for offset in range(0, size, SLICE_BYTES):
+                piece = await reader.readexactly(min(SLICE_BYTES, size - offset))
+                self._pieces.append(piece)  # `_read` may have replaced the list during the wait.
+                self._taken.clear()
+                self._stream.pump()
+                await self._taken.wait()
+            await reader.readexactly(2)
 
 
 def _no_answer() -> ProblemError:
@@ -228,9 +259,9 @@ def _no_answer() -> ProblemError:
     )
 
 
-async def _connect(call: Caller, address: str) -> Connection:
+async def _connect(call: Caller, address: str, buffer_bytes: int = HEAD_BYTES_MAX) -> Connection:
     host, _, port = address.rpartition(":")
-    return await asyncio.open_connection(host.strip("[]"), int(port), limit=HEAD_BYTES_MAX, ssl=call.peers.tls)
+    return await asyncio.open_connection(host.strip("[]"), int(port), limit=buffer_bytes, ssl=call.peers.tls)
 
 
 async def _send(call: Caller, connection: Connection, head: str, body: bytes) -> tuple[int, dict[str, str]]:

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Protocol, TypeVar
 
+from taskquorum_server.http.shared_bytes import RecentBodies, SharedMessages
+
 T = TypeVar("T")
 
 
@@ -16,12 +18,14 @@ class Endable(Protocol):
 
 
 class Lifetime:
-    """The open streams and background tasks of one node. Use it only from the event loop's thread."""
+    """The open streams, unread responses and background tasks of one node. Use it only from the event loop's thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.is_stopping = False
         self.streams: set[Endable] = set()
+        self.messages = SharedMessages()
+        self.bodies = RecentBodies()
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def run(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

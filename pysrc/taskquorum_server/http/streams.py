@@ -9,13 +9,17 @@ from taskquorum.errors import ProblemError
 from taskquorum_server._http import Stream
 from taskquorum_server.http import blob_references
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.stream_writer import StreamWriter
 from taskquorum_server.node.node import guarded
 
 Subscribe = Callable[[Callable[[int], None]], Callable[[], None]]
 """Registers a callback that runs whenever there may be new data, and returns a function that unregisters it."""
 
 Read = Callable[[], tuple[list[bytes], bool]]
-"""Returns the next chunks, and whether more can be read immediately."""
+"""Returns the next messages, and whether more can be read immediately.
+
+Streams share the memory of equal messages, so return each message separately instead of joining them.
+"""
 
 
 class Framing(NamedTuple):
@@ -59,6 +63,8 @@ class EventStream:
         self._subscribe = subscribe or call.node.watch_events
         self._framing = framing
         self._stream: Stream | None = None
+        self._writer: StreamWriter | None = None
+        self._is_ending = False
         self._unsubscribe: Callable[[], None] = lambda: None
         self._cancel: Callable[[], None] = lambda: None
         self._scheduled = False
@@ -74,43 +80,68 @@ class EventStream:
         if not self._stream.open:  # The client disconnected while the request waited, so `on_gone` will not be called.
             self._ended()
             return
+        self._writer = StreamWriter(self._stream, self._call.lifetime.messages, self._call.tenant)
         self._call.request.on_gone = self.end
         self._stream.on_drain = self.pump
         self._call.lifetime.streams.add(self)
         self._unsubscribe = self._subscribe(lambda _: self.pump())
-        self._send_piece(self._stream, self._framing.preamble)
+        self._write([self._framing.preamble])
         self._schedule_keepalive(self._framing.keepalive_s)
         self.pump()
 
-    def end(self, last: bytes = b"") -> None:
-        """Sends a last chunk and ends the stream. The client may reconnect."""
+    def end(self, *last: bytes) -> None:
+        """Stops reading, and ends the stream once the waiting messages and `last` have been sent. The client may reconnect."""
         self._unsubscribe()
         self._cancel()
         self._ended()
         self._call.lifetime.streams.discard(self)
-        if self._stream is not None:
-            self._stream.send(last)
-            self._stream.end()
+        if self._stream is None or self._writer is None:
+            return
+        if self._stream.open and not self._is_ending:
+            self._is_ending = True
+            self._writer.send(last)
+        self._finish(self._stream, self._writer)
+
+    def _finish(self, stream: Stream, writer: StreamWriter) -> None:
+        if not stream.open:
+            writer.drop()
+        elif writer.is_empty:
+            stream.end()
+        else:
+            self._call.request.on_gone = self.end  # Revoking a token clears this callback.
 
     def pump(self) -> None:
         """Sends any new data, unless the client is not keeping up."""
         guarded(self._send, self._failed)
 
     def _send(self) -> None:
-        stream = self._stream
+        stream, writer = self._stream, self._writer
         self._scheduled = False
-        if stream is None or not stream.open or not stream.writable:
+        if stream is None or writer is None or not stream.open:
             return
-        pieces, more = self._read()
-        if pieces:
-            self._send_piece(stream, b"".join(pieces))
+        if not writer.is_empty:
+            writer.flush()
+            self._sent_at = self._call.loop.time()
+        if self._is_ending:
+            self._finish(stream, writer)
+            return
+        if not stream.writable:
+            return
+        messages, more = self._read()
+        if messages:
+            self._write(messages)
         if more and stream.writable and not self._scheduled:
             self._scheduled = True
             self._call.loop.call_soon(self.pump)  # Yields to the event loop between two chunks.
 
-    def _send_piece(self, stream: Stream, piece: bytes) -> None:
-        stream.send(blob_references.shown(piece, self._call.request.headers))
-        self._sent_at = self._call.loop.time()
+    def _write(self, messages: list[bytes]) -> None:
+        if self._writer is not None and not self._is_ending:
+            self._writer.send(self._shown(messages))
+            self._sent_at = self._call.loop.time()
+
+    def _shown(self, messages: list[bytes]) -> list[bytes]:
+        headers = self._call.request.headers
+        return [blob_references.shown(message, headers) for message in messages]
 
     def _failed(self, problem: ProblemError) -> None:
         self.end(self._framing.problem(problem))
@@ -120,13 +151,13 @@ class EventStream:
 
     def _send_keepalive(self) -> None:
         stream = self._stream
-        if stream is None or not stream.open:
+        if stream is None or not stream.open or self._is_ending:
             return
         left = self._sent_at + self._framing.keepalive_s - self._call.loop.time()
         if left > 0:
             self._schedule_keepalive(left)
             return
         if stream.writable:
-            self._send_piece(stream, self._keepalive())
+            self._write([self._keepalive()])
         self._schedule_keepalive(self._framing.keepalive_s)
         self.pump()

@@ -19,6 +19,7 @@ from taskquorum_server.features.agents import delivery
 from taskquorum_server.features.agents.registration import check_held, check_registered, stale_agent, unknown_agent
 from taskquorum_server.features.agents.stream_schema import StreamBody
 from taskquorum_server.http.call import NDJSON, Call
+from taskquorum_server.http.stream_writer import SLICE_BYTES
 from taskquorum_server.http.streams import EventStream, Framing
 from taskquorum_server.http.tracing import Tracing
 
@@ -106,8 +107,8 @@ class AgentStream(EventStream):
         """Ends the stream with a reason."""
         super().end(_end(reason))
 
-    def end(self, last: bytes = b"") -> None:
-        super().end(last or _end("stopping"))
+    def end(self, *last: bytes) -> None:
+        super().end(*last or [_end("stopping")])
 
     def _watch(self, wake: Callable[[int], None]) -> Callable[[], None]:
         def note(agent: bool, tasks: bytes | None) -> None:
@@ -124,7 +125,8 @@ class AgentStream(EventStream):
             delivery.requeue_foreign(self._call.node, self._agent_id, foreign)
         if self._tracing.is_on and _ASSIGN in lines:
             return [self._traced(line + b"\n") for line in lines.split(b"\n")[:-1]], more
-        return [lines], more
+        # A call for bids is the same line for many agents, whose streams can share it if it is a separate message.
+        return (lines.splitlines(keepends=True) if len(lines) > SLICE_BYTES else [lines]), more
 
     def _traced(self, line: bytes) -> bytes:
         if not line.startswith(_ASSIGN):

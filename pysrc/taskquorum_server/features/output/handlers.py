@@ -200,7 +200,7 @@ class _Watcher:
             return messages, True
         if self._facts.status not in SETTLED_STATUSES:
             return messages, False
-        self._stream.end(b"".join([*messages, self._cursor.end(self._facts.status)]))
+        self._stream.end(*messages, self._cursor.end(self._facts.status))
         return [], False
 
     def _read_output(self, task: TaskOutput | None, messages: list[bytes]) -> bool:
@@ -270,5 +270,6 @@ class _Follower(_Watcher):
         messages += self._cursor.after_output(state, task)
         if state.end is None or (cost := self._output.states.cost(self._task_id)) is None:
             return messages, False
-        self._stream.end(shown(b"".join([*messages, self._cursor.last({**state.end, **cost})]), {}))
+        messages.append(self._cursor.last({**state.end, **cost}))
+        self._stream.end(*(shown(message, {}) for message in messages))
         return [], False

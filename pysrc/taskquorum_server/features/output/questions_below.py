@@ -6,6 +6,7 @@ import zlib
 from asyncio import AbstractEventLoop, Future, Handle
 from collections.abc import Callable, Mapping
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -16,6 +17,14 @@ from taskquorum_server.node.protocol import Native
 
 LOOK_S: Final = 0.5
 Questions = dict[int, Mapping[str, Any]]
+
+
+class _Schema(dict[str, Any]):
+    """A question's schema. Unlike a plain dictionary, it can be referenced weakly."""
+
+
+_schemas: Final[WeakValueDictionary[tuple[str, int], _Schema]] = WeakValueDictionary()
+"""The schemas of open questions, by task and question. A schema can be large, so all followers share one copy."""
 
 
 class QuestionsBelow:
@@ -52,5 +61,8 @@ class QuestionsBelow:
             for one in msgspec.json.decode(self._native.task_questions(uuid_bytes(task_id))[1] or b"{}").get("questions", ()):
                 if one["prompt"]:
                     key = BELOW_FROM + zlib.crc32(f"{task_id} {one['id']}".encode())
+                    if isinstance(schema := one.get("schema"), dict):
+                        shared = _schemas.setdefault((task_id, one["id"]), _Schema(schema))
+                        one["schema"] = shared if shared == schema else schema  # A deleted task's id can be used again.
                     found[key] = {"question": one.pop("id"), "task_id": task_id, **one}
         return found

@@ -36,6 +36,23 @@ CHECKED_BYTES: Final = 1 << 18
 """Number of bytes of results that are read together with the tasks' statuses. Any further results are read in chunks."""
 
 
+class _Timeout:
+    """Calls a function after `wait_ms`, or as soon as the node shuts down, so that a waiting client does not delay a restart."""
+
+    def __init__(self, caller: Caller, wait_ms: int, function: Callable[[], None]) -> None:
+        self._caller, self._function = caller, function
+        self._cancel = caller.call_later(wait_ms / 1000, function)
+        caller.lifetime.streams.add(self)
+
+    def end(self) -> None:
+        self.cancel()
+        self._cancel = self._caller.call_later(0, self._function)
+
+    def cancel(self) -> None:
+        self._caller.lifetime.streams.discard(self)
+        self._cancel()
+
+
 # ---- one task ----
 
 
@@ -74,7 +91,7 @@ async def wait_for_task(caller: Caller, task_id: bytes, wait_ms: int, is_over: C
             then(is_done)
             return
         caller.on_gone = caller.abandon
-        cleanup.append(caller.call_later(wait_ms / 1000, lambda: then(False)))
+        cleanup.append(_Timeout(caller, wait_ms, lambda: then(False)).cancel)
 
     try:
         return bool(await until(start))
@@ -164,7 +181,7 @@ class _Waiting:
             self._read_chunk()
             return
         self._call.request.on_gone = self._end
-        self._stop = self._call.call_later(self._wait_ms / 1000, self._answer)
+        self._stop = _Timeout(self._call, self._wait_ms, self._answer).cancel
         self._watch_last()
 
     def _watch_last(self) -> None:
@@ -230,6 +247,7 @@ class _Waiting:
             return
         left = len(self._ids) // 16 - self._count - len(self._unknown)
         items = Raw(b"[%b]" % b",".join(self._items))
+        self._items.clear()  # Callbacks refer to this object, so it lives until the next garbage collection.
         shown = {"items": items, "unknown": self._unknown, "left": left, "revision": self._revision}
         self._call.object(shown, self._revision)
 
