@@ -168,7 +168,7 @@ def test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool(p
         old.setattr(
             calls._Work, "_settle", lambda *given: {name: one for name, one in settle(*given).items() if name != "format"}
         )
-        old.setattr("taskquorum.integrations.anthropic.tool_runner._is_recorded", lambda _: False)
+        old.setattr("taskquorum.integrations.anthropic.tool_runner._is_recorded", lambda *_: False)
         task.run(job)
     task.answer(True)
     assert task.run(job) is True and sent == [1] and not task.warnings

@@ -31,8 +31,7 @@ async def is_approved(ctx: Context, tool: str, arguments: str | None, key: str) 
 def stops_run(error: BaseException) -> bool:
     """Returns whether a tool's error, such as a cancellation, must stop the run instead of being reported to the model."""
     is_failed_child = isinstance(error, StepFailed) and error.child_id is not None
-    is_misplaced_wait = type(error) is RuntimeError and str(error).startswith(("ctx.sleep cannot", "ctx.timeout cannot"))
-    return is_misplaced_wait or (isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child)
+    return isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child
 
 
 def digest_of(ctx: Context, value: Any) -> str:

@@ -16,6 +16,7 @@ from taskquorum import current, current_or_none, step
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.models.clients import is_durable
+from taskquorum.integrations.tool_steps import ToolStep
 
 
 @functools.cache
@@ -34,9 +35,10 @@ class _ToolCall:
         self._tool: Any = arguments[0] if len(arguments) > 1 else None
         self._state = runner._toolset_for(self._use) if self._tool is None else getattr(self._tool, "func", self._tool)
         self._stop: Exception | None = None
+        self.variables = ToolStep(current(), self._use.name, self._state, runs_inline=True)
 
     def as_step(self, function: Callable[[Any], Any]) -> Any:
-        with current().watching(tool=self._state):
+        with self.variables.watching(tool=self._state):
             return step(f"tool.{self._use.name}", key=lambda _: self._use.id, match=None)(function)(self._use.input)
 
     def arguments(self, call: Callable[[Any], Any]) -> tuple[Any, ...]:
@@ -67,31 +69,39 @@ class _ToolCall:
         return ""
 
 
-def _is_recorded(runner: Any) -> bool:
-    return current_or_none() is not None and is_durable(runner._client) and not continues_old_run()
+def _is_recorded(runner: Any, use: Any) -> bool:
+    if current_or_none() is None or not is_durable(runner._client):
+        return False
+    return use.name not in runner._client._model_calls.unrecorded_tools and not continues_old_run()
 
 
 def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
     def run_tool(runner: Any, *arguments: Any) -> Any:
-        if not _is_recorded(runner):
+        if not _is_recorded(runner, arguments[-1]):
             return method(runner, *arguments)
         call = _ToolCall(runner, *arguments)
-        with current().enforce_budget():
-            return call.as_step(lambda arguments: call.checked(method(runner, *call.arguments(call.call))))
+
+        def run(arguments: Any) -> Any:
+            with call.variables.running():
+                return call.checked(method(runner, *call.arguments(call.call)))
+
+        with current().enforce_budget(), call.variables.restoring():
+            return call.as_step(run)
 
     return run_tool
 
 
 def _awaiting(method: Callable[..., Any]) -> Callable[..., Any]:
     async def run_tool(runner: Any, *arguments: Any) -> Any:
-        if not _is_recorded(runner):
+        if not _is_recorded(runner, arguments[-1]):
             return await method(runner, *arguments)
         call = _ToolCall(runner, *arguments)
 
         async def run(arguments: Any) -> Any:
-            return call.checked(await method(runner, *call.arguments(call.call_async)))
+            with call.variables.running():
+                return call.checked(await method(runner, *call.arguments(call.call_async)))
 
-        with current().enforce_budget():
+        with current().enforce_budget(), call.variables.restoring():
             return await call.as_step(run)
 
     return run_tool

@@ -45,13 +45,13 @@ class DurableMiddleware(AgentMiddleware[Any, Any, Any]):
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
         """Runs a tool call of `invoke` or `stream` as a step."""
-        return call_tool_sync(request, handler)
+        return call_tool_sync(request, handler, self._calls.unrecorded_tools)
 
     async def awrap_tool_call(
         self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]]
     ) -> ToolResult:
         """Runs a tool call of `ainvoke` or `astream` as a step."""
-        return await call_tool(request, handler)
+        return await call_tool(request, handler, self._calls.unrecorded_tools)
 
     @contextlib.contextmanager
     def _recorded(self, request: ModelRequest[Any]) -> Iterator[ModelRequest[Any]]:

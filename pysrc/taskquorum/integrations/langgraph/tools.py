@@ -6,7 +6,7 @@ import base64
 import contextlib
 import functools
 import uuid
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
@@ -22,6 +22,7 @@ from taskquorum.integrations.langgraph.checkpointer import running
 from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
 from taskquorum.integrations.models.requests import recorders
+from taskquorum.integrations.tool_steps import ToolStep, tool_names
 
 ToolResult = ToolMessage | Command[Any]
 
@@ -34,28 +35,43 @@ class DurableToolNode(ToolNode):
 
     Args:
         tools: The tools that the model can call.
+        unrecorded_tools: The tools, or their names, whose calls are not steps. They run again in every replay of the node.
         **options: The options of `ToolNode`, except for `wrap_tool_call` and `awrap_tool_call`.
     """
 
-    def __init__(self, tools: Sequence[BaseTool | Callable[..., Any]], **options: Any) -> None:
-        super().__init__(tools, wrap_tool_call=call_tool_sync, awrap_tool_call=call_tool, **options)
+    def __init__(
+        self, tools: Sequence[BaseTool | Callable[..., Any]], *, unrecorded_tools: Collection[Any] = (), **options: Any
+    ) -> None:
+        names = tool_names(unrecorded_tools)
+
+        def wrap(request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
+            return call_tool_sync(request, handler, names)
+
+        async def awrap(request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]]) -> ToolResult:
+            return await call_tool(request, handler, names)
+
+        super().__init__(tools, wrap_tool_call=wrap, awrap_tool_call=awrap, **options)
 
 
-async def call_tool(request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]]) -> ToolResult:
+async def call_tool(
+    request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]], unrecorded: Collection[str] = ()
+) -> ToolResult:
     """Calls a tool as a step, or returns its recorded result."""
-    if (ctx := current_or_none()) is None or request.tool is None:
+    if (ctx := current_or_none()) is None or request.tool is None or request.tool.name in unrecorded:
         return await handler(request)
     call, tool = request.tool_call, _AsyncTool(request, handler)
-    with _around_step(ctx, request):
+    with _around_step(ctx, request, tool.variables):
         return tool.result(await ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
 
-def call_tool_sync(request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
+def call_tool_sync(
+    request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult], unrecorded: Collection[str] = ()
+) -> ToolResult:
     """Works like `call_tool` for a plain function."""
-    if (ctx := current_or_none()) is None or request.tool is None:
+    if (ctx := current_or_none()) is None or request.tool is None or request.tool.name in unrecorded:
         return handler(request)
     call, tool = request.tool_call, _SyncTool(request, handler)
-    with _around_step(ctx, request):
+    with _around_step(ctx, request, tool.variables):
         return tool.result(ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
 
@@ -96,6 +112,8 @@ class _Tool:
         self._request, self._handler = request, handler
         self._config: Any = getattr(request.runtime, "config", {})  # Middleware can make a request without a runtime.
         self._writes: list[Any] | None = None
+        function = getattr(request.tool, "coroutine", None) or getattr(request.tool, "func", None)
+        self.variables = ToolStep(current(), request.tool_call["name"], function)
 
     def result(self, record: Any) -> ToolResult:
         if self._writes is None and "writes" in record:
@@ -113,6 +131,7 @@ class _Tool:
         token = _recorded.set(self._request)
         try:
             with (
+                self.variables.running(),
                 noting_writes(config) as self._writes,
                 contextlib.nullcontext() if run is None else own_interrupts(current(), run, config),
             ):
@@ -136,11 +155,11 @@ class _SyncTool(_Tool):
 
 
 @contextlib.contextmanager
-def _around_step(ctx: Context, request: ToolCallRequest) -> Iterator[None]:
+def _around_step(ctx: Context, request: ToolCallRequest, variables: ToolStep) -> Iterator[None]:
     # A durable graph skips whole nodes, so it checks its context itself.
     context = getattr(request.runtime, "context", None) if running.get() is None else None
     try:
-        with ctx.enforce_budget(), ctx.watching(context=context):
+        with ctx.enforce_budget(), variables.watching(context=context), variables.restoring():
             yield
     except _ControlFlow as carrier:
         raise carrier.args[0] from None

@@ -9,7 +9,7 @@ import functools
 import itertools
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Context, Retry, TaskFailed, current, step
@@ -25,6 +25,7 @@ from taskquorum.integrations.models.records import ModelRequest, ModelResult, Us
 from taskquorum.integrations.models.requests import current_meter, install_hooks, own_prices
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec, json_bytes
+from taskquorum.integrations.tool_steps import tool_names
 
 C = TypeVar("C")
 
@@ -45,6 +46,7 @@ class ModelOptions(TypedDict, total=False):
     retry: Retry | int
     match: Callable[[ModelRequest], Any] | Default | None
     record_inputs: bool | None
+    unrecorded_tools: Collection[Any]
 
 
 class ModelCalls:
@@ -61,6 +63,8 @@ class ModelCalls:
         match: A function that takes a `ModelRequest` and returns the value that identifies the call in a replay. With None, a
             call is identified only by its position. By default, it is identified by its conversation.
         record_inputs: Whether to record each request's model and content. By default, the agent's setting applies.
+        unrecorded_tools: The tools and output functions, or their names, that an adapter does not make steps. They run again in
+            every replay.
 
     Raises:
         TypeError: A value in `prices` is not a `Price`.
@@ -76,7 +80,9 @@ class ModelCalls:
         retry: Retry | int = RETRY,
         match: Callable[[ModelRequest], Any] | Default | None = Default.AUTO,
         record_inputs: bool | None = None,
+        unrecorded_tools: Collection[Any] = (),
     ) -> None:
+        self.unrecorded_tools = tool_names(unrecorded_tools)
         self.quota, self.prices, self.emit_tokens = quota, dict(prices or {}), emit_tokens
         self.output_tokens, self.match, self.record_inputs = output_tokens, match, record_inputs
         self.retry = retry if isinstance(retry, Retry) else dataclasses.replace(RETRY, attempts=retry)

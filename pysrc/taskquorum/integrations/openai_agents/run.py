@@ -127,7 +127,8 @@ class DurableRun:
         async def get_all_tools(run_context: RunContextWrapper[Any]) -> list[Tool]:
             self._agent_name = agent.name
             tools = await type(agent).get_all_tools(copied, run_context)
-            return [recorded_tool(self._ctx, tool, agent.name, self._key) for tool in tools]
+            unrecorded = self._calls.unrecorded_tools
+            return [one if one.name in unrecorded else recorded_tool(self._ctx, one, agent.name, self._key) for one in tools]
 
         vars(copied).update({"get_all_tools": get_all_tools, _ORIGINAL: agent})
         if isinstance(agent.model, Model):

@@ -30,7 +30,7 @@ from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls, ModelOptions
 from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.pydantic_ai.operations import StepBackend
-from taskquorum.integrations.pydantic_ai.run_state import call_output_function
+from taskquorum.integrations.pydantic_ai.run_state import call_output_function, output_function_named
 
 
 def _not_json(error: Exception) -> BaseException:
@@ -115,7 +115,10 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
     ) -> Any:
         if not self.in_durable_context or not output_context.has_function or ctx.partial_output or continues_old_run():
             return await handler(output)
-        return await call_output_function(ctx, f"{self.name}.output", lambda: handler(output))
+        if self._calls.unrecorded_tools & {output_context.function_name, getattr(output_context.tool_def, "name", None)}:
+            return await handler(output)
+        function = output_function_named(getattr(ctx.agent, "output_type", None), output_context.function_name)
+        return await call_output_function(ctx, f"{self.name}.output", function, lambda: handler(output))
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[Any], *, requests: DeferredToolRequests

@@ -1,0 +1,118 @@
+"""Finds the context variables and module variables that a function of the user's program can reach by name."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import sysconfig
+import types
+import weakref
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
+
+from taskquorum.agent.step_inputs.digests import short_digest
+from taskquorum.agent.step_inputs.object_parts import CONTAINERS, is_scalar, parts_of
+
+FUNCTIONS_MAX: Final = 200
+"""Maximum number of functions that are searched, those nearest to the first one."""
+PARTS_MAX: Final = 2_000
+"""A variable with more parts is described only by its length."""
+
+_LIBRARIES: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
+_WRAPPED: Final = ("__wrapped__", "untyped_function", "func", "__func__")
+
+
+class Variables(NamedTuple):
+    """`in_modules` has the namespace and the name of each variable, under its qualified name."""
+
+    in_context: list[ContextVar[Any]]
+    in_modules: dict[str, tuple[Mapping[str, Any], str]]
+
+
+_found: Final[weakref.WeakKeyDictionary[types.FunctionType, Variables]] = weakref.WeakKeyDictionary()
+
+
+def variables_of(*callables: Any) -> Variables:
+    """Returns the variables that these functions name, directly or through other functions of the program."""
+    merged = Variables([], {})
+    for function in (one for given in callables for one in _unwrapped(given)):
+        if function not in _found:
+            _found[function] = _search(function)
+        merged.in_context.extend(one for one in _found[function].in_context if one not in merged.in_context)
+        merged.in_modules.update(_found[function].in_modules)
+    return merged
+
+
+def marks_of(value: Any) -> dict[str, str]:
+    """Returns a short digest of each part of a value, by a digest of its path. Objects of libraries are not looked into."""
+    marks: dict[str, str] = {}
+    left: deque[tuple[str, Any]] = deque([("", value)])
+    while left:
+        path, one = left.popleft()
+        is_open = isinstance(one, (*CONTAINERS, tuple)) or _is_own(type(one).__module__, "")
+        if len(marks) + len(left) + (len(one) if isinstance(one, dict | list | set | deque) else 0) > PARTS_MAX:
+            return {"length": str(len(value))} if isinstance(value, dict | list | set | deque) else {}
+        text = ascii(one[:1_000] if isinstance(one, str | bytes) else one) if is_scalar(one) else type(one).__name__
+        marks[path] = short_digest(text.encode())
+        parts = parts_of(one) if is_open and not is_scalar(one) else None
+        left += ((short_digest(f"{path}{key!a}".encode()), part) for key, part in (parts or {}).items() if is_scalar(key))
+    return marks
+
+
+def _search(first: types.FunctionType) -> Variables:
+    found, functions, package = Variables([], {}), [first], str(first.__module__).partition(".")[0]
+    for function in functions:
+        names = set(_names(function.__code__))
+        left: list[tuple[Mapping[str, Any], str | None]] = [(_cells(function), None), (function.__globals__, function.__module__)]
+        seen: set[int] = set()
+        for namespace, owner in left:
+            for name in sorted(namespace.keys() & names if owner else namespace):
+                value = namespace.get(name)
+                if isinstance(value, ContextVar):
+                    found.in_context.append(value)
+                elif called := [one for one in _unwrapped(value) if _is_own(one.__module__, package)]:
+                    functions += [one for one in called if one not in functions and len(functions) < FUNCTIONS_MAX]
+                elif id(value) not in seen and (inner := _own_namespace(value, package)) is not None:
+                    seen.add(id(value))
+                    left.append(inner)
+                if owner and not (callable(value) or isinstance(value, types.ModuleType | ContextVar | property)):
+                    found.in_modules[f"{owner}.{name}"] = namespace, name
+    return found
+
+
+def _own_namespace(value: Any, package: str) -> tuple[Mapping[str, Any], str] | None:
+    """Returns the attributes and the name of a module or class of the program, or of the class of such an object."""
+    if isinstance(value, types.ModuleType):
+        return (vars(value), value.__name__) if _is_own(value.__name__, package) else None
+    kind = value if isinstance(value, type) else type(value)
+    return (vars(kind), f"{kind.__module__}.{kind.__name__}") if _is_own(kind.__module__, package) else None
+
+
+def _unwrapped(value: Any) -> Iterator[types.FunctionType]:
+    """Yields a function of the program and the functions that it wraps. The SDK's own wrappers are left out."""
+    for _ in range(len(_WRAPPED) * 2):
+        if type(value) is types.FunctionType and not value.__globals__.get("__name__", "").startswith("taskquorum."):
+            yield value
+        if not isinstance(value, types.FunctionType | types.MethodType | functools.partial | staticmethod | classmethod):
+            return
+        value = next(filter(None, (getattr(value, name, None) for name in _WRAPPED)), None)
+
+
+def _cells(function: types.FunctionType) -> Mapping[str, Any]:
+    return parts_of(function) or {}
+
+
+def _names(code: types.CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for inner in filter(inspect.iscode, code.co_consts):
+        yield from _names(inner)
+
+
+@functools.lru_cache(maxsize=1_024)
+def _is_own(module: str, package: str) -> bool:
+    """Returns whether a module belongs to the program: it is in `package`, or is not installed as a library."""
+    top, file = str(module).partition(".")[0], getattr(sys.modules.get(module), "__file__", None)
+    return top != "taskquorum" and (top in (package, "__main__") or (file is not None and not file.startswith(_LIBRARIES)))

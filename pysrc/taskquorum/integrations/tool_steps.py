@@ -1,0 +1,109 @@
+"""Keeps what a tool changes in context variables across a replay, and warns if a replay lacks its change to a module variable."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import uuid
+from collections.abc import Collection, Iterator
+from contextvars import ContextVar
+from typing import Any, Final
+
+from taskquorum import Context
+from taskquorum.agent.steps.model_costs import replay_of, warn
+from taskquorum.integrations.program_variables import marks_of, variables_of
+
+CHANGES_MAX: Final = 16
+"""Maximum number of changed parts that are recorded for each module variable."""
+
+_IMPORT: Final = uuid.uuid4().hex[:8]
+_UNSET: Final = object()
+
+
+class ToolStep:
+    """The variables of the program around one call of a tool.
+
+    Create the step inside `watching`, run the tool inside `running`, and wait for the step inside `restoring`.
+    """
+
+    def __init__(self, ctx: Context, name: str, function: Any, *, runs_inline: bool = False) -> None:
+        """`runs_inline` is true if the framework calls the tool in the caller's context, which then sees `ContextVar.set`."""
+        self._ctx, self._name, self._runs_inline, self._has_run = ctx, name, runs_inline, False
+        found = variables_of(function, replay_of(ctx).state.branches.function)
+        self._in_modules = found.in_modules
+        self._in_context: dict[str, ContextVar[Any]] = {}
+        for variable in found.in_context:
+            twins = sum(one.name == variable.name for one in self._in_context.values())
+            self._in_context[variable.name + "'" * twins] = variable
+        self._assigned: dict[str, Any] = {}
+        self._changes: dict[str, Any] = {}
+        """For each changed module variable, the process and the marks of its changed parts before and after the tool."""
+
+    def watching(self, **values: Any) -> contextlib.AbstractContextManager[None]:
+        """Works like `Context.watching`, and adds the values of the program's context variables."""
+        for name, variable in self._in_context.items():
+            if all(variable.get(None) is not other for other in (None, *values.values())):
+                values[f"the context variable {name}"] = variable.get()
+        return self._ctx.watching(**values, **{"a context variable": self._assigned, "module variables": self._changes})
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        self._has_run = True
+        values = {name: one.get(_UNSET) for name, one in self._in_context.items() if self._runs_inline}
+        marks = {name: self._marks(name) for name in self._in_modules}
+        try:
+            yield
+        finally:
+            for name, before in values.items():
+                if (value := self._in_context[name].get(before)) is not before:
+                    self._assigned[name] = value
+            for name, old in marks.items():
+                new = self._marks(name)
+                if changed := [[path, old.get(path), new.get(path)] for path in new | old if old.get(path) != new.get(path)]:
+                    self._changes[name] = [_process(), changed[:CHANGES_MAX]]
+
+    @contextlib.contextmanager
+    def restoring(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            for name in self._assigned.keys() & self._in_context.keys():
+                self._in_context[name].set(self._assigned[name])
+            if not self._has_run and not replay_of(self._ctx).is_local:
+                self._warn_of_lost_changes()
+
+    def _marks(self, name: str) -> dict[str, str]:
+        namespace, key = self._in_modules[name]
+        try:
+            return marks_of(namespace.get(key))
+        except Exception:  # noqa: BLE001 — another thread may change the value, which must not lose the tool's result.
+            return {}
+
+    def _warn_of_lost_changes(self) -> None:
+        """A module's variables outlive the task, so a change is only checked. Repeating it could apply it twice.
+
+        Another task may have made the change, so the warning never fails the task.
+        """
+        for name in self._changes.keys() & self._in_modules.keys():
+            (process, changed), now = self._changes[name], self._marks(name)
+            is_same_process = process == _process()
+            if any(now.get(path) != new and (not is_same_process or now.get(path) in (old, None)) for path, old, new in changed):
+                warn(
+                    self._ctx,
+                    "change_lost",
+                    f"the tool {self._name!r} has changed the module variable {name}, and the replay lacks that change. Keep the "
+                    "value in a context variable, return it from the tool, or list the tool in unrecorded_tools=.",
+                )
+
+
+def tool_names(tools: Collection[Any]) -> frozenset[str]:
+    """Returns the names in the option `unrecorded_tools`, which also accepts functions and the tool objects of frameworks."""
+    given = [tools] if isinstance(tools, str) or not isinstance(tools, list | tuple | set | frozenset) else list(tools)
+    names = [one if isinstance(one, str) else getattr(one, "name", None) or getattr(one, "__name__", None) for one in given]
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError(f"unrecorded_tools must be a list of tools or of their names, got {tools!r:.100}")
+    return frozenset(map(str, names))
+
+
+def _process() -> str:
+    return f"{_IMPORT}.{os.getpid()}"
