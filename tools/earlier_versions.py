@@ -1,8 +1,11 @@
 """Installs the earlier versions that the compatibility tests run against into build/earlier/<commit> (`make earlier`).
 
-Each version is compiled once per machine from this repository's history, and its wheel is kept in the cache. The builds are only
-for tests, so they are made cheaply: they share RocksDB and the compiled dependencies with the current version, leave our own
-crates unoptimised, and contain no compiled placement kernels.
+By default, only the previous version is compiled. The older versions get only their Python SDK, which is copied from the git
+history and is enough to run their agents.
+
+A version is compiled once per machine, and its wheel is kept in the cache. The builds are only for tests, so they are made
+cheaply: they share RocksDB and the compiled dependencies with the current version, leave our own crates unoptimised, and contain
+no compiled placement kernels.
 
 Such a build would flatter the current version in a benchmark. With `--baseline` (`make baseline`), the version that `bench.sdk`
 compares with is therefore built as its users had it, optimised and with its own kernels, and installed into build/baseline.
@@ -20,28 +23,63 @@ from typing import Final
 from tools.build_backend import toolchain, wheel
 from tools.build_backend.progress import Progress
 
-COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f")
+COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f", "72b1a2e")
+"""The released versions, oldest first."""
+PREVIOUS: Final = COMMITS[-1]
 INSTALLED: Final = toolchain.ROOT / "build" / "earlier"
 BASELINE: Final = "b6dcb7e"
 BASELINE_INSTALLED: Final = toolchain.ROOT / "build" / "baseline" / BASELINE
+_COMPILED: Final[dict[str, tuple[str, ...]]] = {"none": (), "previous": (PREVIOUS,), "all": COMMITS}
 _WHEELS: Final = f"taskquorum-*-cp{sys.version_info.major}{sys.version_info.minor}-*.whl"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--baseline", action="store_true", help=f"build only {BASELINE}, optimised and with compiled kernels")
-    optimised = parser.parse_args().baseline
-    commits = (BASELINE,) if optimised else COMMITS
+    parser.add_argument("--compile", choices=_COMPILED, default="previous", help="the versions to compile (default: previous)")
+    options = parser.parse_args()
     progress = Progress()
-    with toolchain.cache_lock(progress):
-        if missing := [commit for commit in commits if _kept_wheel(commit, optimised) is None]:
-            _compile(missing, optimised, progress)
-    if optimised:
+    if options.baseline:
+        _compile_missing((BASELINE,), True, progress)
         _install_baseline(progress)
         return
-    shutil.rmtree(INSTALLED, ignore_errors=True)
+    compiled = _COMPILED[options.compile]
+    _compile_missing(compiled, False, progress)
     for commit in COMMITS:
-        _install(commit, optimised, INSTALLED / commit)
+        if commit in compiled:
+            shutil.rmtree(INSTALLED / commit, ignore_errors=True)
+            _install(commit, False, INSTALLED / commit)
+        elif not (INSTALLED / commit).is_dir():
+            _install_sdk(commit)
+
+
+def is_compiled(commit: str) -> bool:
+    """Returns whether the installed copy of a version can run a node."""
+    return any((INSTALLED / commit).glob("*/_native.*so"))
+
+
+def extract(commit: str, folder: Path, *paths: str) -> None:
+    """Writes the files of a commit into a new folder. `paths` are git pathspecs that select the files.
+
+    The files get the current time, so that cargo does not mistake them for files it has already compiled.
+    """
+    command = ["git", "archive", commit, "--", *paths]
+    archive = subprocess.run(command, cwd=toolchain.ROOT, capture_output=True, check=False) if shutil.which("git") else None
+    if archive is None or archive.returncode != 0:
+        raise SystemExit(
+            f"The compatibility tests need the commit {commit}, which this checkout does not contain. Run them in a git "
+            "clone with the full history; `git fetch --unshallow` completes a shallow clone."
+        )
+    folder.mkdir()
+    subprocess.run(["tar", "-xm", "-C", str(folder)], input=archive.stdout, check=True)
+
+
+def _install_sdk(commit: str) -> None:
+    INSTALLED.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=INSTALLED) as scratch:
+        source = Path(scratch) / commit
+        extract(commit, source, "pysrc/taskquorum")
+        (source / "pysrc").replace(INSTALLED / commit)
 
 
 def _install(commit: str, optimised: bool, target: Path) -> None:
@@ -66,6 +104,16 @@ def _kept_wheel(commit: str, optimised: bool) -> Path | None:
     return next(_kept_folder(commit, optimised).glob(_WHEELS), None)
 
 
+def _compile_missing(commits: tuple[str, ...], optimised: bool, progress: Progress) -> None:
+    def missing() -> list[str]:
+        return [commit for commit in commits if _kept_wheel(commit, optimised) is None]
+
+    if missing():
+        # Another checkout may compile the same versions while this one waits for the lock.
+        with toolchain.cache_lock(progress):
+            _compile(missing(), optimised, progress)
+
+
 def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
     environment = wheel.cargo_environment() | wheel.MATURIN_ENVIRONMENT
     with tempfile.TemporaryDirectory(dir=toolchain.CACHE, prefix="earlier-") as folder:
@@ -75,7 +123,7 @@ def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
         target = scratch / "target"
         for commit in commits:
             source, kept = scratch / commit, _kept_folder(commit, optimised)
-            _extract(commit, source)
+            extract(commit, source)
             if not target.exists():
                 shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
             progress.say(f"compiling {commit}. Later runs reuse the result from {kept}")
@@ -85,19 +133,6 @@ def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
             (built,) = (source / "dist").glob("*.whl")
             kept.mkdir(parents=True, exist_ok=True)
             built.replace(kept / built.name)
-
-
-def _extract(commit: str, source: Path) -> None:
-    """Writes the commit's files with the current time, so that cargo does not mistake them for files it has already compiled."""
-    command = ["git", "archive", commit]
-    archive = subprocess.run(command, cwd=toolchain.ROOT, capture_output=True, check=False) if shutil.which("git") else None
-    if archive is None or archive.returncode != 0:
-        raise SystemExit(
-            f"The compatibility tests compile the commit {commit}, which this checkout does not contain. Run them in a git "
-            "clone with the full history; `git fetch --unshallow` completes a shallow clone."
-        )
-    source.mkdir()
-    subprocess.run(["tar", "-xm", "-C", str(source)], input=archive.stdout, check=True)
 
 
 if __name__ == "__main__":

@@ -15,12 +15,12 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    # A run without a cache also compiles RocksDB, the kernels and the earlier versions, and only a finished run saves the cache.
+    # A run without a cache also compiles RocksDB, the kernels and the previous version, and only a finished run saves the cache.
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # `make test-compatibility`, which .ci/run calls, builds earlier commits.
+          fetch-depth: 0 # The compatibility tests, which .ci/run calls, use earlier commits.
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -1,7 +1,8 @@
 """Upgrades three nodes under load and counts the failures: `python -m tests.compatibility.rolling_upgrade`.
 
 Tasks with two paid steps are submitted at a fixed rate, and run on one agent of each version. The nodes are restarted one by one,
-starting with the leader, and then the earlier agent is stopped. The load continues throughout. Run `make earlier` first.
+starting with the leader, and then the earlier agent is stopped. The load continues throughout. Run `make earlier` first,
+with `EARLIER=all` for a version before the previous one.
 """
 
 import argparse
@@ -14,12 +15,21 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from taskquorum import AsyncClient, NotFoundError, Task, TaskquorumError
-from tests.compatibility.versions import CURRENT, PATIENT_TIMERS, agent_of, assert_replicas_agree, environment_of, machine_version
+from tests.compatibility.versions import (
+    CURRENT,
+    PATIENT_TIMERS,
+    agent_of,
+    assert_replicas_agree,
+    machine_version,
+    node_environment_of,
+)
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
+from tools.earlier_versions import COMMITS
 
-VERSIONS = ("b6dcb7e", "a3fc37f")
+VERSIONS = COMMITS[1:]
+"""The earlier versions that have steps."""
 LOAD_S_MAX = 600
 FINISH_S = 240
 COMPILE_S = 1200
@@ -119,7 +129,7 @@ def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_be
         waiting.remove(node := leader if leader in waiting else waiting[0])
         began = time.time()
         node.kill(signal.SIGTERM)
-        node.environment = {name: value for name, value in node.environment.items() if name not in environment_of(earlier)}
+        node.environment = {name: value for name, value in node.environment.items() if name not in node_environment_of(earlier)}
         cluster.restart(node)
         restarts.append((began, time.time()))
     until(lambda: machine_version(cluster) > version_before, "the machine version is raised", 60)
@@ -148,7 +158,7 @@ async def rolling_upgrade(
         is_small: Uses interpreted kernels, and leases that a busy test machine cannot miss, instead of the default settings.
         logs: An empty folder that keeps the nodes' data and logs.
     """
-    counts, environment = Counts(), environment_of(earlier)
+    counts, environment = Counts(), node_environment_of(earlier)
     cluster = Cluster(3, timers=PATIENT_TIMERS if is_small else PRODUCT_TIMERS, directory=logs, keep=logs is not None)
     for node in cluster.nodes.values():
         node.environment = environment | ({"TASKQUORUM_SMALL": "1"} if is_small else {})

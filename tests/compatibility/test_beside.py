@@ -3,14 +3,22 @@
 import pytest
 
 from taskquorum import Client, Dag, Task
-from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, cluster_of, machine_version, upgrade
+from tests.compatibility.versions import (
+    CURRENT,
+    MACHINE_VERSIONS,
+    agent_of,
+    assert_replicas_agree,
+    cluster_of,
+    machine_version,
+    upgrade,
+    with_nodes_of,
+)
 from tests.support.cluster import Cluster
 from tests.support.waiting import until
 from tools.earlier_versions import COMMITS
 
-pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.parametrize("earlier", COMMITS)]
+pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
 RETRY = {"backoff_ms": 10}
-MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10}
 
 
 def work(cluster: Cluster, rounds: int = 1) -> None:
@@ -34,16 +42,19 @@ def work(cluster: Cluster, rounds: int = 1) -> None:
         assert client.wait(asking.id, timeout_s=30).result == ["yes to First?", "yes to Second?"]
 
 
+@pytest.mark.parametrize("earlier", COMMITS)
 def test_earlier_agents_work_for_this_version(earlier: str) -> None:
     with cluster_of(CURRENT) as cluster, agent_of(earlier, "worker.py", cluster, "earlier"):
         work(cluster, 20)
 
 
+@with_nodes_of(COMMITS)
 def test_agents_of_this_version_work_for_earlier_nodes(earlier: str) -> None:
     with cluster_of(earlier) as cluster, agent_of(CURRENT, "worker.py", cluster, "current"):
         work(cluster, 20)
 
 
+@with_nodes_of(COMMITS)
 def test_a_cluster_is_upgraded_node_by_node(earlier: str) -> None:
     with (
         cluster_of(earlier, nodes=3) as cluster,

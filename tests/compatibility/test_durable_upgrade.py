@@ -12,15 +12,27 @@ from typing import Any, NamedTuple
 import pytest
 
 from taskquorum import Client, Task
-from tests.compatibility.versions import CURRENT, agent_of, assert_replicas_agree, cluster_of, machine_version, upgrade
+from tests.compatibility.rolling_upgrade import VERSIONS
+from tests.compatibility.versions import (
+    CURRENT,
+    MACHINE_VERSIONS,
+    agent_of,
+    assert_replicas_agree,
+    cluster_of,
+    machine_version,
+    marks_for_nodes,
+    upgrade,
+    with_nodes_of,
+)
 from tests.support.cluster import Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
+from tools.earlier_versions import PREVIOUS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.timeout(300)]
 
-EARLIER = "b6dcb7e"
-JOURNAL_VERSION = 7
+CHANGES_TESTED = {"a3fc37f": ("both are upgraded", "the SDK is upgraded after the server")}
+"""The versions for which only some of the changes in `changes_from` are tested."""
 HOUR_MS = 3_600_000
 TASKS_MAX = 200
 
@@ -132,21 +144,30 @@ def tasks_on(version: str, folder: Path, nodes: int = 1) -> Iterator[Tasks]:
         yield Tasks(cluster, client, bill)
 
 
-def wait_for_the_journal(cluster: Cluster) -> None:
-    until(lambda: machine_version(cluster) >= JOURNAL_VERSION, "the machine version is raised")
+def wait_until_raised(cluster: Cluster, earlier: str) -> None:
+    until(lambda: machine_version(cluster) > MACHINE_VERSIONS[earlier], "the machine version is raised")
+
+
+def changes_from(earlier: str) -> list[Any]:
+    """Returns the versions of the server and the SDK before and after each change, as test parameters."""
+    changes = {
+        "both are upgraded": (earlier, earlier, CURRENT, CURRENT),
+        "only the server is upgraded": (earlier, earlier, CURRENT, earlier),
+        "only the SDK is upgraded": (earlier, earlier, earlier, CURRENT),
+        "the SDK is upgraded after the server": (CURRENT, earlier, CURRENT, CURRENT),
+        "the server is upgraded after the SDK": (earlier, CURRENT, CURRENT, CURRENT),
+        "the SDK is rolled back before the server is upgraded": (earlier, CURRENT, earlier, earlier),
+    }
+    return [
+        pytest.param(*versions, id=f"{earlier}: {name}", marks=marks_for_nodes(versions[0]))
+        for name, versions in changes.items()
+        if name in CHANGES_TESTED.get(earlier, changes)
+    ]
 
 
 @pytest.mark.parametrize(
     ("server_before", "sdk_before", "server_after", "sdk_after"),
-    [
-        pytest.param(EARLIER, EARLIER, CURRENT, CURRENT, id="both are upgraded"),
-        pytest.param("a3fc37f", "a3fc37f", CURRENT, CURRENT, id="both are upgraded from machine version 10"),
-        pytest.param(EARLIER, EARLIER, CURRENT, EARLIER, id="only the server is upgraded"),
-        pytest.param(EARLIER, EARLIER, EARLIER, CURRENT, id="only the SDK is upgraded"),
-        pytest.param(CURRENT, EARLIER, CURRENT, CURRENT, id="the SDK is upgraded after the server"),
-        pytest.param(EARLIER, CURRENT, CURRENT, CURRENT, id="the server is upgraded after the SDK"),
-        pytest.param(EARLIER, CURRENT, EARLIER, EARLIER, id="the SDK is rolled back before the server is upgraded"),
-    ],
+    [change for earlier in VERSIONS for change in changes_from(earlier)],
 )
 def test_waiting_tasks_finish_after_a_change_of_version(
     server_before: str, sdk_before: str, server_after: str, sdk_after: str, tmp_path: Path
@@ -155,7 +176,7 @@ def test_waiting_tasks_finish_after_a_change_of_version(
         tasks.leave_waiting(sdk_before)
         if server_after != server_before:
             upgrade(tasks.cluster, tasks.cluster.leader())
-            wait_for_the_journal(tasks.cluster)
+            wait_until_raised(tasks.cluster, server_before)
         with tasks.agent(sdk_after):
             tasks.finish()
 
@@ -178,21 +199,22 @@ def in_background(work: Callable[[], None]) -> Iterator[None]:
             repeating.result()
 
 
-def test_a_rolling_upgrade_with_tasks_in_flight(tmp_path: Path) -> None:
+@with_nodes_of(["b6dcb7e", PREVIOUS])
+def test_a_rolling_upgrade_with_tasks_in_flight(earlier: str, tmp_path: Path) -> None:
     """Some tasks wait through the whole upgrade. Others run on agents of both versions while each node restarts."""
-    with tasks_on(EARLIER, tmp_path, nodes=3) as tasks:
-        tasks.leave_waiting(EARLIER)
+    with tasks_on(earlier, tmp_path, nodes=3) as tasks:
+        tasks.leave_waiting(earlier)
         types = itertools.cycle(["asks", "asks_in_a_step", "handles_errors", "awaits_children", "sleeps"])
 
         def submit() -> None:
             if len(tasks.submitted) < TASKS_MAX:
                 tasks.submit(next(types), f"task-{len(tasks.submitted)}")
 
-        with tasks.agent(EARLIER), tasks.agent(CURRENT, "current"):
+        with tasks.agent(earlier), tasks.agent(CURRENT, "current"):
             with in_background(submit):
                 for node in tasks.cluster.nodes.values():
                     upgrade(tasks.cluster, node)
                     assert_replicas_agree(tasks.cluster)
-                wait_for_the_journal(tasks.cluster)
+                wait_until_raised(tasks.cluster, earlier)
             tasks.finish()
         assert_replicas_agree(tasks.cluster)

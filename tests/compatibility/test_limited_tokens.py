@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.compatibility.versions import CURRENT, cluster_of, environment_of
+from tests.compatibility.versions import CURRENT, cluster_of, node_environment_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
+pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.older_nodes]
 
 ADMIN = "0123456789abcdef" * 4
 
@@ -12,7 +12,7 @@ ADMIN = "0123456789abcdef" * 4
 def test_an_earlier_node_refuses_a_token_that_is_limited_to_task_types() -> None:
     cluster = cluster_of(CURRENT, 2)
     new, old = cluster.nodes.values()
-    old.environment |= environment_of("b6dcb7e")
+    old.environment |= node_environment_of("b6dcb7e")
     for node in (new, old):
         node.environment["TASKQUORUM_ADMIN_TOKEN"] = node.token = ADMIN
     request = {"scopes": ["work"], "task_types": ["paint"]}

@@ -9,7 +9,7 @@ from taskquorum import Client, Task
 from tests.compatibility.versions import cluster_of
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
+pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.older_nodes]
 
 LABELS = {f"{number:03}" + "k" * 250: "v" * 255 for number in range(64)}
 MEMORY_CAP_KIB = 1536 << 10

@@ -3,11 +3,12 @@
 import pytest
 
 from tests.compatibility.rolling_upgrade import VERSIONS, rolling_upgrade
+from tests.compatibility.versions import with_nodes_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.timeout(300)]
 
 
-@pytest.mark.parametrize("earlier", VERSIONS)
+@with_nodes_of(VERSIONS)
 async def test_steps_that_run_during_the_restarts_are_paid_once(earlier: str) -> None:
     counts = await rolling_upgrade(earlier, rate=5, steps_between=10, is_small=True)
     assert (counts.failed, counts.lost) == (0, 0) and all(counts.steps_during_restarts), counts

@@ -3,16 +3,18 @@
 import os
 import signal
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
-from tools.earlier_versions import INSTALLED
+from tools.earlier_versions import INSTALLED, PREVIOUS, is_compiled
 
 CURRENT = "current"
-# Compiling the placement kernels of an earlier build would take minutes, so both earlier builds run them as plain Python.
+MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11}
+# Compiling the placement kernels of an earlier build would take minutes, so the earlier builds run them as plain Python.
 _INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
 _NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}
 PATIENT_TIMERS = {"lease_ms": 20_000}
@@ -24,15 +26,35 @@ def environment_of(version: str) -> dict[str, str]:
     if version == CURRENT:
         return {}
     if not (INSTALLED / version).exists():
-        message = f"{version} is not installed in {INSTALLED}. Run `make test-compatibility`."
-        assert "CI" not in os.environ, message
-        pytest.skip(message)
+        _skip_outside_ci(f"{version} is not installed in {INSTALLED}. Run `make test-compatibility`.")
     return {"PYTHONPATH": str(INSTALLED / version), **_INTERPRETED.get(version, {})}
+
+
+def node_environment_of(version: str) -> dict[str, str]:
+    """Returns the variables that make a node run that version. Skips the test if the version is not compiled."""
+    if version != CURRENT and not is_compiled(version):
+        _skip_outside_ci(f"{version} is not compiled in {INSTALLED}. Run `make test-compatibility EARLIER=all`.")
+    return environment_of(version)
+
+
+def _skip_outside_ci(message: str) -> None:
+    assert "CI" not in os.environ, message
+    pytest.skip(message)
+
+
+def marks_for_nodes(*versions: str) -> list[pytest.MarkDecorator]:
+    """Returns the marks of a test that starts nodes of these versions."""
+    return [] if set(versions) <= {CURRENT, PREVIOUS} else [pytest.mark.older_nodes]
+
+
+def with_nodes_of(versions: Iterable[str]) -> pytest.MarkDecorator:
+    """Runs a test once for each version, which it receives as `earlier` and uses to start nodes."""
+    return pytest.mark.parametrize("earlier", [pytest.param(version, marks=marks_for_nodes(version)) for version in versions])
 
 
 def cluster_of(version: str, nodes: int = 1) -> Cluster:
     """Returns a cluster that is not started yet. Its leases are long, so that agents keep their attempts across node restarts."""
-    environment = _NODE | environment_of(version)
+    environment = _NODE | node_environment_of(version)
     cluster = Cluster(nodes, timers=PATIENT_TIMERS)
     for node in cluster.nodes.values():
         node.environment = dict(environment)

@@ -37,12 +37,12 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--runs", type=int, help="stop after the program that brings the total to this number of runs")
     parser.add_argument("--processes", type=int, default=1, help="how many processes share the work (default: 1)")
     parser.add_argument(
-        "--earlier", type=Path, metavar="FOLDER", help="the folder that contains the taskquorum package of b6dcb7e or a3fc37f"
+        "--earlier", type=Path, metavar="FOLDER", help="the folder that contains the taskquorum package of b6dcb7e or later"
     )
     parser.add_argument(
         "--compare", action="store_true", help="list the programs that run correctly on the earlier SDK but not on this SDK"
     )
-    parser.add_argument("--strict", action="store_true", help="with --earlier: use strict replay, which needs a3fc37f")
+    parser.add_argument("--strict", action="store_true", help="with --earlier: use strict replay, which b6dcb7e lacks")
     parser.add_argument("--explain", type=int, metavar="SEED", help="describe the worst run of one program")
     parser.add_argument("--at", nargs="*", metavar="POINT[:EVENT]", help="with --explain: describe the run with these events")
     parser.add_argument("--upgrade-after", type=int, default=0, metavar="N", help="with --at: upgrade after this attempt")

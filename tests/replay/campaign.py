@@ -37,7 +37,7 @@ class Setup:
     mode: str
     mix: Mix
     earlier: Path | None = None
-    """Folder that contains the `taskquorum` package of commit b6dcb7e or a3fc37f."""
+    """Folder that contains the `taskquorum` package of commit b6dcb7e or a later release."""
     is_strict: bool = False
     """Whether the modes with an earlier SDK use strict replay."""
 

@@ -1,4 +1,4 @@
-"""Adapters that run one attempt on the current SDK or on that of commit a3fc37f or b6dcb7e, loaded into the same process."""
+"""Adapters that run one attempt on the current SDK or on that of an earlier release, loaded into the same process."""
 
 from __future__ import annotations
 
@@ -180,11 +180,11 @@ class CurrentSdk(Sdk):
 
 
 class ReleasedSdk(CurrentSdk):
-    """The SDK of commit a3fc37f, imported from the `taskquorum` package in `folder`."""
+    """The SDK of commit a3fc37f or a later release, imported from the `taskquorum` package in `folder`."""
 
     def __init__(self, folder: Path, mode: str) -> None:
         with _importing_from(folder):
-            super().__init__(mode, {})
+            super().__init__(mode, {} if (folder / "taskquorum/agent/invocation.py").is_file() else _MOVED)
 
     def new_context(self, assignment: Mapping[str, Any], wake: Callable[[], None], link: Connection, histories: Any) -> Any:
         request, call = (functools.partial(self._with_own_errors, send) for send in (link.request, link.call))
@@ -192,7 +192,7 @@ class ReleasedSdk(CurrentSdk):
 
 
 def sdk_in(folder: Path, mode: str) -> Sdk:
-    return ReleasedSdk(folder, mode) if (folder / "taskquorum/agent/invocation.py").is_file() else EarlierSdk(folder)
+    return ReleasedSdk(folder, mode) if any(folder.glob("taskquorum/agent/**/invocation.py")) else EarlierSdk(folder)
 
 
 class EarlierSdk(Sdk):

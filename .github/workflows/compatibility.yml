@@ -1,0 +1,29 @@
+# Compiles every earlier version, and tests its nodes together with this version. ci.yml compiles only the previous version.
+name: compatibility
+on:
+  schedule:
+    - cron: "43 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  all-versions:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # The earlier versions are built from the git history.
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/cache/restore@v5
+        with:
+          path: |
+            ~/.cache/taskquorum
+            ~/.cargo/registry
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
+          restore-keys: ${{ runner.os }}-
+      - run: make test-compatibility test-replay-earlier EARLIER=all
