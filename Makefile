@@ -134,10 +134,14 @@ build-failpoints: build
 	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints --unoptimised
 	@$(INSTALL) --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
 
-##: earlier	Build the earlier versions for the compatibility tests into build/earlier (needs the git history)
+##: earlier	Build the previous version, and copy the older SDKs, into build/earlier (needs the git history) [EARLIER=all]
 .PHONY: earlier
 earlier: build
-	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions
+	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions --compile $(or $(EARLIER),previous)
+
+.PHONY: earlier-sdks
+earlier-sdks: .venv/.installed
+	@$(BIN)/python -m tools.earlier_versions --compile none
 
 ##: baseline	Build b6dcb7e, optimised and with its kernels, for `bench-sdk` to compare with (needs the git history)
 .PHONY: baseline
@@ -264,10 +268,16 @@ test-newest-python: build
 	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-deps --force-reinstall build/newest-wheel/taskquorum-*.whl
 	TASKQUORUM_SMALL=1 $(NEWEST_BIN)/python -m pytest $(NEWEST_TESTS) $(ORDINARY) $(WORKERS) $(call pytest-options,newest-python)
 
-##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history)
+##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history) [EARLIER=all]
 .PHONY: test-compatibility
 test-compatibility: earlier
-	$(BIN)/python -m pytest -m compatibility tests/compatibility --numprocesses 3 $(call pytest-options,compatibility)
+	$(BIN)/python -m pytest -m "compatibility$(if $(filter all,$(EARLIER)),, and not older_nodes)" tests/compatibility \
+		--numprocesses 3 $(call pytest-options,compatibility)
+
+##: test-previous-release	Run the previous release's examples and black-box tests on this version (needs the git history) [COMMIT=c]
+.PHONY: test-previous-release
+test-previous-release: build
+	$(BIN)/python -m tests.previous_release $(if $(COMMIT),--commit $(COMMIT)) $(WORKERS) $(call pytest-options,previous-release)
 
 REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
 
@@ -280,11 +290,12 @@ test-replay: build
 	$(BIN)/python -m tests.replay.planted_bugs
 	$(BIN)/python -m tests.replay.real_nodes
 
-##: test-replay-earlier	Check that programs that replay correctly on earlier SDKs still do (needs the git history) [REPLAY_RUNS=20000]
+##: test-replay-earlier	Check that programs that replay correctly on earlier SDKs still do (needs the git history) [REPLAY_RUNS=13000]
 .PHONY: test-replay-earlier
-test-replay-earlier: earlier
-	$(REPLAY) --compare --earlier build/earlier/b6dcb7e --mix compatible --runs $(or $(REPLAY_RUNS),20000)
-	$(REPLAY) --compare --earlier build/earlier/a3fc37f --strict --mix full --runs $(or $(REPLAY_RUNS),20000)
+test-replay-earlier: build earlier-sdks
+	$(REPLAY) --compare --earlier build/earlier/b6dcb7e --mix compatible --runs $(or $(REPLAY_RUNS),13000)
+	$(REPLAY) --compare --earlier build/earlier/a3fc37f --strict --mix full --runs $(or $(REPLAY_RUNS),13000)
+	$(REPLAY) --compare --earlier build/earlier/72b1a2e --mix full --runs $(or $(REPLAY_RUNS),13000)
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

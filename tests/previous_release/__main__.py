@@ -1,0 +1,63 @@
+"""Runs the examples and black-box tests of the previous release, taken from git, on the installed version.
+
+The tests run in a copy of the release that lacks its packages, and in a network namespace that has only loopback, because the
+model clients and frameworks can call out by themselves. Options that are not listed here are passed to pytest.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import taskquorum
+from tests.previous_release.selection import EXPECTED_TO_DIFFER, NOT_BLACK_BOX, TESTS
+from tests.support.checkout import ROOT
+from tests.support.seaweedfs import isolated
+from tests.support.skip import Skip
+from tools.earlier_versions import PREVIOUS, extract
+
+PACKAGE = Path(taskquorum.__file__).resolve().parent
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("python -m tests.previous_release", description=__doc__, allow_abbrev=False)
+    parser.add_argument("--commit", default=PREVIOUS, help="the release whose tests are run (default: %(default)s)")
+    parser.add_argument("--only", nargs="+", metavar="TEST", help="run these files or tests of the release instead of the list")
+    parser.add_argument("--junitxml", type=Path, metavar="FILE", help="save pytest's report in this file")
+    options, for_pytest = parser.parse_known_args()
+    if options.junitxml is not None:
+        for_pytest.append(f"--junitxml={options.junitxml.resolve()}")
+    _check_installation()
+    is_previous = options.commit == PREVIOUS
+    with tempfile.TemporaryDirectory(prefix="release-") as scratch:
+        release = Path(scratch) / "files"
+        extract(options.commit, release, ":!pysrc", ":!tests/golden")
+        # An older release lacks some of the listed files, and the expected differences describe only the previous one.
+        tests = options.only or [test for test in TESTS if is_previous or (release / test.partition("::")[0]).exists()]
+        settings = {"package": str(PACKAGE), "expected_to_differ": EXPECTED_TO_DIFFER if is_previous else {}}
+        (release / "conftest.json").write_text(json.dumps(settings | {"is_complete": options.only is None}))
+        shutil.copy(Path(__file__).with_name("hooks.py"), release / "conftest.py")
+        left_out = [f"--deselect={test}" for test in NOT_BLACK_BOX]
+        try:
+            command = isolated([sys.executable, "-m", "pytest", "-m", "not (long or external)", *left_out, *tests, *for_pytest])
+        except Skip as reason:
+            print(f"The tests of {options.commit} were skipped: {reason}")
+            return 1 if "CI" in os.environ else 0
+        return subprocess.run(command, cwd=release, check=False).returncode
+
+
+def _check_installation() -> None:
+    """Exits unless the imported package has the same source files as this checkout."""
+    sources = ROOT / "pysrc" / "taskquorum"
+    for source in sources.rglob("*.py"):
+        installed = PACKAGE / source.relative_to(sources)
+        if not installed.is_file() or installed.read_bytes() != source.read_bytes():
+            sys.exit(f"{installed} differs from {source}, so another version would be tested. Run `make dev` or `make build`.")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

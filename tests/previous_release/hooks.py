@@ -1,0 +1,54 @@
+"""The pytest hooks that `__main__.py` copies into the release's files, as their top-level conftest.py.
+
+This module imports nothing from `tests`, because that name refers to the release's own package there.
+"""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import taskquorum
+
+SETTINGS = json.loads(Path(__file__).with_suffix(".json").read_text())
+EXPECTED_TO_DIFFER: dict[str, str] = SETTINGS["expected_to_differ"]
+
+_reported: set[str] = set()
+_skipped: set[str] = set()
+
+
+def pytest_configure() -> None:
+    imported = Path(taskquorum.__file__).resolve().parent
+    if imported != Path(SETTINGS["package"]):
+        raise pytest.UsageError(f"The tests imported {imported} instead of {SETTINGS['package']}. Check PYTHONPATH.")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.nodeid in EXPECTED_TO_DIFFER:
+            item.add_marker(pytest.mark.xfail(reason=EXPECTED_TO_DIFFER[item.nodeid], strict=True))
+
+
+def pytest_collectreport(report: pytest.CollectReport) -> None:
+    if report.skipped:
+        _skipped.add(report.nodeid)
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    _reported.add(report.nodeid)
+    if report.skipped and not hasattr(report, "wasxfail"):
+        _skipped.add(report.nodeid)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Fails a complete run in which a test was skipped, or in which an expected difference names no test."""
+    config = session.config
+    if hasattr(config, "workerinput") or not SETTINGS["is_complete"] or config.option.keyword or config.option.collectonly:
+        return
+    problems = [f"{test} was skipped. Install what it needs, or remove it from TESTS." for test in sorted(_skipped)]
+    problems += [
+        f"{test} did not run. Remove it from EXPECTED_TO_DIFFER." for test in sorted(EXPECTED_TO_DIFFER.keys() - _reported)
+    ]
+    if problems and session.exitstatus == pytest.ExitCode.OK:
+        print("", *problems, sep="\n")
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED

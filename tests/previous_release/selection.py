@@ -1,0 +1,58 @@
+"""The tests of the previous release that run on this version, and those of them that are expected to differ."""
+
+EXPECTED_TO_DIFFER: dict[str, str] = {}
+"""The tests that must fail, each with the wrong result that it asserts and that this version corrects.
+
+No other reason is acceptable: a program that gave a right result must keep working. Empty the list after a release.
+"""
+
+_GUIDES = ("steps", "replay", "waiting", "approvals", "migrating", "unit-tests")
+_MODEL_PAGES = (
+    "guides/model-calls",
+    "integrations/langchain",
+    "integrations/langgraph",
+    "integrations/openai-agents",
+    "integrations/pydantic-ai",
+)
+_ADAPTERS = (
+    "openai_agents",
+    "model_clients",
+    "pydantic_ai",
+    "langchain",
+    "langgraph",
+    "langgraph_steps",
+    "framework_state",
+    "framework_introductions",
+    "model_budgets",
+    "model_errors_and_tiers",
+    "prompt_deploys",
+    "recording",
+    "replayed_responses",
+)
+_CLUSTER = (
+    "examples",
+    "replay_calls",
+    "replay_changes",
+    "replay_questions",
+    "replay_unchanged",
+    "replay_warnings",
+    "step_costs",
+    "open_steps",
+    "max_cost",
+)
+_SDK = ("environment", "replay_checks", "replay_rules", "replay_upgrades", "step_errors", "threaded_steps", "timers", "watching")
+
+TESTS = (
+    *(
+        f"tests/manual/test_pages.py::test_examples_run_as_printed[{page}]"
+        for page in ("README.md", *(f"docs/guides/{name}.md" for name in _GUIDES))
+    ),
+    *(f"tests/manual/test_model_pages.py::test_examples_run_as_printed[docs/{page}.md]" for page in _MODEL_PAGES),
+    *(f"tests/integrations/test_{name}.py" for name in _ADAPTERS),
+    *(f"tests/cluster/test_{name}.py" for name in _CLUSTER),
+    *(f"tests/sdk/test_{name}.py" for name in _SDK),
+)
+"""Files and tests that use the public interface. Together they must take less than five minutes on two cores."""
+
+NOT_BLACK_BOX: tuple[str, ...] = ()
+"""Tests in the files of `TESTS` that are left out, because they use private names."""
