@@ -12,6 +12,8 @@ import taskquorum
 
 SETTINGS = json.loads(Path(__file__).with_suffix(".json").read_text())
 EXPECTED_TO_DIFFER: dict[str, str] = SETTINGS["expected_to_differ"]
+DIFFERING_TIMEOUT_S = 15
+"""A test that differs may wait for an outcome that never comes, which would use up the time of the stage."""
 
 _reported: set[str] = set()
 _skipped: set[str] = set()
@@ -27,6 +29,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.nodeid in EXPECTED_TO_DIFFER:
             item.add_marker(pytest.mark.xfail(reason=EXPECTED_TO_DIFFER[item.nodeid], strict=True))
+            item.add_marker(pytest.mark.timeout(DIFFERING_TIMEOUT_S), append=False)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

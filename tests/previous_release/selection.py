@@ -1,6 +1,17 @@
 """The tests of the previous release that run on this version, and those of them that are expected to differ."""
 
-EXPECTED_TO_DIFFER: dict[str, str] = {}
+_REPEATED = "An effect whose record was deleted ran twice, with only a warning. It now needs a decision."
+_RULES = "tests/sdk/test_replay_rules.py"
+
+EXPECTED_TO_DIFFER = {
+    f"{_RULES}::test_an_effect_without_its_record_is_never_repeated_silently[options0]": _REPEATED,
+    f"{_RULES}::test_an_effect_without_its_record_is_never_repeated_silently[options1]": _REPEATED,
+    f"{_RULES}::test_a_replay_that_goes_wrong_warns[outer_loop-effect_repeated]": _REPEATED,
+    f"{_RULES}::test_a_replay_that_goes_wrong_warns[new_reference-effect_repeated]": _REPEATED,
+    "tests/cluster/test_replay_warnings.py::test_an_effect_that_forget_steps_has_deleted_is_not_repeated": (
+        "Only fail_on_warnings kept such an effect from running twice, by failing the task. Every mode now waits for a decision."
+    ),
+}
 """The tests that must fail, each with the wrong result that it asserts and that this version corrects.
 
 No other reason is acceptable: a program that gave a right result must keep working. Empty the list after a release.
