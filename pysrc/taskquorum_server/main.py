@@ -1,7 +1,7 @@
 """Runs a node process: the Rust threads, the event loop with the HTTP API, and the policy thread.
 
 The process binds the HTTP port, opens and starts the native node, and serves requests. On SIGTERM it reports that it is not
-ready, stops accepting connections, ends waiting requests, finishes pending responses, transfers leadership, flushes and exits
+ready, transfers leadership, stops accepting connections, ends waiting requests, finishes pending responses, flushes and exits
 with code 0. A node that cannot continue exits with code 1. A node that was removed from the cluster exits with code 3 and should
 not be restarted.
 """
@@ -251,6 +251,7 @@ class _Process:
         waiting = loop.call_later(NOT_READY_WARNING_S, self._warn_not_ready)
         await self._stop.wait()
         waiting.cancel()
+        self._native.close()
         listening.close()
         parts.stop()
         server.drain()
@@ -298,7 +299,7 @@ class _Process:
         self._stop.set()
 
     async def _shut_down(self, server: Server, policy: PolicyThread) -> int:
-        """Finishes pending responses, then stops the native node, which transfers leadership and flushes."""
+        """Finishes pending responses, then stops the native node, which flushes its state."""
         loop = asyncio.get_running_loop()
         if self._failure is not None:
             CONSOLE.error("%s: %s", self._config.node_id, self._failure)

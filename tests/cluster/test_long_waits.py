@@ -351,7 +351,7 @@ async def test_a_write_that_runs_again_counts_once_and_keeps_the_writes_of_other
     [
         (["a", "a"], ("input_required", [0], [])),
         (["a", "b"], ("completed", [0, 1], [])),
-        ([None, None], ("completed", [0, 1], ["effect_repeated"])),
+        ([None, None], ("input_required", [0], [])),
     ],
 )
 async def test_an_effect_with_other_inputs_is_a_retry_if_it_has_the_same_key(shared, keys, expected):

@@ -66,6 +66,10 @@ impl Node {
         .map_err(|error: OpenError| failed(error))
     }
 
+    fn close(&self, py: Python<'_>) {
+        released(py, || self.handle.get().map(|handle| handle.close()));
+    }
+
     fn stop(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<bool> {
         released(py, || {
             if let Some(handle) = self.handle.get() {

@@ -29,6 +29,12 @@ impl ClusterClock {
         wall_us.clamp(straight - slew, straight + slew)
     }
 
+    /// Leaves out the last `us` of monotonic time, in which the node served nobody. Like an outage, that time does not count against
+    /// locks, leases and timeouts (invariants.md: outage-expires-nothing).
+    pub fn stand_still(&mut self, us: Micros) {
+        self.at_us += us;
+    }
+
     /// Advances the clock and returns the timestamp for a new entry.
     pub fn stamp(&mut self, now_us: Micros, wall_us: u64) -> u64 {
         self.cluster_us = self.now(now_us, wall_us);

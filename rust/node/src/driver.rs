@@ -74,6 +74,8 @@ pub struct Driver {
     incoming_commands: Vec<Command>,
     heartbeats: LocalHeartbeats,
     transfers: Transfers,
+    /// True after [`crate::Event::Close`].
+    is_closing: bool,
     snapshots: Snapshots,
     known_leader: (u64, u64),
     /// True if the current leader has been announced with its node name. The name is unknown until this node has applied the log
@@ -105,6 +107,7 @@ impl Driver {
             incoming_commands: Vec::new(),
             heartbeats: LocalHeartbeats::default(),
             transfers: Transfers::default(),
+            is_closing: false,
             snapshots: Snapshots::default(),
             known_leader: (0, 0),
             leader_name_known: true,

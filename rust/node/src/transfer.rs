@@ -93,13 +93,18 @@ impl Transfers {
 
     /// Starts stopping this node. A leader transfers leadership first.
     pub(crate) fn stop(&mut self, node: &mut Node) {
-        let target = if node.is_leader() { node.most_caught_up_of(|_| true) } else { None };
-        match (target, &mut node.consensus) {
-            (Some(to), Some(consensus)) => {
-                consensus.transfer_leader(to);
-                self.stopping = Some(node.now_us + STOP_US);
-            }
-            _ => node.effects.push(Effect::StopReady),
+        if hand_over(node) {
+            self.stopping = Some(node.now_us + STOP_US);
+        } else {
+            node.effects.push(Effect::StopReady);
         }
     }
+}
+
+/// Starts a transfer to the voter that is most up to date. Returns false if this node is not the leader, or there is no such voter.
+pub(crate) fn hand_over(node: &mut Node) -> bool {
+    let target = if node.is_leader() { node.most_caught_up_of(|_| true) } else { None };
+    let (Some(to), Some(consensus)) = (target, &mut node.consensus) else { return false };
+    consensus.transfer_leader(to);
+    true
 }

@@ -16,8 +16,11 @@ use crate::heartbeats::unanswered;
 use crate::observers::{OWN_TOKENS, is_tail_fetch};
 use crate::reads::Reader;
 use crate::sessions::Ended;
+use crate::transfer;
 
 const REPORT_US: Micros = 1_000_000;
+/// A process that has not run for this long was paused, so it could not receive any renewals.
+const PAUSE_US: Micros = 1_000_000;
 
 impl Driver {
     /// Processes one event. Its effects accumulate until [`Driver::ready`].
@@ -92,6 +95,10 @@ impl Driver {
             Event::Verified(result) => self.integrity_handler().verified(result),
             Event::StateDamaged { reason } => self.integrity_handler().state_damaged(reason),
             Event::LogDamaged { reason } => self.node.halt(reason),
+            Event::Close => {
+                self.is_closing = true;
+                transfer::hand_over(&mut self.node);
+            }
             Event::Stop => {
                 // Disconnect the observers that follow this node first, so that they can find another node to follow.
                 self.observers.stop();
@@ -129,7 +136,10 @@ impl Driver {
     /// are exact.
     pub fn observe_time(&mut self, now_us: Micros, wall_us: u64) {
         assert!(now_us >= self.node.now_us, "monotonic time ran backwards");
-        self.node.now_us = now_us;
+        let passed_us = now_us - std::mem::replace(&mut self.node.now_us, now_us);
+        if self.is_closing || passed_us > PAUSE_US {
+            self.clock.stand_still(passed_us);
+        }
         self.node.wall_us = wall_us;
         self.wall_jump.observe(now_us, wall_us);
     }

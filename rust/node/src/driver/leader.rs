@@ -113,7 +113,7 @@ impl Driver {
         }
         let lease_us = self.node.config.lease_ms * 1_000;
         self.leases.excuse_stall(self.node.now_us, lease_us, self.node.config.tick_us);
-        let expired = self.leases.take_expired(self.node.now_us, 1_000);
+        let expired = if self.is_closing { Vec::new() } else { self.leases.take_expired(self.node.now_us, 1_000) };
         if !expired.is_empty() {
             let (agents, ends): (_, Vec<Option<Micros>>) = expired.into_iter().unzip();
             let silent_us = ends.into_iter().flatten().map(|end_us| self.node.now_us + lease_us - end_us).collect();

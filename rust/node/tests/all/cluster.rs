@@ -1,7 +1,7 @@
 //! Tests whole clusters of drivers in memory: bootstrap, writes through followers, reads, leases and the loss of a leader.
 
 use codec::TaskId;
-use codec::command::{Amount, Body, Cancel, DrainAgent, PutDocument, PutKey, RegisterAgent, Submit, TaskSpec};
+use codec::command::{Amount, Body, Cancel, DrainAgent, GrantLease, PutDocument, PutKey, RegisterAgent, Submit, TaskSpec};
 use codec::document::DocumentKind;
 use codec::peer::Beat;
 use codec::row::{Cf, Status};
@@ -214,6 +214,53 @@ fn an_agent_without_heartbeats_is_lost_after_its_lease() {
     cluster.until(6, "the agent's loss", lost);
     let took_ms = (cluster.now_us - registered_us) / 1_000;
     assert!((3_900..=4_200).contains(&took_ms), "lost after {took_ms} ms");
+}
+
+/// Returns the only node, with an agent and a lease of three seconds that nobody renews.
+fn with_leases() -> Cluster {
+    let mut cluster = Cluster::new(1);
+    cluster.elect();
+    accept(&mut cluster, 1, register("a"));
+    accept(&mut cluster, 1, Body::GrantLease(GrantLease { tenant: "default".into(), id: "l".into(), ttl_ms: 3_000 }));
+    cluster
+}
+
+/// Returns whether the agent and the lease of [`with_leases`] are still there.
+fn surviving(cluster: &Cluster) -> [bool; 2] {
+    let (host, prefix) = (&cluster.hosts[&1], codec::row::key::all_shared(codec::row::SharedKind::Lease));
+    let agent = host.apply.as_ref().and_then(|apply| apply.machine().agent("a"));
+    let has_lease = host.rows.0.keys().any(|(cf, key)| *cf == Cf::Key && key.starts_with(&prefix));
+    [agent.is_some_and(|agent| agent.status() == codec::row::AgentStatus::Up), has_lease]
+}
+
+#[test]
+fn a_node_that_is_shutting_down_expires_nothing() {
+    let mut cluster = with_leases();
+    cluster.step(1, Event::Close);
+    (0..1_000).for_each(|_| cluster.tick());
+    accept(&mut cluster, 1, put("a request that was still open"));
+    cluster.restart(1);
+    (0..200).for_each(|_| cluster.tick());
+    assert_eq!(surviving(&cluster), [true; 2]);
+    cluster.until(3, "both expirations", |c| surviving(c) == [false; 2]);
+}
+
+#[test]
+fn a_pause_of_the_leader_expires_nothing() {
+    let mut cluster = with_leases();
+    cluster.pass(20_000_000);
+    (0..200).for_each(|_| cluster.tick());
+    assert_eq!(surviving(&cluster), [true; 2]);
+    cluster.until(3, "both expirations", |c| surviving(c) == [false; 2]);
+}
+
+#[test]
+fn a_leader_hands_over_when_it_begins_to_shut_down() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    accept(&mut cluster, leader, put("a"));
+    cluster.step(leader, Event::Close);
+    cluster.until(1, "another leader", |c| c.leader().is_some_and(|new| new != leader));
 }
 
 #[test]

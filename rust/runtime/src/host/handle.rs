@@ -285,6 +285,12 @@ impl Handle {
         self.put(Event::Decided { term, body: Body::Forecast(Forecast { tasks }) })
     }
 
+    /// Reports that the process no longer accepts requests. See [`Event::Close`].
+    pub fn close(&self) {
+        // The send fails only if the node has already stopped.
+        let _ = self.inside.inbox.send(Event::Close);
+    }
+
     /// Starts a shutdown: the node transfers leadership, and then its threads exit. [`crate::Service::stop`] waits for them.
     pub(super) fn begin_stop(&self) -> bool {
         // Use a blocking send, so that the stop event is not dropped when the inbox is full.
