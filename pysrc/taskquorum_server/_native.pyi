@@ -314,6 +314,8 @@ class Outcome:
     replayed: Final[bool]
     field: Final[str]
     detail: Final[str]
+    reason: Final[tuple[str, list[str]] | None]
+    """The code and the arguments of a rejection that has no `detail`."""
     key_revision: Final[int]
     create_revision: Final[int]
     key_version: Final[int]
@@ -510,6 +512,8 @@ class Node(StateReader):
         """
     def start(self) -> None:
         """Starts the threads and listens on the Raft port. Raises NativeError."""
+    def close(self) -> None:
+        """Reports that the process refuses new requests. The node then expires no lease or lock, and transfers leadership."""
     def stop(self, timeout_ms: int) -> bool:
         """Transfers leadership, flushes the state and joins the threads. Returns False on timeout."""
     @property

@@ -31,7 +31,7 @@ def outcome(**given: Any) -> SimpleNamespace:
     fields = {
         "refusal": 0, "revision": 7, "status": READY, "epoch": 0, "agent_id": "", "agent_epoch": 0, "ids": [], "names": [],
         "replayed": False, "field": "", "detail": "", "key_revision": 0, "create_revision": 0, "key_version": 0,
-        "lock": None, "conflict": "",
+        "lock": None, "conflict": "", "reason": None,
         "of_transaction": None,
         "step": None,
     }  # fmt: skip

@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from taskquorum_server.http.rejection_text import MESSAGES, plain
+from taskquorum_server._native import Refusal
+from taskquorum_server.http.problems import from_outcome
+from taskquorum_server.http.rejection_text import MESSAGES, REASONS, plain
+from tests.api.fake_native import outcome
 
 MACHINE = Path(__file__).parents[2] / "rust" / "machine" / "src"
 TOKEN = re.compile(r"""//[^\n]*|"((?:[^"\\]|\\.)*)"|'(?:[^'\\]|\\.)'|[(){};]""", re.DOTALL)
@@ -91,6 +94,18 @@ def test_every_entry_has_a_text_in_the_source() -> None:
     literals = {template(token[1]) for source in sources() for token in TOKEN.finditer(source) if token[1]}
     expected = {fragment for stored in MESSAGES for fragment in COMPOSED.get(stored, [stored])}
     assert (expected | WITHOUT_ENTRY) - literals == set()
+
+
+def test_a_new_rejection_stores_a_code_instead_of_a_text() -> None:
+    assert len(MESSAGES) + len(WITHOUT_ENTRY) <= 229, "build the new rejection with Outcome::refused_for"
+    codes = {code for source in sources() for code in re.findall(r'refused_for\([^;]*?"([a-z_]+)",\s*&\[', source)}
+    assert codes == set(REASONS)
+
+
+def test_the_message_of_a_code_shows_its_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(REASONS, "too_long", "{field} has {1} bytes, but the limit is {0}")
+    rejected = outcome(refusal=Refusal.INVALID, field="/name", reason=("too_long", ["255", "300"]))
+    assert from_outcome(rejected).detail == "name has 300 bytes, but the limit is 255"
 
 
 def test_each_text_selects_its_own_message() -> None:

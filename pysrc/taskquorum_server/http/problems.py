@@ -186,7 +186,8 @@ def _state(outcome: Outcome) -> dict[str, Any]:
 def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
     """Converts a command that the state machine rejected (`codec::outcome::Refusal`) to an error."""
     where = field if field is not None else (outcome.field or None)
-    detail = rejection_text.plain(outcome.detail, where)
+    reason = outcome.reason
+    detail = rejection_text.plain(outcome.detail, where) if reason is None else rejection_text.of_reason(*reason, where)
     match outcome.refusal:
         case Refusal.NOT_FOUND:
             return NotFoundError(detail or "the object was not found. Check its id and the tenant", field=where)

@@ -2,11 +2,16 @@
 
 The state machine stores each rejection with its session's outcomes, and those rows are part of the state hash. Rewording a
 text in `rust/machine` would make nodes of different releases diverge, so the stored texts are fixed and are reworded here.
-Edit the messages in this file freely.
+A rejection that was added in machine version 12 or later stores a code and its arguments instead of a text. Edit the messages in
+this file freely.
 """
 
 import re
+from collections.abc import Sequence
 from itertools import takewhile
+
+# Maps the code of each `codec::Reason` to its message, which refers to the arguments as `{0}`, `{1}` and so on.
+REASONS: dict[str, str] = {}
 
 # Maps each stored text to its message. `{}` in a stored text stands for a value. A message refers to those values as `{0}`,
 # `{1}` and so on, and to the name of the rejected field as `{field}`.
@@ -558,3 +563,10 @@ def plain(detail: str, field: str | None = None) -> str:
             if found := pattern.fullmatch(detail):
                 return message.format(*found.groups(), field=_field_name(field))
     return detail
+
+
+def of_reason(code: str, arguments: Sequence[str], field: str | None = None) -> str:
+    """Returns the message for a rejection that the state machine has stored as a code and its arguments."""
+    if code not in REASONS:
+        return f"the request was rejected: {' '.join([code, *arguments])}"
+    return REASONS[code].format(*arguments, field=_field_name(field))

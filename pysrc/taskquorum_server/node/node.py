@@ -59,6 +59,7 @@ class StepOutcome(NamedTuple):
     """Effects that a retry or fork will not run again, each as (step number, name, key, occurrence)."""
     kept_count: int
     reserved: Sequence[tuple[str, int]]
+    is_share: bool
 
     @classmethod
     def of(cls, outcome: Outcome) -> StepOutcome:

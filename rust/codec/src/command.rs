@@ -55,7 +55,9 @@ pub use negotiation::{Bid, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted
 pub use people::{GiveInput, SendSignal, Suspend};
 pub use sharing::{ConflictPolicy, ConflictRule, Loser, Prefer, Sharing};
 pub use start::{Concurrency, Gang, RateLimit, StartRules};
-pub use step::{AwaitSteps, BeginStep, CallTasks, ForgetSteps, HandBack, RecordSteps, StepId, StepRecord, StepState};
+pub use step::{
+    AwaitSteps, BeginStep, BudgetShare, CallTasks, ForgetSteps, HandBack, RecordSteps, StepId, StepRecord, StepState,
+};
 pub use task::{Cancel, DeleteTask, DependencyFailure, Join, JoinPolicy, Reschedule, Retry, RetryPolicy, Submit, TaskSpec};
 pub use txn::{Comparison, GetKey, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
 
@@ -294,6 +296,7 @@ impl Body {
             _ => false,
         };
         match () {
+            () if self.is_of_version_12() => 12,
             () if self.is_of_version_11() => 11,
             () if self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())) => 9,
             () if matches!(self, Self::ReportBlob(report) if report.copy() == BlobCopy::NotInBucket) => 8,
@@ -301,6 +304,15 @@ impl Body {
             () if self.is_of_version_6() => 6,
             () if self.has_fields_of_version_5() => 5,
             () => 1 + u32::from(of_version_2),
+        }
+    }
+
+    fn is_of_version_12(&self) -> bool {
+        match self {
+            Self::CallTasks(call) => call.entries.iter().any(|entry| entry.may_repeat),
+            Self::BeginStep(begin) => begin.share.is_some(),
+            Self::AwaitSteps(wait) => !wait.least_share.is_empty(),
+            _ => false,
         }
     }
 

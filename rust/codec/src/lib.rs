@@ -25,5 +25,5 @@ pub mod tail;
 pub use command::{Command, EntryPayload};
 pub use frame::{DecodeError, Frame, FrameKind};
 pub use id::TaskId;
-pub use outcome::{KeptEffect, LockLink, LockOutcome, Outcome, Refusal, StepOutcome};
+pub use outcome::{KeptEffect, LockLink, LockOutcome, Outcome, Reason, Refusal, StepOutcome};
 pub use prost::Message;

@@ -1,5 +1,7 @@
 //! The outcome of a command, which is stored with its session and returned to the node that proposed it.
 
+use std::fmt::Display;
+
 use prost::{Enumeration, Message};
 
 use crate::command::{LockOwner, StepId};
@@ -157,6 +159,20 @@ pub struct Outcome {
     pub lease: String,
     #[prost(message, optional, boxed, tag = "31")]
     pub step: Option<Box<StepOutcome>>,
+    /// Takes the place of `detail` in every rejection that was added in machine version 12 or later.
+    #[prost(message, optional, boxed, tag = "32")]
+    pub reason: Option<Box<Reason>>,
+}
+
+/// Why a command was rejected, without any wording. The server builds the message, which can therefore change between releases.
+#[derive(Clone, PartialEq, Message)]
+pub struct Reason {
+    /// A key of `REASONS` in `pysrc/taskquorum_server/http/rejection_text.py`.
+    #[prost(string, tag = "1")]
+    pub code: String,
+    /// The values that the message shows.
+    #[prost(string, repeated, tag = "2")]
+    pub arguments: Vec<String>,
 }
 
 /// The part of an outcome that concerns a task's steps.
@@ -187,6 +203,9 @@ pub struct StepOutcome {
     /// The amounts that a step with a ceiling has reserved.
     #[prost(message, repeated, tag = "8")]
     pub reserved: Vec<crate::command::Amount>,
+    /// True if the step could reserve more after waiting for the other steps.
+    #[prost(bool, tag = "9")]
+    pub is_share: bool,
 }
 
 /// A recorded step that was kept when its task was retried or forked from an earlier step, because it has external side effects.
@@ -234,6 +253,12 @@ impl Outcome {
 
     pub fn refused(refusal: Refusal, field: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { refusal: refusal as i32, field: field.into(), detail: detail.into(), ..Self::default() }
+    }
+
+    /// Builds a rejection with a [`Reason`]. Every new rejection uses this function instead of [`Outcome::refused`].
+    pub fn refused_for(refusal: Refusal, field: impl Into<String>, code: &str, arguments: &[&dyn Display]) -> Self {
+        let reason = Reason { code: code.into(), arguments: arguments.iter().map(ToString::to_string).collect() };
+        Self { reason: Some(reason.into()), ..Self::refused(refusal, field, "") }
     }
 
     pub fn is_accepted(&self) -> bool {

@@ -75,6 +75,7 @@ pub const ALL: &[Mutant] = &[
         "machine",
         "suspect tasks are never run alone, and every task that was lost with an agent is blamed",
     ),
+    mutant("isolation-searched-once", "machine", "a suspected task tries only one idle agent, and only once (a real bug)"),
     mutant("agent-id-taken-over", "machine", "a process can register with the agent id of another live process"),
     mutant("late-progress-counts", "machine", "a late progress report overwrites a newer one"),
     mutant("step-recorded-twice", "machine", "a step that already has an outcome is recorded again"),

@@ -11,8 +11,8 @@ use crate::convert::{bytes, bytes_or_none};
 type OfTransaction<'o> = (bool, u32, Vec<Outcome>, &'o [u8], &'o str);
 /// A step that a retry or fork kept because it has external side effects, as its number and the parts of its id (name, key, n).
 type Kept = (u32, String, String, u32);
-/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count, reserved).
-type OfStep = (u64, &'static str, u64, u64, u32, Vec<Kept>, u32, Vec<(String, u64)>);
+/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count, reserved, is_share).
+type OfStep = (u64, &'static str, u64, u64, u32, Vec<Kept>, u32, Vec<(String, u64)>, bool);
 
 /// The outcome of a command. A field is converted when it is read, because most callers read only two or three of them.
 #[pyclass(frozen, module = "taskquorum_server._native")]
@@ -63,6 +63,11 @@ impl Outcome {
     #[getter]
     fn detail(&self) -> &str {
         &self.0.detail
+    }
+
+    #[getter]
+    fn reason(&self) -> Option<(&str, &[String])> {
+        self.0.reason.as_deref().map(|reason| (reason.code.as_str(), reason.arguments.as_slice()))
     }
 
     #[getter]
@@ -127,6 +132,7 @@ impl Outcome {
             kept,
             step.kept_count,
             reserved,
+            step.is_share,
         ))
     }
 }

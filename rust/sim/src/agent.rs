@@ -10,9 +10,9 @@ mod stream;
 
 use std::collections::BTreeMap;
 
-use codec::command::{Amount, Body, RegisterAgent, Start};
+use codec::command::{Amount, Body, Label, RegisterAgent, Start};
 use codec::peer::{Beat, BeatAnswer};
-use codec::row::Status;
+use codec::row::{STOP_LABEL, Status};
 use codec::{Outcome, Refusal, TaskId};
 use loops::agent_stream::{self, Message};
 use node::{Event, ProposalEnd};
@@ -280,7 +280,13 @@ impl World {
             prefetch: u32::from(self.budget.fetches_ahead && agent % 4 != 2),
             process: if is_released(agent) { Vec::new() } else { this.name_of(this.serial) },
             request: if is_released(agent) { Vec::new() } else { this.name_of(this.registration.0) },
-            labels: if self.budget.steps && !is_released(agent) { steps_labels() } else { Vec::new() },
+            labels: match () {
+                () if is_released(agent) => Vec::new(),
+                () if self.budget.steps => steps_labels(),
+                // As with the SDK, a revoked attempt keeps its slot for a while.
+                () if self.budget.is_unattended => vec![Label { key: STOP_LABEL.into(), value: "1500".into() }],
+                () => Vec::new(),
+            },
             ..RegisterAgent::default()
         };
         let request = self.propose_for_agent(agent, Body::RegisterAgent(body));

@@ -67,6 +67,8 @@ impl World {
         let members = options.voters + options.observers;
         let clients = (0..budget.clients).map(|n| Client::new(n % members, stream(100 + n as u64))).collect();
         let agents = (0..budget.agents).map(|n| Agent::new(n, n % members, stream(200 + n as u64))).collect();
+        let mut invariants = Invariants::default();
+        invariants.liveness.is_checked = budget.is_unattended;
         Self {
             options: options.clone(),
             network: Network::new(members + budget.spares, &budget, stream(3)),
@@ -77,7 +79,7 @@ impl World {
             clients,
             agents,
             plan,
-            invariants: Invariants::default(),
+            invariants,
             trace: Trace::new(options.print),
             report: Report::default(),
             phase: Phase::Faults,

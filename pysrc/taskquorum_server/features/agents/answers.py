@@ -20,6 +20,13 @@ class Registered(Struct):
     revision: int
 
 
+class EffectInDoubt(Struct):
+    """The name and key of an effect. A field that is left out stands for any value."""
+
+    name: str | UnsetType = UNSET
+    key: str | UnsetType = UNSET
+
+
 class Assignment(Struct):
     task_id: str
     epoch: int
@@ -44,6 +51,10 @@ class Assignment(Struct):
     """The answers to questions that earlier attempts asked, oldest first."""
     has_steps: bool | UnsetType = UNSET
     """True if earlier attempts recorded steps. Read them with `GET /tasks/{id}/steps`."""
+    effects_in_doubt: list[EffectInDoubt] | UnsetType = UNSET
+    """The effects that an earlier run of this work has started, although the journal has no record of them. The agent must not
+    call such an effect without a decision. The field is present, and often empty, once the task has had a child.
+    """
     cancel_requested: bool | UnsetType = UNSET
     """The task was cancelled while it was suspended. This attempt replays it so that it can clean up."""
     budget_units: list[str] | UnsetType = UNSET

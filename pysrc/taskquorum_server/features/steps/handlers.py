@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, DOUBTS_VERSION
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import bounded
@@ -76,9 +76,8 @@ def _changed(outcome: Outcome) -> StepsChanged:
     step = StepOutcome.of(outcome)
     held_back: Any = step.held_back or None
     reserved = dict(step.reserved) if step.reserved else UNSET
-    return StepsChanged(
-        outcome.replayed, held_back, step.wait_ms, step.calls_ended, step.cluster_us, step.last_number, outcome.revision, reserved
-    )
+    progress = step.calls_ended, step.cluster_us, step.last_number, outcome.revision
+    return StepsChanged(outcome.replayed, held_back, step.wait_ms, *progress, reserved, step.is_share or UNSET)
 
 
 def _show(call: Call, outcome: Outcome) -> None:
@@ -133,6 +132,8 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
     )
     if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
         command.ceiling, command.enclosing = body.ceiling, body.enclosing
+    if body.least_share and call.node.has_machine_version(DOUBTS_VERSION):
+        command.share = cmd.BudgetShare(body.least_share, body.siblings, body.spared)
     until = call.loop.time() + call.query.get("wait_ms", 0) / 1000
 
     def on_applied(outcome: Outcome) -> None:
@@ -165,6 +166,8 @@ def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
     entries = [records.entry_of(one, f"/calls/{position}") for position, one in enumerate(paced(body.calls))]
     if any(entry is not None for entry in entries):
         command.entries = [cmd.Entry() if entry is None else entry for entry in entries]
+        for entry, one in zip(command.entries, body.calls, strict=True):
+            entry.may_repeat = one.may_repeat and call.node.has_machine_version(DOUBTS_VERSION)
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         [outcome] = outcomes
@@ -188,6 +191,8 @@ def await_steps(call: Call) -> None:
     command = cmd.AwaitSteps(task_id, body.epoch, body.agent_id, *conditions, body.cost, seen_number, notes)
     if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
         command.ceiling = body.ceiling
+    if call.node.has_machine_version(DOUBTS_VERSION):
+        command.least_share = body.least_share
     if body.hand_back is not UNSET:
         command.hand_back = cmd.HandBack(body.hand_back.code, body.hand_back.message, body.hand_back.wait_ms)
     when_supported(call, seen_number is not None or notes is not None, lambda: change(call, task_id, command))

@@ -131,6 +131,12 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     """The most that the step can cost. It reserves as much of this as the budget allows, and at least `estimate`."""
     enclosing: Costs = {}
     """The amounts reserved by steps that may be waiting for this one. To avoid a deadlock, this step does not wait for them."""
+    least_share: Costs = {}
+    """If this much is free, the step does not wait for its `ceiling`, but shares the budget with the steps and tasks that wait."""
+    siblings: Count = 0
+    """The number of the task's other steps that have a share or wait for one."""
+    spared: Costs = {}
+    """The amounts that the task's steps without a share have reserved or wait for."""
 
 
 class StepCall(EntryFields):
@@ -142,6 +148,8 @@ class StepCall(EntryFields):
     task: TaskSubmit
     key: StepKey = ""
     n: Count = 0
+    may_repeat: bool = False
+    """True if an earlier attempt may have made this call. The effects of the earlier children are then in doubt for this one."""
 
 
 class CallBody(Struct, forbid_unknown_fields=True):
@@ -180,6 +188,8 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
     notes: Raw | UnsetType = UNSET
     ceiling: Costs = {}
     """The `ceiling` of the step whose estimate is `needs`."""
+    least_share: Costs = {}
+    """The `least_share` of that step."""
     hand_back: HandBackBody | UnsetType = UNSET
     """Returns the task to the queue, and excludes the version in the agent's label `taskquorum.version`."""
 
@@ -227,6 +237,8 @@ class StepsChanged(Struct):
     revision: int
     reserved: dict[str, int] | UnsetType = UNSET
     """The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored."""
+    is_share: bool | UnsetType = UNSET
+    """True if the step could have reserved more by waiting. Before machine version 12, `least_share` is ignored."""
 
 
 class RecordsChanged(Struct):

@@ -22,6 +22,7 @@ class Entry(Part):
     called_after: int | None = None
     parent: StepId | None = None
     notes: Raw | None = None
+    may_repeat: bool = False
 
 
 class TaskWarning(Part):
@@ -61,6 +62,12 @@ class RecordSteps(Command):
     sequence: int = 0
 
 
+class BudgetShare(Part):
+    least: Mapping[str, int]
+    siblings: int
+    spared: Mapping[str, int]
+
+
 class BeginStep(Command):
     NAME = "begin_step"
     task_id: str
@@ -74,6 +81,7 @@ class BeginStep(Command):
     borrows: bool = False
     ceiling: Mapping[str, int] = {}
     enclosing: Mapping[str, int] = {}
+    share: BudgetShare | None = None
 
 
 class CallTasks(Command):
@@ -107,6 +115,7 @@ class AwaitSteps(Command):
     notes: Raw | None = None
     ceiling: Mapping[str, int] = {}
     hand_back: HandBack | None = None
+    least_share: Mapping[str, int] = {}
 
 
 class ForgetSteps(Command):

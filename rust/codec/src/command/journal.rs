@@ -56,6 +56,9 @@ pub struct Entry {
     #[prost(bytes = "vec", tag = "4")]
     #[serde(deserialize_with = "json::raw")]
     pub notes: Vec<u8>,
+    /// For a child task, true if an earlier attempt may have made the same call. Its effects are then in doubt.
+    #[prost(bool, tag = "5")]
+    pub may_repeat: bool,
 }
 
 /// A question for a person, or a wait for a signal. The fields have the same meaning as in [`super::Suspend`].

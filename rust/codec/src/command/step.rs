@@ -220,6 +220,26 @@ pub struct BeginStep {
     #[prost(message, repeated, tag = "22")]
     #[serde(deserialize_with = "json::amounts")]
     pub enclosing: Vec<Amount>,
+    /// Set if the step accepts a share of the budget instead of waiting for its ceiling. Added in machine version 12.
+    #[prost(message, optional, tag = "23")]
+    pub share: Option<BudgetShare>,
+}
+
+/// Describes how a step shares a budget with the other steps that need it.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BudgetShare {
+    /// The smallest share that the step accepts.
+    #[prost(message, repeated, tag = "1")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub least: Vec<Amount>,
+    /// The number of the task's other steps that have a share or wait for one.
+    #[prost(uint32, tag = "2")]
+    pub siblings: u32,
+    /// The amounts that the task's steps without a share have reserved or wait for.
+    #[prost(message, repeated, tag = "3")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub spared: Vec<Amount>,
 }
 
 /// Adds children that belong to the task and outlive the attempt. Each child's outcome is recorded as a step.
@@ -292,6 +312,10 @@ pub struct AwaitSteps {
     /// Set if the agent's version cannot replay the task's steps. Added in machine version 11.
     #[prost(message, optional, tag = "11")]
     pub hand_back: Option<HandBack>,
+    /// The [`BudgetShare::least`] of the step whose estimate is `needs`. Added in machine version 12.
+    #[prost(message, repeated, tag = "12")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub least_share: Vec<Amount>,
 }
 
 /// Deletes all of a task's recorded steps and answers, and saves a checkpoint in their place. This is similar to Temporal's

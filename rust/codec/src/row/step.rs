@@ -213,6 +213,9 @@ pub struct Steps {
     pub handed_back: Option<Box<crate::command::HandBack>>,
     #[prost(message, repeated, tag = "25")]
     pub own_writes: Vec<OwnWrites>,
+    /// The smallest share of the budget that the step with `ceiling` accepts. It is empty if the step accepts none.
+    #[prost(message, repeated, tag = "26")]
+    pub least_share: Vec<Amount>,
 }
 
 impl Steps {

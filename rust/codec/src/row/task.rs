@@ -369,6 +369,12 @@ pub struct TaskRow {
     /// The client's own requirement for the agent's version, while a pin or a hand-back replaces it. Empty if there was none.
     #[prost(string, optional, tag = "209")]
     pub requested_version: Option<String>,
+    /// While the task waits to run alone, the cluster time of the next search for an idle agent. 0 before machine version 12.
+    #[prost(uint64, tag = "210")]
+    pub idle_search_cluster_us: u64,
+    /// Present from the first time that the task has a child or forgets its steps at machine version 12 or later.
+    #[prost(message, optional, boxed, tag = "211")]
+    pub effects: Option<Box<super::UnlistedEffects>>,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -13,7 +13,13 @@ fn step_id() -> StepId {
 }
 
 fn journal_entry() -> Entry {
-    Entry { kind: StepKind::Question as i32, called_after: Some(0), parent: Some(step_id()), notes: b"{\"p\":4}".to_vec() }
+    Entry {
+        kind: StepKind::Question as i32,
+        called_after: Some(0),
+        parent: Some(step_id()),
+        notes: b"{\"p\":4}".to_vec(),
+        may_repeat: false,
+    }
 }
 
 fn ask() -> Ask {

@@ -6,6 +6,7 @@ pub mod blobs;
 pub mod commands;
 pub mod constraints;
 pub mod cost_limits;
+mod doubts;
 pub mod holds;
 pub mod journal;
 mod logs;
@@ -30,6 +31,7 @@ pub fn samples() -> Vec<Sample> {
         holds::samples(),
         cost_limits::samples(),
         constraints::samples(),
+        doubts::samples(),
         log_samples(),
         peer_samples(),
     ]

@@ -10,7 +10,7 @@
 //! * Only the cost reported by an attempt can overdraw a budget. An overdraft is recorded as a conflict, and blocks new
 //!   reservations until the budget has room again.
 
-use codec::command::{Amount, DeleteBudget, PutBudget, Renewal, ResetBudget, TaskSpec};
+use codec::command::{Amount, BudgetShare, DeleteBudget, PutBudget, Renewal, ResetBudget, TaskSpec};
 use codec::row::{
     BudgetId, BudgetRow, BudgetUnit, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, KeyRow, Reservation, Status,
     TaskError, TaskRow, amount_text, key,
@@ -18,7 +18,7 @@ use codec::row::{
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::cost_limit::{check_max_cost, inherit_cost_limits};
-use crate::admission::queue::Blocked;
+use crate::admission::queue::{Blocked, queue_position};
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyResult, broken, refuse};
 use crate::core::limits::{AMOUNT_MAX, BUDGET_DEPTH_MAX, BUDGET_UNITS_MAX, NAME_BYTES_MAX};
@@ -318,7 +318,7 @@ impl StateContext<'_> {
 
     /// Returns the reservation that the task needs if its budgets have room, and otherwise the reason that it is blocked. This
     /// does not reserve anything, but it may ask the budget's owner for a higher limit.
-    pub(super) fn room_in_budget(&mut self, row: &TaskRow) -> ApplyResult<Result<Option<Reservation>, Blocked>> {
+    pub(super) fn room_in_budget(&mut self, id: TaskId, row: &TaskRow) -> ApplyResult<Result<Option<Reservation>, Blocked>> {
         let budget = budget_of(row);
         if budget.is_empty() && row.cost_limits().is_empty() {
             return Ok(Ok(None));
@@ -336,7 +336,10 @@ impl StateContext<'_> {
         let budgets = [row.cost_limits(), &named].concat();
         let mut reservation = Reservation { budgets, amounts: row.to_reserve(), revision: self.revision };
         if let Some(steps) = row.steps.as_ref().filter(|steps| !steps.needs.is_empty()) {
-            self.raise_to_ceiling(&row.tenant, &mut reservation, None, &steps.ceiling, &[])?;
+            let share = BudgetShare { least: steps.least_share.clone(), ..BudgetShare::default() };
+            if !self.raise_to_share(row, &mut reservation, &steps.ceiling, &share, Some(queue_position(id, row)))? {
+                self.raise_to_ceiling(&row.tenant, &mut reservation, None, &steps.ceiling, &[])?;
+            }
         }
         Ok(match self.shortage(&row.tenant, None, &reservation)? {
             None => Ok(Some(reservation)),

@@ -382,7 +382,7 @@ impl ApplyContext<'_> {
 
     /// Acquires the task's budget, quota and claims, either all of them or none.
     fn reserve_resources(&mut self, id: TaskId) -> ApplyResult<Option<Blocked>> {
-        let reservation = match self.task_and_state(id).map(|(row, state)| state.room_in_budget(row))?? {
+        let reservation = match self.task_and_state(id).map(|(row, state)| state.room_in_budget(id, row))?? {
             Ok(reservation) => reservation,
             Err(blocked) => return Ok(Some(blocked)),
         };
@@ -433,6 +433,13 @@ impl ApplyContext<'_> {
 }
 
 impl StateContext<'_> {
+    /// Counts the tasks that wait for a budget behind the position `after`, or all of them, up to `most`.
+    pub(super) fn waiting_for_budget(&self, tenant: &str, budget: &str, after: Option<QueuePosition>, most: usize) -> usize {
+        let obstacle = obstacle_key(tenant, HeldBack::Budget, budget);
+        let from = Bound::Excluded((obstacle.clone(), after.unwrap_or(FIRST)));
+        self.machine.waiting.range((from, Bound::Unbounded)).take(most).take_while(|(key, _)| *key == obstacle).count()
+    }
+
     /// Records that a resource has been freed, so that [`ApplyContext::admit`] checks the tasks waiting for it at the end of the
     /// command.
     pub(crate) fn free(&mut self, tenant: &str, why: HeldBack, name: &str) {

@@ -1,24 +1,87 @@
 //! Reserves and charges the cost of steps in their task's budget. The rules are described in `steps::cost`.
 
-use codec::command::{Amount, BeginStep};
+use codec::command::{Amount, BeginStep, BudgetShare};
 use codec::row::{ConflictParty, HeldBack, Reservation, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::admission::budget::{amount_of, budget_of, counted};
+use crate::admission::queue::QueuePosition;
 use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::state_context::StateContext;
 
 /// A step does not wait for other reservations once this percentage of the amount that it could reserve is free. Otherwise one
 /// small reservation of a long task would hold back every call that needs the whole budget.
 const ENOUGH_PERCENT: i128 = 75;
+/// Maximum number of waiting tasks that are counted when a budget is shared.
+const SHARERS_MAX: usize = 128;
 
 impl StateContext<'_> {
     /// Returns the amounts that a step is to reserve, which lie between its estimate and its ceiling.
     pub(crate) fn amounts_for_step(&self, row: &TaskRow, command: &BeginStep) -> ApplyResult<Vec<Amount>> {
         let budgets = row.reservation.as_ref().map(|deposit| deposit.budgets.clone()).unwrap_or_default();
         let mut wanted = Reservation { budgets, amounts: command.estimate.clone(), revision: self.revision };
-        self.raise_to_ceiling(&row.tenant, &mut wanted, row.reservation.as_deref(), &command.ceiling, &command.enclosing)?;
+        let share = command.share.as_ref();
+        if !share.map_or(Ok(false), |share| self.raise_to_share(row, &mut wanted, &command.ceiling, share, None))? {
+            self.raise_to_ceiling(&row.tenant, &mut wanted, row.reservation.as_deref(), &command.ceiling, &command.enclosing)?;
+        }
         Ok(wanted.amounts)
+    }
+
+    /// Raises each amount to the step's share. A budget is divided among this task and those that wait for it, and the task's
+    /// part among its steps. A task that waits itself passes its `position`, because those ahead of it have their shares.
+    ///
+    /// Returns false and changes nothing unless the smallest share is free.
+    pub(super) fn raise_to_share(
+        &self,
+        row: &TaskRow,
+        wanted: &mut Reservation,
+        ceiling: &[Amount],
+        share: &BudgetShare,
+        position: Option<QueuePosition>,
+    ) -> ApplyResult<bool> {
+        if share.least.is_empty() {
+            return Ok(false);
+        }
+        let deposit = row.reservation.as_deref().filter(|_| position.is_none());
+        let open = || row.steps.iter().flat_map(|steps| &steps.open).filter_map(|open| open.reservation.as_ref());
+        let mut raised = wanted.amounts.clone();
+        for Amount { name, amount } in &mut raised {
+            let of = |amounts: &[Amount]| i128::from(amount_of(amounts, name).unwrap_or(0));
+            let (least, own) = (of(&share.least), open().map(|one| of(&one.amounts)).sum::<i128>());
+            let mut most = of(ceiling);
+            for id in &wanted.budgets {
+                let budget = self.budget(&row.tenant, id)?.unwrap_or_default();
+                let Some(unit) = budget.units.iter().find(|unit| unit.name == *name) else { continue };
+                let free = unit.left() + i128::from(counted(deposit, unit));
+                if free < least {
+                    return Ok(false);
+                }
+                let tasks = 1 + self.waiting_for_budget(&row.tenant, id, position, SHARERS_MAX) as i128;
+                let part = ((free + own) / tasks - of(&share.spared)) / (1 + i128::from(share.siblings));
+                most = most.min(free).min(part.max(least));
+            }
+            *amount = u64::try_from(most).unwrap_or(0).max(*amount);
+        }
+        wanted.amounts = raised;
+        Ok(true)
+    }
+
+    /// Returns whether a step that waited for the other reservations would get more than it has `reserved`.
+    pub(crate) fn could_reserve_more(&self, row: &TaskRow, reserved: &[Amount], command: &BeginStep) -> ApplyResult<bool> {
+        for Amount { name, amount } in reserved {
+            let of = |amounts: &[Amount]| i128::from(amount_of(amounts, name).unwrap_or(0));
+            let mut attainable = of(&command.ceiling);
+            for id in row.reservation.iter().flat_map(|deposit| &deposit.budgets) {
+                if let Some(unit) = self.budget(&row.tenant, id)?.unwrap_or_default().units.iter().find(|unit| unit.name == *name)
+                {
+                    attainable = attainable.min(i128::from(unit.limit) - i128::from(unit.spent) - of(&command.enclosing));
+                }
+            }
+            if i128::from(*amount) < attainable {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Raises each amount towards its ceiling, as far as the budgets allow once the other reservations are released.

@@ -76,6 +76,11 @@ impl ApplyContext<'_> {
         Ok(Outcome::accepted(self.state.revision))
     }
 
+    pub(crate) fn has_stopping_attempt(&self, agent: &str) -> bool {
+        self.state.has_entities::<StoppingRow>()
+            && !self.state.entity_names::<StoppingRow>(&StoppingRow::prefix(agent)).is_empty()
+    }
+
     /// Releases the stopping attempts of an agent whose registration ends.
     pub(crate) fn end_stopping_on(&mut self, agent: &str) -> ApplyResult {
         self.state.entity_names::<StoppingRow>(&StoppingRow::prefix(agent)).iter().try_for_each(|name| self.end_stopping(name))

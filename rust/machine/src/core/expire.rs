@@ -83,7 +83,7 @@ impl ApplyContext<'_> {
             }
             ExpireReason::Input if self.has_answered_enough() => return Ok(false),
             ExpireReason::Input => self.expire_questions(id)?,
-            ExpireReason::Isolation => self.end_isolation(id)?,
+            ExpireReason::Isolation => self.expire_isolation(id)?,
         }
         Ok(true)
     }

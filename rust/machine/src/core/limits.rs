@@ -95,6 +95,10 @@ pub const ISOLATION_US: u64 = 600_000_000;
 /// limits the number of agents that it examines.
 pub const ISOLATION_TASKS_MAX: usize = 16;
 pub const ISOLATION_SCAN_MAX: usize = 1_000;
+/// Interval, in microseconds of cluster time, at which a task that waits to run alone looks for an idle agent again.
+pub const IDLE_SEARCH_US: u64 = 5_000_000;
+/// Maximum total size of the names and keys in a set of effects. A larger set first loses its keys, and then its names.
+pub const EFFECT_SET_BYTES_MAX: usize = 1_024;
 /// Maximum number of agents that one task excludes. When the list is full, the oldest entry is dropped.
 pub const EXCLUDED_AGENTS_MAX: usize = 256;
 /// Time within which an agent must pick up an assignment, in microseconds of cluster time.

@@ -36,6 +36,16 @@ pub(super) fn hand_back_end_us(row: &TaskRow) -> Option<u64> {
     Some(after_ms(row.ready_cluster_us.max(row.admitted_cluster_us), reason.wait_ms))
 }
 
+/// Returns the time until which a task that is suspected of crashing agents waits for an idle agent, or runs alone on one.
+pub(crate) fn isolation_end_us(row: &TaskRow) -> Option<u64> {
+    let from_us = match status_of(row) {
+        Status::Ready if row.held_back == HeldBack::Isolation as i32 => row.ready_cluster_us.max(row.admitted_cluster_us),
+        Status::Running if row.suspect => row.started_cluster_us,
+        _ => return None,
+    };
+    Some(from_us.saturating_add(ISOLATION_US))
+}
+
 impl Timers {
     /// Computes the timers from a task's row. An ended task has none.
     pub(crate) fn of(row: &TaskRow) -> Self {
@@ -68,14 +78,8 @@ impl Timers {
             Status::Cancelling => Some((row.grace_until_cluster_us, ExpireReason::CancelGrace)),
             _ => None,
         };
-        let alone_from_us = match status {
-            Status::Ready if row.held_back == HeldBack::Isolation as i32 => {
-                Some(row.ready_cluster_us.max(row.admitted_cluster_us))
-            }
-            Status::Running if row.suspect => Some(row.started_cluster_us),
-            _ => None,
-        };
-        let isolation = alone_from_us.map(|from_us| (from_us.saturating_add(ISOLATION_US), ExpireReason::Isolation));
+        let search_us = Some(row.idle_search_cluster_us).filter(|at| *at > 0 && status == Status::Ready);
+        let isolation = isolation_end_us(row).map(|at| (at.min(search_us.unwrap_or(at)), ExpireReason::Isolation));
         if let Some((at, reason)) = step
             .into_iter()
             .chain(isolation)

@@ -11,7 +11,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
 /// The newest machine version that this release supports. New clusters start at this version.
-pub const MACHINE_VERSION: u32 = 11;
+pub const MACHINE_VERSION: u32 = 12;
 /// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
@@ -38,6 +38,9 @@ pub const GROUPS_VERSION: u32 = 10;
 /// First machine version in which a task's constraints hold in combination with each other. A retry reopens the dependents of a
 /// task, stale reads discard checkpoints and plans, stopping attempts keep their claims, and scheduled runs execute in turn.
 pub const CONSTRAINTS_VERSION: u32 = 11;
+/// First machine version that remembers the effects of discarded work, and repeats the search for an idle agent on which a
+/// suspected task can run alone.
+const DOUBTS_VERSION: u32 = 12;
 
 impl Machine {
     pub(crate) fn writes_groups(&self) -> bool {
@@ -82,6 +85,14 @@ impl StateContext<'_> {
 
     pub(crate) fn keeps_constraints(&self) -> bool {
         self.machine.meta().machine_version >= CONSTRAINTS_VERSION
+    }
+
+    pub(crate) fn tracks_effects(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn repeats_isolation_search(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION && !mutant::active("isolation-searched-once")
     }
 
     /// Returns the old or the new wording of a message that will be stored, depending on the machine version. Stored messages are

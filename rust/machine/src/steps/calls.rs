@@ -13,6 +13,7 @@ use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
 use crate::core::state_context::StateContext;
+use crate::steps::effects;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
 use crate::steps::rows::{has_room, in_state};
 use crate::tasks::attempts::AttemptRef;
@@ -48,6 +49,7 @@ impl ApplyContext<'_> {
             self.require_journal(id, &command.agent_id)?;
         }
         self.note_version(id)?;
+        self.track_effects(id)?;
         let row = self.task(id)?;
         let (tenant, calls_open) = (row.tenant.clone(), row.steps.as_ref().map_or(0, |steps| steps.calls_open));
         let inheritance = self.inheritance(id, &command.tasks, calls_open)?;
@@ -61,6 +63,8 @@ impl ApplyContext<'_> {
             let body_hash = hash_of(spec);
             let row = self.row_or_new(id, before, step)?;
             let earlier = self.earlier_child(id, &row, &body_hash)?;
+            let may_repeat =
+                self.has_lost_child(id, &row)? || command.entries.get(position).is_some_and(|entry| entry.may_repeat);
             let row = described(in_state(row, StepState::Called), command.entries.get(position));
             let child_id = earlier.unwrap_or(child).to_vec();
             self.open_call(id, before, StepRow { child_id, reads: std::mem::take(&mut reads), ..row })?;
@@ -75,7 +79,8 @@ impl ApplyContext<'_> {
                     // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
                     // children, in the order in which they were called.
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
-                    let row = TaskRow { call: Some(step.clone().into()), body_hash, submit_position, ..inheritance.child(spec) };
+                    let (call, effects) = (Some(step.clone().into()), effects::inherited(self.task(id)?, may_repeat));
+                    let row = TaskRow { call, body_hash, submit_position, effects, ..inheritance.child(spec) };
                     self.insert(child, row, &spec.payload)?;
                     added.push(child);
                 }
@@ -124,11 +129,17 @@ impl ApplyContext<'_> {
         self.check_new(shape, specs)
     }
 
+    /// Returns whether retention has deleted the child of a step that now runs again.
+    fn has_lost_child(&mut self, id: TaskId, step: &StepRow) -> ApplyResult<bool> {
+        let Ok(child) = TaskId::from_slice(&step.child_id) else { return Ok(false) };
+        Ok(self.find_task(child)?.is_none() && self.task(id)?.forked_from.is_empty())
+    }
+
     /// If the parent task already made this same call before it was retried, returns the child task from that call. Returns
     /// `None` unless that child has ended and can be reused.
     fn earlier_child(&mut self, id: TaskId, step: &StepRow, body_hash: &[u8]) -> ApplyResult<Option<TaskId>> {
         let Ok(child) = TaskId::from_slice(&step.child_id) else { return Ok(None) };
-        if self.state.keeps_constraints() && self.find_task(child)?.is_none() && self.task(id)?.forked_from.is_empty() {
+        if self.state.keeps_constraints() && !self.state.tracks_effects() && self.has_lost_child(id, step)? {
             let message = "A child task starts from the beginning, because retention has deleted it. Its effects run again too.";
             self.warn(id, "effects_may_repeat", message)?;
         }

@@ -71,7 +71,9 @@ impl ApplyContext<'_> {
             Ok(()) if command.ceiling.is_empty() => StepOutcome::default(),
             Ok(()) => {
                 let reserved = open.reservation.as_ref().map_or(&command.ceiling, |reservation| &reservation.amounts).clone();
-                StepOutcome { reserved, ..StepOutcome::default() }
+                let (row, state) = self.task_and_state(id)?;
+                let is_share = command.share.is_some() && state.could_reserve_more(row, &reserved, command)?;
+                StepOutcome { reserved, is_share, ..StepOutcome::default() }
             }
             Err(wait_us) => held_back(HeldBack::Quota, wait_us),
         };

@@ -3,6 +3,7 @@
 
 mod calls;
 pub(crate) mod cost;
+pub(crate) mod effects;
 mod fork;
 mod marks;
 mod questions;

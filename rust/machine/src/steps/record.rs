@@ -268,7 +268,10 @@ impl ApplyContext<'_> {
                 row.error = Some(TaskError { code, message, retryable: false });
                 row.error_details.clone_from(&record.error_details);
             }
-            StepState::Begun => row.is_effect = true,
+            StepState::Begun => {
+                row.is_effect = true;
+                self.note_effect_in_ancestors(id, &row)?;
+            }
             StepState::Sleeping => row.until_cluster_us = self.end_of_sleep(record),
             StepState::Open => {}
             // The question has been cancelled, so this is a delayed duplicate of the request that asked it. Do not ask it again.

@@ -245,7 +245,8 @@ impl ApplyContext<'_> {
             if row.is_effect || is_answer(&row) {
                 let row = if row.is_old() { row } else { reopened(row, self.next_number(id)?) };
                 self.put_step(id, None, row)?;
-            } else {
+            } else if !row.child_id.is_empty() {
+                self.doubt_unlisted_effects(id)?;
                 self.kill_child_of(id, &row)?;
             }
         }

@@ -210,8 +210,12 @@ impl ApplyContext<'_> {
 
     /// Deletes all steps of a task. The task must not be awaiting any children.
     pub(super) fn delete_steps(&mut self, id: TaskId) -> ApplyResult {
+        self.track_effects(id)?;
         for index in self.next_generation(id)? {
-            self.delete_step(id, index)?;
+            let step = self.delete_step(id, index)?;
+            if step.is_effect {
+                self.note_unlisted_effect(id, &step)?;
+            }
         }
         self.steps_of(id)?.reads_from_number = 0;
         Ok(())

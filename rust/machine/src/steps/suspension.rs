@@ -42,6 +42,7 @@ impl ApplyContext<'_> {
         let id = self.check_steps(claim, if was_cancelled { &HELD } else { &[Status::Assigned, Status::Running] }, None)?;
         check_amounts(&command.needs, "/needs")?;
         check_amounts(&command.ceiling, "/ceiling")?;
+        check_amounts(&command.least_share, "/least_share")?;
         if self.task(id)?.join.is_some() {
             return self.refuse_task(id, Refusal::WrongState, "children that the attempt has added would be cancelled with it");
         }
@@ -61,6 +62,7 @@ impl ApplyContext<'_> {
         (steps.awaited_epoch, steps.calls_awaited) = (command.epoch, command.calls_ended);
         steps.needs.clone_from(&command.needs);
         steps.ceiling.clone_from(&command.ceiling);
+        steps.least_share.clone_from(&command.least_share);
         if was_cancelled {
             self.give_last_attempt(id, grace_until_cluster_us)?;
             return self.answer(id);

@@ -12,6 +12,7 @@ use codec::{Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::REOPENED_ROWS_MAX;
+use crate::steps::effects::has_unlisted_work;
 use crate::steps::rows::end_function;
 use crate::tasks::dag::{Verdict, pairs_of, verdict};
 use crate::tasks::gang::{GangKey, INCOMPLETE, gang_of};
@@ -220,8 +221,9 @@ impl ApplyContext<'_> {
     /// Deletes the task's checkpoint and steps, except for its effects and the answers that it has received.
     pub(super) fn discard_work(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
-        let has_called = row.steps.as_ref().is_some_and(|steps| steps.calls_ended > 0 || steps.calls_open > 0);
-        if state.keeps_constraints() && (row.has_forgotten_steps || has_called || row.children > 0) {
+        if state.tracks_effects() {
+            self.doubt_unlisted_effects(id)?;
+        } else if state.keeps_constraints() && has_unlisted_work(row) {
             let message = "The task starts again, because a dependency was retried. The effects of its children, and those before \
                            forget_steps, run again too.";
             self.warn(id, "effects_may_repeat", message)?;

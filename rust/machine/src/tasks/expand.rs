@@ -29,6 +29,7 @@ impl ApplyContext<'_> {
         if let Some(outcome) = self.state.replay_of_key(&tenant, &command.idempotency_key, &command.body_hash)? {
             return Ok(outcome);
         }
+        self.track_effects(parent)?;
         self.add_children(parent, &command.tasks, command.join.clone())?;
         self.cascade()?;
         let outcome = with_children(self.answer(parent)?, &command.tasks);
@@ -182,6 +183,7 @@ impl ApplyContext<'_> {
         if self.task(id)?.join.is_none() {
             return Ok(());
         }
+        self.doubt_unlisted_effects(id)?;
         self.kill_children(id, "parent_attempt_over", |_, _, child| child.call.is_none())?;
         let row = self.task(id)?;
         row.join = None;

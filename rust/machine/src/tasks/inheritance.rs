@@ -7,6 +7,7 @@ use codec::{Refusal, TaskId};
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
+use crate::steps::effects;
 use crate::steps::versions::{pin, required_version};
 use crate::tasks::submit::row_of;
 use crate::tasks::task::{label_bytes, status_of};
@@ -89,6 +90,7 @@ impl Inheritance {
             priority: if has_priority { row.priority } else { parent_row.priority },
             labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
             run: parent_row.run.clone(),
+            effects: effects::inherited(parent_row, false),
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }

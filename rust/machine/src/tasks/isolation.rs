@@ -5,6 +5,8 @@
 //! * The task is hidden from the scheduler. The state machine assigns it in the command that makes an agent idle, and that agent
 //!   receives no other tasks while it runs.
 //! * If no agent is idle, one is reserved for the first waiting task and receives no new work until it is idle.
+//! * An agent can also become available without a command that changes it, for example when its cordon ends. A waiting task
+//!   therefore looks at all agents again every few seconds (invariants.md: no-wait-beside-idle-agent).
 //! * Isolation lasts at most ten minutes. After that, the task is queued normally and its agent accepts other tasks again.
 //!
 //! The state machine does this because every replica sees an agent become idle. A scheduler that has just started on a new leader
@@ -14,13 +16,14 @@ use std::sync::Arc;
 
 use codec::TaskId;
 use codec::command::Assignment;
-use codec::row::{EventKind, HeldBack, Status, TaskRow};
+use codec::row::{AgentRow, EventKind, HeldBack, Status, TaskRow};
 
 use crate::Signal;
 use crate::admission::queue::{ISOLATED, QueuePosition, queue_position};
 use crate::agents::agent::mismatch;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
-use crate::core::limits::{ISOLATION_SCAN_MAX, ISOLATION_TASKS_MAX};
+use crate::core::limits::{IDLE_SEARCH_US, ISOLATION_SCAN_MAX, ISOLATION_TASKS_MAX};
+use crate::core::timers::isolation_end_us;
 use crate::tasks::task::{needs_of, status_of};
 
 fn waits_alone(row: &TaskRow) -> bool {
@@ -31,11 +34,14 @@ impl ApplyContext<'_> {
     /// If a queued task is suspected of crashing agents, takes it out of the ordinary queue so that it waits for an idle agent to
     /// run on alone.
     pub(crate) fn isolate(&mut self, id: TaskId) -> ApplyResult {
-        let row = self.task(id)?;
+        let (row, state) = self.task_and_state(id)?;
         if !row.suspect || status_of(row) != Status::Ready || row.held_back != HeldBack::Not as i32 {
             return Ok(());
         }
         row.held_back = HeldBack::Isolation as i32;
+        if state.repeats_isolation_search() {
+            row.idle_search_cluster_us = state.cluster_us + IDLE_SEARCH_US;
+        }
         let turn = queue_position(id, row);
         self.admission.held_back.entry(ISOLATED.to_vec()).or_default().insert(turn);
         self.record_event(id, EventKind::TaskHeldBack, HeldBack::Isolation.name())
@@ -47,10 +53,22 @@ impl ApplyContext<'_> {
         if row.held_back != HeldBack::Isolation as i32 {
             return Ok(());
         }
-        row.held_back = HeldBack::Not as i32;
+        (row.held_back, row.idle_search_cluster_us) = (HeldBack::Not as i32, 0);
         let kept = std::mem::take(&mut row.held_back_by);
         self.reopen_agent(&kept, id);
         Ok(())
+    }
+
+    /// Handles a suspected task's timer, which either ends its isolation or repeats the search for an idle agent.
+    pub(crate) fn expire_isolation(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        if isolation_end_us(row).is_none_or(|at| at <= state.cluster_us) {
+            return self.end_isolation(id);
+        }
+        (row.idle_search_cluster_us, row.revision) = (state.cluster_us + IDLE_SEARCH_US, state.revision);
+        let turn = queue_position(id, row);
+        let is_first = self.next_waiting(ISOLATED, None) == Some(turn);
+        self.assign_or_reserve_alone(turn, is_first, true)
     }
 
     /// Ends a task's isolation because it has timed out or the task is no longer suspected of crashing agents.
@@ -115,35 +133,43 @@ impl ApplyContext<'_> {
             let Some(turn) = self.next_waiting(ISOLATED, before) else { break };
             before = Some(turn);
             if waits_alone(self.task(turn.3)?) {
-                self.assign_or_reserve_alone(turn, first)?;
+                let is_new = self.admission.held_back.get(ISOLATED).is_some_and(|turns| turns.contains(&turn));
+                self.assign_or_reserve_alone(turn, first, is_new)?;
                 first &= !waits_alone(self.task(turn.3)?);
             }
         }
         Ok(())
     }
 
-    /// Returns the agents that this command may have made idle or eligible for the task.
-    fn candidates(&self, turn: QueuePosition) -> Vec<Arc<str>> {
-        let is_new = self.admission.held_back.get(ISOLATED).is_some_and(|turns| turns.contains(&turn));
+    /// Returns the agents that this command may have made idle or eligible for the task. With `searches_all`, it adds the others.
+    fn candidates(&self, task: &TaskRow, searches_all: bool) -> Vec<Arc<str>> {
         let isolates = |id: &Arc<str>| self.machine.agents.get(id).map(|agent| &agent.row.isolates);
         let opened = self.agents.iter().any(|(id, edit)| isolates(id) != Some(&edit.row.isolates));
-        let all = self.machine.agents.keys().take(if is_new || opened { ISOLATION_SCAN_MAX } else { 0 });
+        let fits = |id: &str, row: &AgentRow| self.is_in_service(row) && mismatch(id, row, task).is_none();
+        let all = self.machine.agents.iter().filter(|(id, agent)| !self.state.repeats_isolation_search() || fits(id, &agent.row));
+        let all = all.map(|(id, _)| id).take(if searches_all || opened { ISOLATION_SCAN_MAX } else { 0 });
         all.chain(self.agents.iter().map(|(id, _)| id)).cloned().collect()
     }
 
     /// Assigns a task to an idle agent. If there is none and the task is first in line, reserves the least busy agent for it.
-    fn assign_or_reserve_alone(&mut self, turn: QueuePosition, first: bool) -> ApplyResult {
-        let (id, candidates) = (turn.3, self.candidates(turn));
+    fn assign_or_reserve_alone(&mut self, turn: QueuePosition, first: bool, searches_all: bool) -> ApplyResult {
+        let (id, tries_each) = (turn.3, self.state.repeats_isolation_search());
         let row = self.task(id)?.clone();
-        let able = candidates.into_iter().filter(|agent| self.could_isolate(agent, id, &row));
-        // Among equally busy agents, prefer one that has not crashed with this task before. That shows sooner whether the task or
-        // the agent is at fault.
-        let best =
-            able.min_by_key(|agent| (self.agents.held_by(agent).len(), row.lost_agents.iter().any(|lost| **lost == **agent)));
-        let Some(agent) = best else { return Ok(()) };
-        if self.agents.held_by(&agent).is_empty() {
-            return self.assign_alone(id, &agent);
+        let mut able = self.candidates(&row, searches_all);
+        able.retain(|agent| self.could_isolate(agent, id, &row));
+        // An agent that has not confirmed the stop of an attempt may be dead. Among the other equally busy agents, prefer one that
+        // has not crashed with this task before. That shows sooner whether the task or the agent is at fault.
+        able.sort_by_cached_key(|agent| {
+            let is_stopping = tries_each && self.has_stopping_attempt(agent);
+            (self.agents.held_by(agent).len(), is_stopping, row.lost_agents.iter().any(|lost| **lost == **agent))
+        });
+        let idle = able.iter().take_while(|agent| self.agents.held_by(agent).is_empty()).count();
+        for agent in able.iter().take(if tries_each { idle } else { idle.min(1) }) {
+            if self.assign_alone(id, agent)? {
+                break;
+            }
         }
+        let Some(agent) = able.into_iter().next().filter(|_| idle == 0) else { return Ok(()) };
         if !row.held_back_by.is_empty() || !first {
             return Ok(());
         }
@@ -165,14 +191,15 @@ impl ApplyContext<'_> {
             && needs_of(task).iter().all(|need| total(&need.name) >= need.amount)
     }
 
-    fn assign_alone(&mut self, id: TaskId, agent: &Arc<str>) -> ApplyResult {
+    /// Returns false if the task cannot start on the agent now, for example because a stopping attempt still has its slot.
+    fn assign_alone(&mut self, id: TaskId, agent: &Arc<str>) -> ApplyResult<bool> {
         self.cancel_isolation_of(agent)?;
         let (epoch, agent_epoch) = (self.task(id)?.epoch, self.agents.row(agent).agent_epoch);
         let item = Assignment { task_id: id.to_vec(), epoch, agent_id: agent.to_string(), agent_epoch, ..Assignment::default() };
-        let Some(place) = self.reserve_agent(id, &item)? else { return Ok(()) };
+        let Some(place) = self.reserve_agent(id, &item)? else { return Ok(false) };
         self.leave_isolation(id)?;
         self.assign_reserved(place, &item)?;
         self.isolate_agent(agent, &id.0);
-        Ok(())
+        Ok(true)
     }
 }

@@ -11,6 +11,7 @@ use machine::limits::DEPENDENTS_TOLD_MAX;
 use machine::{LoadError, Machine};
 
 use crate::common::{Cluster, budgets, id, register, spec, submit};
+use crate::script::Scenario;
 
 fn put(value: &str) -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: value.into(), ..PutKey::default() })
@@ -188,4 +189,34 @@ fn an_old_log_releases_claims_during_a_wait() {
     };
     assert!(second_is_admitted(of_version(6).expect("an earlier release's rows load")));
     assert!(!second_is_admitted(Cluster::new()));
+}
+
+/// Runs scenario lines on a cluster that starts at this version, and returns the output of the last one.
+fn last_output(machine_version: u32, lines: &str) -> String {
+    let mut scenario = Scenario { cluster: of_version(machine_version).expect("the rows load"), ..Scenario::new() };
+    let run = |line: &str| match line.trim() {
+        "upgrade" => {
+            format!("{:?}", scenario.cluster.run(vec![Body::RaiseVersion(RaiseVersion { machine_version: 12 })]).outcomes)
+        }
+        line => scenario.step(line),
+    };
+    lines.split('|').map(run).collect::<Vec<_>>().pop().expect("a line")
+}
+
+#[test]
+fn an_old_log_tries_only_one_idle_agent_for_a_suspected_task() {
+    let lines = "agent a process=1 | submit job attempts=2 | assign job a | start job | agent b stop_ms=30000 | agent c | lose a \
+                 | wait 2000 | show job";
+    assert!(last_output(11, lines).starts_with("> ready"));
+    assert!(last_output(12, lines).starts_with("> assigned"));
+}
+
+/// Version 11 did not track the effects of children, so after an upgrade any effect of such a task is in doubt.
+#[test]
+fn an_old_log_only_warns_that_effects_may_repeat() {
+    let before = "agent a slots=4 | dag order ; source ; user after=source on=run ; open | assign source a | fail source final \
+                  | assign user a | call user after=0 ; child | assign child a | record child ; pay begun after=0";
+    assert!(last_output(11, &format!("{before} | retry source | warnings user")).contains("effects_may_repeat"));
+    assert_eq!(last_output(11, &format!("{before} | upgrade | retry source | doubts user")), "> all\n");
+    assert_eq!(last_output(12, &format!("{before} | retry source | doubts user")), "> [pay]\n");
 }

@@ -49,6 +49,9 @@ pub(super) fn write_assignment(
     if task.steps.is_some() {
         object.boolean("has_steps", true);
     }
+    if let Some(effects) = &task.effects {
+        effects_in_doubt(object.value("effects_in_doubt"), &effects.in_doubt);
+    }
     if task.is_being_cancelled() {
         object.boolean("cancel_requested", true);
     }
@@ -73,6 +76,19 @@ pub(super) fn write_assignment(
     super::cost::accounting(&mut object, rows, task, currency)?;
     object.end();
     Ok(())
+}
+
+/// Writes each effect as an object. A name or key that is left out stands for any value.
+fn effects_in_doubt(out: &mut Vec<u8>, set: &codec::row::EffectSet) {
+    if set.has_all {
+        return out.extend(b"[{}]");
+    }
+    super::json::array(out, &set.names, |out, effect| {
+        let mut object = Object::new(out);
+        object.text("name", &effect.name);
+        effect.key.iter().for_each(|key| object.text("key", key));
+        object.end();
+    });
 }
 
 pub(super) fn command_json(kind: &str, attempt: Option<(TaskId, u32)>, reason: &str) -> Vec<u8> {

@@ -42,7 +42,8 @@ impl Capacity {
                 let at = a.row().resources.iter().position(|r| r.name == "slots");
                 at.and_then(|at| a.used().get(at).copied()).unwrap_or(0)
             });
-            if used != held {
+            let stopping = machine.stopping().filter(|row| row.occupant.assigned_agent_id == agent).count() as u64;
+            if used != held + stopping {
                 return broken("capacity", format!("agent {agent} holds {held} tasks, but {used} slots count as taken"));
             }
         }

@@ -1,9 +1,11 @@
-//! Checks that the healed cluster loses every agent whose process has died (invariants.md: dead-agent-is-lost).
+//! Checks that the healed cluster loses every agent whose process has died (invariants.md: dead-agent-is-lost), and that no
+//! suspected task waits beside an idle agent (invariants.md: no-wait-beside-idle-agent).
 
 use std::collections::BTreeMap;
 
-use codec::row::AgentStatus;
+use codec::row::{AgentStatus, HeldBack};
 use machine::Machine;
+use machine::limits::ISOLATION_TASKS_MAX;
 
 use super::{Check, broken};
 use crate::agent::Agent;
@@ -14,6 +16,8 @@ const LOST_US: Time = 8_000_000;
 
 #[derive(Default)]
 pub struct Liveness {
+    /// True in the profile that must finish its tasks without an operator.
+    pub is_checked: bool,
     /// The epochs of the live registrations that no process uses, each with the time at which that was first seen.
     unused_since: BTreeMap<u64, Time>,
 }
@@ -41,4 +45,24 @@ impl Liveness {
     pub fn is_settled(&self) -> bool {
         self.unused_since.is_empty()
     }
+}
+
+/// Checks that no task waits to run alone while an agent could take it. Call this after every entry, because any later command of
+/// that agent starts the task and so hides the fault. It skips the cases that are left to the periodic search.
+pub fn no_wait_beside_idle_agent(machine: &Machine) -> Check {
+    let held_back = machine.tasks().filter(|(_, task)| task.is_held_back()).map(|(id, task)| (id, task.row()));
+    let waiting: Vec<_> = held_back.filter(|(_, row)| row.held_back() == HeldBack::Isolation).collect();
+    if waiting.len() > ISOLATION_TASKS_MAX {
+        return Ok(());
+    }
+    for (id, task) in waiting.iter().filter(|(_, row)| row.start.is_none() && row.excluded_agents.is_empty()) {
+        for (name, agent) in machine.agents() {
+            let (row, is_unused) = (agent.row(), agent.used().iter().all(|used| *used == 0));
+            let is_open = agent.status() == AgentStatus::Up && row.isolates.is_empty() && row.cordoned_until_cluster_us == 0;
+            if is_unused && is_open && machine::tasks_at_once(row, task) > 0 {
+                return broken("no task waits beside an idle agent", format!("{id} waits to run alone, but {name} is idle"));
+            }
+        }
+    }
+    Ok(())
 }

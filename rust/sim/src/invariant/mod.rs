@@ -259,6 +259,9 @@ impl Invariants {
             self.wakes.entry(self.replay.machine())?;
             self.journal.entry(&self.replay)?;
             self.capacity.entry(&self.tasks, self.replay.machine())?;
+            if self.liveness.is_checked {
+                liveness::no_wait_beside_idle_agent(self.replay.machine())?;
+            }
             self.budgets.entry(&self.replay.rows, self.replay.machine())?;
             self.blobs.entry(&self.replay)?;
             status_sum::entry(&self.tasks, self.replay.machine())?;

@@ -70,7 +70,7 @@ impl History {
             id: Some(step(op.n)),
             state: op.state as i32,
             sleep_ms: op.pause_ms,
-            entry: Some(Entry { kind: kind as i32, called_after, parent: op.parent.map(step), notes: Vec::new() }),
+            entry: Some(Entry { kind: kind as i32, called_after, parent: op.parent.map(step), ..Entry::default() }),
             question,
             advances: op.option,
             cancelled_after: last_number,

@@ -21,11 +21,17 @@ fn number(words: &Words<'_>, key: &str) -> Option<u32> {
     words.number(key).map(|number| number as u32)
 }
 
-/// Builds a journal entry from the options `[kind=] [after=] [parent=]`.
+/// Builds a journal entry from the options `[kind=] [after=] [parent=] [may_repeat]`.
 pub(super) fn entry(words: &Words<'_>, usual_kind: StepKind) -> Entry {
     let named = words.options.get("kind").map(|name| KINDS.into_iter().find(|kind| kind.name() == *name).expect("a kind"));
     let parent = words.options.get("parent").map(|name| step_id(name));
-    Entry { kind: named.unwrap_or(usual_kind) as i32, called_after: number(words, "after"), parent, notes: Vec::new() }
+    Entry {
+        kind: named.unwrap_or(usual_kind) as i32,
+        called_after: number(words, "after"),
+        parent,
+        notes: Vec::new(),
+        may_repeat: words.flag("may_repeat"),
+    }
 }
 
 impl Scenario {

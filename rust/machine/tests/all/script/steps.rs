@@ -77,7 +77,7 @@ impl Scenario {
                 reads,
                 ..RecordSteps::default()
             }),
-            // Syntax: `begin TASK STEP [quota=] [estimate=] [ceiling=] [enclosing=] [round=] [borrows]`
+            // Syntax: `begin TASK STEP [quota=] [estimate=] [ceiling=] [enclosing=] [least= [siblings=] [spared=]] [round=] [borrows]`
             "begin" => {
                 let StepRecord { id, round, .. } = record(&words);
                 let (quota, estimate) =
@@ -94,6 +94,11 @@ impl Scenario {
                     borrows: words.flag("borrows"),
                     ceiling: amounts(&words, "ceiling"),
                     enclosing: amounts(&words, "enclosing"),
+                    share: words.options.contains_key("least").then(|| BudgetShare {
+                        least: amounts(&words, "least"),
+                        siblings: words.number("siblings").unwrap_or(0) as u32,
+                        spared: amounts(&words, "spared"),
+                    }),
                 })
             }
             // Syntax: `call TASK`, followed by child tasks that each start with `;`. Each child's step is named after the child,
@@ -117,6 +122,7 @@ impl Scenario {
                 until_cluster_us: words.number("ms").map_or(0, |ms| self.cluster.cluster_us + ms * 1_000),
                 needs: amounts(&words, "needs"),
                 ceiling: amounts(&words, "ceiling"),
+                least_share: amounts(&words, "least"),
                 cost: cost(&words),
                 seen_number: words.number("seen").map(|number| number as u32),
                 ..AwaitSteps::default()

@@ -41,6 +41,14 @@ impl Scenario {
                 };
                 Some(format!("[{}]", row.warnings.iter().map(begins).collect::<Vec<_>>().join("; ")))
             }
+            // `doubts TASK` prints the effects that the task may not call without a decision.
+            "doubts" => {
+                let task = self.task(words.at(1));
+                let set = self.cluster.row(task).unwrap_or_default().effects.unwrap_or_default().in_doubt;
+                let names =
+                    set.names.iter().map(|one| format!("{}{}", one.name, if one.key.is_none() { " (any key)" } else { "" }));
+                Some(if set.has_all { "all".into() } else { format!("[{}]", names.collect::<Vec<_>>().join(", ")) })
+            }
             // `trust AGENT` prints how much trust the agent has lost through inaccurate bids, in basis points.
             "trust" => Some(format!("{} lost", self.cluster.machine.agent(words.at(1))?.row().bid_gap_bp)),
             "show-agent" => {
@@ -185,6 +193,9 @@ impl Scenario {
         }
         if let Some(step) = outcome.step.as_ref().filter(|step| step.held_back != 0) {
             let _ = write!(text, " waits for its {}, {} ms", step.held_back().name(), step.wait_ms);
+        }
+        if let Some(step) = outcome.step.as_ref().filter(|step| step.is_share) {
+            let _ = write!(text, " gets a share of {}", step.reserved[0].amount);
         }
         for effect in outcome.step.iter().flat_map(|step| &step.kept) {
             let _ = write!(text, " kept {}: {}", effect.number, effect.id.as_ref().map_or("", |id| &id.name));

@@ -1,0 +1,135 @@
+//! Remembers the effects that have no record in a task's journal: those of its descendants, and those that it has forgotten.
+//!
+//! When that work is discarded and runs again, these effects are in doubt. Every assignment of the task and of its new descendants
+//! lists them, and the agent calls none of them without a decision (invariants.md: effect-needs-decision).
+
+use codec::TaskId;
+use codec::row::{EffectName, EffectSet, StepRow, TaskRow, UnlistedEffects};
+
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::limits::EFFECT_SET_BYTES_MAX;
+use crate::tasks::task::parent_of;
+
+/// The key of a nested effect contains the position of its step, which can differ in another run, so it is left out.
+fn name_of(step: &StepRow) -> EffectName {
+    let id = step.id.clone().unwrap_or_default();
+    EffectName { name: id.name, key: step.parent.is_none().then_some(id.key) }
+}
+
+fn contains(set: &EffectSet, effect: &EffectName) -> bool {
+    set.has_all || set.names.iter().any(|one| one.name == effect.name && (one.key.is_none() || one.key == effect.key))
+}
+
+fn is_too_large(set: &EffectSet) -> bool {
+    codec::Message::encoded_len(set) > EFFECT_SET_BYTES_MAX
+}
+
+fn insert(set: &mut EffectSet, effect: &EffectName) {
+    if contains(set, effect) {
+        return;
+    }
+    set.names.insert(set.names.partition_point(|one| one < effect), effect.clone());
+    if is_too_large(set) {
+        set.names.iter_mut().for_each(|one| one.key = None);
+        set.names.dedup();
+    }
+    if is_too_large(set) {
+        *set = all();
+    }
+}
+
+fn all() -> EffectSet {
+    EffectSet { names: Vec::new(), has_all: true }
+}
+
+fn put_in_doubt(effects: &mut UnlistedEffects) {
+    if effects.started.has_all {
+        effects.in_doubt = all();
+    }
+    effects.started.names.iter().for_each(|effect| insert(&mut effects.in_doubt, effect));
+}
+
+pub(crate) fn has_unlisted_work(row: &TaskRow) -> bool {
+    let has_called = row.steps.as_ref().is_some_and(|steps| steps.calls_ended > 0 || steps.calls_open > 0);
+    row.has_forgotten_steps || has_called || row.children > 0
+}
+
+/// Returns the value of [`TaskRow::effects`] for a new child. `may_repeat` is true if the child may have run before.
+pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<UnlistedEffects>> {
+    let mut effects = parent.effects.clone()?;
+    if may_repeat {
+        put_in_doubt(&mut effects);
+    }
+    effects.started = EffectSet::default();
+    Some(effects).filter(|effects| effects.in_doubt != EffectSet::default())
+}
+
+impl ApplyContext<'_> {
+    /// Starts to remember a task's unlisted effects. Call this before it gets a child or forgets its steps. If it has done so under
+    /// an earlier machine version, any effect may have been started.
+    pub(crate) fn track_effects(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        if state.tracks_effects() && row.effects.is_none() {
+            let started = if has_unlisted_work(row) { all() } else { EffectSet::default() };
+            (row.effects, row.revision) =
+                (Some(UnlistedEffects { started, ..UnlistedEffects::default() }.into()), state.revision);
+        }
+        Ok(())
+    }
+
+    /// Adds an effect to the unlisted effects of a task, if they are tracked.
+    pub(super) fn note_unlisted_effect(&mut self, id: TaskId, step: &StepRow) -> ApplyResult {
+        let (effect, (row, state)) = (name_of(step), self.task_and_state(id)?);
+        if let Some(effects) = row.effects.as_mut().filter(|effects| !contains(&effects.started, &effect)) {
+            insert(&mut effects.started, &effect);
+            row.revision = state.revision;
+        }
+        Ok(())
+    }
+
+    /// Adds an effect that a task is starting to the unlisted effects of its ancestors.
+    pub(super) fn note_effect_in_ancestors(&mut self, mut id: TaskId, step: &StepRow) -> ApplyResult {
+        if !self.state.tracks_effects() {
+            return Ok(());
+        }
+        while let Some(parent) = parent_of(self.task(id)?).filter(|parent| self.is_live(*parent)) {
+            self.note_unlisted_effect(parent, step)?;
+            id = parent;
+        }
+        Ok(())
+    }
+
+    /// Puts a task's unlisted effects in doubt, because the work that started them will run again.
+    pub(crate) fn doubt_unlisted_effects(&mut self, id: TaskId) -> ApplyResult {
+        if has_unlisted_work(self.task(id)?) {
+            self.track_effects(id)?;
+        }
+        let (row, state) = self.task_and_state(id)?;
+        if let Some(effects) = &mut row.effects {
+            put_in_doubt(effects);
+            row.revision = state.revision;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn effect(name: usize, key: usize) -> EffectName {
+        EffectName { name: format!("effect {name}"), key: Some(key.to_string()) }
+    }
+
+    #[test]
+    fn a_growing_set_stays_small_and_loses_no_member() {
+        for (names, has_all) in [(2, false), (1_000, true)] {
+            let mut set = EffectSet::default();
+            insert(&mut set, &effect(0, 0));
+            assert!(!contains(&set, &effect(0, 1)));
+            (0..1_000).for_each(|at| insert(&mut set, &effect(at % names, at)));
+            assert!(!is_too_large(&set) && (0..1_000).all(|at| contains(&set, &effect(at % names, at))));
+            assert_eq!(contains(&set, &effect(names, 0)), has_all);
+        }
+    }
+}
