@@ -80,5 +80,5 @@ def test_an_effect_that_forget_steps_has_deleted_is_not_repeated(site):
         await ctx.sleep(HOUR)
 
     site.serve(work, fail_on_warnings=True)
-    assert_failed(site.run(work), "effect_repeated", "'charge'")
+    assert result_of(site.run(work, answers=lambda question: True)) is None
     assert charges == [1]

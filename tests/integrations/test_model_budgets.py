@@ -9,10 +9,10 @@ import openai
 import pytest
 from langchain_openai import ChatOpenAI
 
-from taskquorum import Agent, Task, TaskFailed
+from taskquorum import Agent, Task, TaskFailed, current
 from taskquorum.integrations.langgraph import durable_model
 from taskquorum.integrations.openai import durable
-from taskquorum.testing import TaskEnvironment
+from taskquorum.testing import Crashed, TaskEnvironment
 from tests.integrations import bills, wire_formats
 from tests.integrations.fake_provider import TEXT, limit_of, longest_reply
 from tests.integrations.one_call import ANTHROPIC_WAYS, OPENAI_WAYS, WAYS, ask
@@ -138,14 +138,37 @@ def test_a_request_outside_a_model_call_is_charged_once():
     assert run(lambda ctx: create(client)) == ("Hi", 7_000, ["model_call_not_recorded"])
 
 
-def test_a_cost_that_is_reported_again_after_its_step_warns():
+@pytest.mark.parametrize(
+    ("reported", "charged", "warnings"), [(3_500, 7_000, []), (4_000, 8_000, ["cost_repeated"]), (0, 7_000, [])]
+)
+def test_a_cost_that_is_reported_after_its_step_counts_once(reported, charged, warnings):
     durable(client := mocked(lambda _: response()))
 
     async def work(ctx):
-        await ctx.step("ask", create, client, estimate={"money": 5_000})
-        ctx.add_cost(money=3_500)
+        for _ in range(2):
+            await ctx.step("ask", create, client, estimate={"money": 5_000})
+            ctx.add_cost(money=reported)
+            await ctx.sleep(60)
 
-    assert run(work)[2] == ["cost_repeated"]
+    assert run(work) == (None, charged, warnings)
+
+
+def test_a_report_counts_once_after_a_crash_and_in_an_outer_step():
+    durable(client := mocked(lambda _: response()))
+
+    async def outer():
+        await current().step("ask", create, client, estimate={"money": 5_000})
+        current().add_cost(money=3_500)
+
+    async def work(ctx, data):
+        await ctx.step("outer", outer)
+        ctx.add_cost(money=1)
+
+    task = TaskEnvironment()
+    with pytest.raises(Crashed):
+        task.run(work, crash_after="ask")
+    task.run(work)
+    assert task.cost["money"] == 3_501
 
 
 @pytest.mark.parametrize("end", [[], [{"type": "response.failed", "response": response(status="failed")}]])

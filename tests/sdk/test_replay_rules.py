@@ -10,7 +10,7 @@ import pytest
 
 from taskquorum import TaskFailed
 from taskquorum.agent.step_inputs.value_walk import Walk
-from taskquorum.testing import TaskEnvironment
+from taskquorum.testing import InputRequired, TaskEnvironment
 
 
 def run(function, **options):
@@ -186,8 +186,9 @@ def test_a_changed_effect_before_a_checkpoint_is_refused():
 
 @pytest.mark.parametrize("options", [{"varies": "key"}, {"forgets": True}])
 def test_an_effect_without_its_record_is_never_repeated_silently(options):
-    assert run(billing([], **options)) == (None, ["effect_repeated"])
-    assert refusal(billing(charges := [], **options), fail_on_warnings=True).code == "effect_repeated" and len(charges) == 1
+    with pytest.raises(InputRequired, match="before the task's checkpoint"):
+        run(billing(charges := [], **options))
+    assert len(charges) == 1
 
 
 def test_a_loop_may_forget_its_steps_at_the_top():
@@ -227,6 +228,12 @@ async def new_reference(ctx, data):
         await ctx.sleep(60)
 
 
+@pytest.mark.parametrize("job", [outer_loop, new_reference])
+def test_a_person_decides_about_an_effect_that_verify_cannot_find(job):
+    with pytest.raises(InputRequired, match="before the task's checkpoint"):
+        run(job)
+
+
 async def other_tool(ctx, data):
     for tool in [str.upper, str.lower][:: 1 if ctx.attempt == 1 else -1]:
         await ctx.step("tool", tool, "aB")
@@ -263,7 +270,6 @@ async def cancelled_writer(ctx, data):
     ("job", "code"),
     [
         (instalments, "step_ambiguous"),
-        *((job, "effect_repeated") for job in (outer_loop, new_reference)),
         *((job, "input_changed") for job in (other_tool, other_callback, other_order)),
         *((job, "step_changes_input") for job in (advanced_iterator, callback, cancelled_writer)),
     ],

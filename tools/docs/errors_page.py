@@ -469,17 +469,14 @@ WARNINGS: Final = {
     ),
     "usage_unknown": "A provider has reported usage that has no known price. Upgrade genai-prices, or use `ctx.add_cost`.",
     "cost_repeated": (
-        "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step, or it followed "
-        "a step whose model request was already charged. Move the paid call and `add_cost` into the same step."
+        "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Or the call was "
+        "offset against a step's model request with another amount. Move the paid call and `add_cost` into the same step."
     ),
     "effect_repeated": (
-        "An effect or a child started anew, although it may have run before the task's checkpoint, or in a call that "
-        "failed. Give a different call its own `key`, and a retry the same one. With `fail_on_warnings`, this fails the task."
+        "A child started anew, although it may have run before the task's checkpoint. Skip the call when the task has a "
+        "checkpoint, or give a different call its own `key`. With `fail_on_warnings`, this fails the task."
     ),
-    "effects_may_repeat": (
-        "The task started again because a dependency was retried. The effects of its children, and those before `forget_steps`, "
-        "ran again."
-    ),
+    "effects_may_repeat": "Effects may have run again without a decision. Only a cluster with older nodes gives this warning.",
     "error_not_recorded": (
         "The function handled an error of which a replay gets only a part. Catch the error inside the step, and return the "
         "values that you need. With `fail_on_warnings`, this fails the task."

@@ -406,8 +406,9 @@ class Context:
     ) -> Any:
         """Runs a step that must not happen twice, such as a payment.
 
-        The start of the effect is recorded before the function is called, and its outcome is recorded afterwards. If the agent
-        crashes in between, the next attempt uses `verify` or asks a person to find out whether the effect happened.
+        The start of the effect is recorded before the function is called, and its outcome is recorded afterwards. After a crash,
+        a timeout or another unknown outcome, the effect is not called again until `verify` or a person has found out whether it
+        happened (see docs/guides/steps.md).
 
         Args:
             name: The name of the effect.
@@ -417,7 +418,8 @@ class Context:
                 any retry. If it returns False, `function` is called. If it returns None, a person is asked. Any other value
                 becomes the effect's result. Without `verify`, a person is asked, and a yes becomes the result True, which
                 `returns` must allow.
-            key: Distinguishes calls that have the same name and the same arguments.
+            key: Identifies the thing that is done, such as an order. Calls with different keys never count as repeats of each
+                other.
             quota: The name of a quota to wait for, as in `step`.
             estimate: The amounts to reserve from the task's budget, as in `step`.
             returns: The type to convert the recorded JSON to.
@@ -636,11 +638,9 @@ class Context:
             duration: A number of seconds, a `timedelta`, or a `datetime` with a time zone to sleep until.
             name: The name under which the sleep is recorded.
             key: Distinguishes sleeps that have the same name.
-
-        Raises:
-            RuntimeError: The method was called inside a step.
         """
         request = _sleep_request(duration)
+        entries.check_wait_in_effect(self._state, self._state.step, "calls ctx.sleep")
         call = entries.draw(self._state, "sleep", name, key, request)
         call.request = request
         return entries.perform_one(self._state, call)  # type: ignore[no-any-return]
@@ -658,14 +658,8 @@ class Context:
 
         Raises:
             TimeoutError: The block did not finish in time.
-            RuntimeError: The method was called inside a step.
         """
         state, request = self._state, _sleep_request(seconds)
-        if state.step is not None:
-            raise RuntimeError(
-                f"ctx.timeout cannot be used inside the step {state.step.name!r}. Pass timeout= to the step, or use "
-                "asyncio.timeout."
-            )
         call = entries.draw(state, "sleep", name, key, request)
         call.request, call.is_time_limit = request, True
         waiting = entries.perform_one(state, call)
@@ -1000,7 +994,7 @@ class Context:
         replay.catch_up()
         if state.ensure_replay().ledger.ending is not None:
             raise replay.ledger.interruption()
-        await replay.execution.spawn(replay.journal.forget(checkpoint, replay.repeats.notes_to_keep()))
+        await replay.execution.spawn(replay.journal.forget(checkpoint, replay.doubts.notes_to_keep()))
         state.begin_anew(checkpoint)
         replay.begin()
 
@@ -1009,7 +1003,8 @@ class Context:
 
         Inside a step, the cost is charged when the step is recorded. Outside a step, it is charged when the attempt finishes, and
         a replay of the same call does not charge it again. If the task never reports a unit of its budget, the full reserved
-        amount of that unit is charged.
+        amount of that unit is charged. If the SDK has already charged an earlier step for the request of a plain model client, a
+        report of that cost is not charged again.
 
         Args:
             **amounts: The amount spent of each unit, as a non-negative integer. Money is in millionths, or is text such as

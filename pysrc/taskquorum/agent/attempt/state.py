@@ -157,8 +157,8 @@ class AttemptState:
 
     key_reads = _OnFirstUse(KeyReads)
     _unreported: _OnFirstUse[dict[str, int]] = _OnFirstUse(dict)
-    _unreported_in_step: Mapping[str, int] = {}
-    """`DurableCall.unreported` of the last step that sent a model request with a plain client."""
+    _expected_reports: _OnFirstUse[set[tuple[str, int]]] = _OnFirstUse(set)
+    """The units and amounts that `expect_report` has received."""
     _emitter: Emitter | None = None
     _warned: frozenset[str] = frozenset()
     _checkpoint_digest: str | None = None
@@ -462,24 +462,29 @@ class AttemptState:
         """
         step, sign = self.step, 1 if is_observed else -1
         is_counted = step is None and not is_observed and self._is_cost_counted()
+        is_doubtful = False
         with self.lock:
             cost, unreported = (self.cost, self._unreported) if step is None else (step.cost, step.unreported)
-            for unit, given in amounts.items():
-                amount, covered = 0 if is_counted else given, max(0, -sign * unreported.get(unit, 0))
-                cost[unit] = cost.get(unit, 0) + max(0, amount - covered)
+            for unit, amount in amounts.items():
+                covered = max(0, -sign * unreported.get(unit, 0))
+                cost[unit] = cost.get(unit, 0) + (0 if is_counted else max(0, amount - covered))
                 unreported[unit] = unreported.get(unit, 0) + sign * amount
+                if step is None and not is_observed and amount and covered and self._expected_reports:
+                    is_doubtful |= amount != covered and (unit, amount) not in self._expected_reports
                 if step is not None and step.may_be_reported:
                     around = self._unreported if step.outer is None else step.outer.unreported
                     around[unit] = around.get(unit, 0) + amount
-        if is_observed and step is not None:
-            self._unreported_in_step = unreported
-        elif (
-            not is_observed
-            and step is None
-            and any(amounts[unit] and self._unreported_in_step.get(unit, 0) > 0 for unit in amounts)
-        ):
-            reason = "ctx.add_cost was called after a step whose model request has already been charged"
-            self.warn("cost_repeated", f"{reason}. If it reports the same request, remove it or move it into the step.")
+        if is_doubtful:
+            reason = "ctx.add_cost was taken as a report of model requests that earlier steps have paid for, although the amounts"
+            self.warn("cost_repeated", f"{reason} differ. If it reports another cost, call it inside a step of its own.")
+
+    def expect_report(self, step: DurableCall | None, amounts: Mapping[str, int]) -> None:
+        """Notes a cost that a finished step has paid, and that the enclosing `step` or the task function may report again."""
+        with self.lock:
+            unreported = self._unreported if step is None else step.unreported
+            for unit, amount in amounts.items():
+                unreported[unit] = max(0, unreported.get(unit, 0)) + amount
+            self._expected_reports.update(amounts.items())
 
     def add_unrecorded_cost(self, amounts: Mapping[str, int]) -> None:
         """Adds the cost of a step execution that was not recorded to the attempt's own cost."""

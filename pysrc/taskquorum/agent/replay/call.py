@@ -14,7 +14,7 @@ from itertools import compress
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from taskquorum.agent.replay.history import Group, StepId
-from taskquorum.agent.replay.records import Kind, Mark, Notes, Status
+from taskquorum.agent.replay.records import Doubt, Kind, Mark, Notes, Status
 from taskquorum.agent.runtime.callers import Caller
 from taskquorum.agent.step_inputs.digests import BRANCH, Traits, Value, differing
 from taskquorum.agent.step_inputs.fingerprint import Stable
@@ -146,6 +146,10 @@ class DurableCall:
     """Set if the call was made in a `StateLog.skippable` block. A replay is allowed to skip such a call."""
     has_own_key: bool = False
     """True if `key=` was passed, as opposed to a key that comes only from scopes."""
+    own_key: str = ""
+    """The call's key, prefixed only with the scopes inside the enclosing step."""
+    is_tool: bool = False
+    """True if an adapter has made the call for a framework, which it shows by `ctx.watching`."""
     state: object = None
     """The `AttemptState` that the call belongs to."""
 
@@ -186,9 +190,7 @@ class DurableCall:
     is_in_loop: bool = False
     """True if the call is made inside a loop that saves checkpoints."""
     predecessors: tuple[DurableCall, ...] = ()
-    """For an effect, the earlier calls with the same inputs, which this call may be retrying."""
-    previous: DurableCall | None = None
-    """For an effect, the last call with the same name in its branch."""
+    """For an effect, the earlier calls with the same inputs or the same `key=`, which this call may be retrying."""
     was_queued: bool = False
     """True if the call's branch has just been waiting for a semaphore or a lock."""
     may_repeat_effect: bool = False
@@ -217,8 +219,10 @@ class DurableCall:
     follows_error: bool = False
     stage: Stage = Stage.NEW
     activity: Activity = Activity.NONE
+    doubt: Doubt | None = None
+    """Why `verify` or a person has to decide whether this effect's function runs."""
     is_in_doubt: bool = False
-    """True if `verify` or a person has to decide whether this effect's function runs."""
+    """True once that decision has been requested."""
     has_dropped_call: bool = False
     """True if the step's function has discarded a nested call without awaiting it."""
     is_unwinding: bool = False
@@ -378,7 +382,7 @@ def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> D
         raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")
     if not isinstance(key, str | int | None):
         raise TypeError(f"a step's key must be a string or an integer that is the same in every attempt, got {key!r:.100}")
-    text = scope.get() + ("" if key is None else str(key))
+    text = own_key = scope.get() + ("" if key is None else str(key))
     if (place := skippable.get()) is not None:
         text = f"{place()}/{text}"
     is_keyed = bool(text)
@@ -389,7 +393,7 @@ def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> D
         text += "?"  # The suffix allows a step and a question to have the same name.
     if len(raw := text.encode(errors="surrogatepass")) > NAME_BYTES_MAX or not text.isprintable():
         text = blake2b(raw, digest_size=16).hexdigest()
-    return DurableCall(kind, name, text, outer, is_keyed, place, has_own_key=key is not None)
+    return DurableCall(kind, name, text, outer, is_keyed, place, has_own_key=key is not None, own_key=own_key)
 
 
 class Positions:
@@ -427,11 +431,10 @@ class Positions:
             twins = None if twin is None or call.kind == "sleep" else _relation(call, twin, counts.last.get(same))
             call.twins = 0 if twin is None else twin.twins + 1
             if call.kind == "effect":
-                # Inputs can differ between the tries of one effect. A key identifies it anyway, and `verify` can tell.
-                may_differ = (call.work is not None and call.work.verify is not None) or (call.has_own_key and not call.has_match)
+                # Inputs can differ between the tries of one effect. A key identifies it anyway.
+                may_differ = call.has_own_key and not call.has_match
                 earlier = filter(None, (counts.last.get(same), twin, previous if may_differ else None))
                 call.predecessors = tuple(one for one in earlier if may_differ or not _has_other_inputs(call, one))
-                call.previous = previous
             counts.last[group, call.fingerprint] = counts.last[group, call.branch] = counts.last[same] = call
             call.position, call.offset = counts.positions.get(group, 0), counts.offsets.get(group, 0)
             call.turn = counts.turns.get((group, call.branch), 0)

@@ -1,49 +1,215 @@
-"""Decides whether an effect may already have happened."""
+"""Decides whether an effect may already have happened, so that `verify` or a person must decide before it is called.
+
+An effect is in doubt if its own record has no outcome, if it retries a call that has failed, if it is the next call after an
+unknown outcome of its name and keys, or if its record may be gone (invariants.md: effect-needs-decision).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall, Stage
-from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.records import Doubt, Notes, TaskNotes
+from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.step_errors import failures
+from taskquorum.agent.step_inputs.digests import BRANCH, short_digest
 
 NOT_DONE: Final = object()
+FORGOTTEN_MAX: Final = 64
+"""Maximum number of unknown outcomes that are remembered after `forget_steps` has deleted their records. The newest are kept."""
+
+BEFORE_CHECKPOINT: Final = "before the task's checkpoint"
+_ASK: Final = "Was this call already done? Answer true or false."
+_PROMPTS: Final[dict[Doubt, str]] = {
+    "lost": "The effect {} was begun, and its outcome was lost. Was it done? Answer true or false.",
+    "repeat": f"An earlier call of the effect {{}} may have happened, and this call may repeat it. {_ASK} If the two calls are "
+    "for different things, answer false. Calls that each have their own key= avoid this question.",
+    "checkpoint": f"An earlier attempt may have called the effect {{}} {BEFORE_CHECKPOINT}. {_ASK} To avoid this "
+    "question, skip the call when the task has a checkpoint, or give a different call its own key=.",
+    "restart": f"This work has started again, and its earlier run has called the effect {{}}. {_ASK} If the two calls are for "
+    "different things, answer false. Calls that each have their own key= avoid this question.",
+}
 
 
-def is_in_doubt(history: History, call: DurableCall, warn: Callable[[str, str], object]) -> bool:
-    """Returns whether the effect may already have happened, in an earlier attempt or in a call that this one retries."""
-    entries = history.entries
-    if call.kind != "effect":
-        return False
-    if call.id in entries and entries[call.id].status == "begun":
-        return not _stopped_at_first_wait(history, entries[call.id])
-    if call.may_repeat_effect and call.work is not None and call.work.verify is not None:
-        return True
-    previous, call.previous = call.previous, None
-    if any(_has_unknown_outcome(history, earlier) for earlier in call.predecessors):
-        return True
-    if previous is not None and not call.has_match and _has_unknown_outcome(history, previous):
-        warn(
-            "effect_repeated",
-            f"{call.title} runs with other inputs after a call that failed but may have happened. If it is a retry, give all "
-            "tries the same key=. If it is a different call, give it its own key=.",
-        )
-    return False
+class _Likeness(IntEnum):
+    """How much a call looks like the retry of an earlier one."""
+
+    NAME = 0
+    BRANCH = 1
+    INPUTS = 2
 
 
-def _has_unknown_outcome(history: History, call: DurableCall) -> bool:
-    if call.id is None or (entry := history.entries.get(call.id)) is None:
-        return False
-    if (entry.error or {}).get("code", "").startswith(failures.RAISED):
-        return True
-    return (call.stage is Stage.OVER and entry.status == "begun") or (entry.cancelled_after is not None and entry.has_outcome)
+class _Ended(NamedTuple):
+    """A call of an effect that has ended or was interrupted. `keys`, `inputs` and `branch` are those of `identity`."""
+
+    keys: str
+    inputs: str
+    branch: str
+    mark: str
+    id: StepId | None
+    """None if `forget_steps` has deleted the record."""
+
+    def likeness(self, call: DurableCall) -> _Likeness:
+        _, inputs, branch = call.extra_notes["effect"]
+        return _Likeness.INPUTS if inputs == self.inputs else _Likeness(branch == self.branch)
 
 
-def _stopped_at_first_wait(history: History, effect: Entry) -> bool:
-    """Returns whether the effect's function began with a question, and its attempt ended before the answer came."""
-    inner = [one for one in history.entries.values() if one.parent == effect.id]
-    if len(inner) != 1 or "opens_effect" not in inner[0].notes or inner[0].cancelled_after is not None:
-        return False
-    return inner[0].status == "asked" or (inner[0].status == "completed" and inner[0].epoch > effect.epoch)
+def prompt(doubt: Doubt, name: str) -> str:
+    return _PROMPTS["checkpoint" if doubt == "unverifiable" else doubt].format(repr(name))
+
+
+def identity(call: DurableCall) -> list[str]:
+    """Returns digests of an effect's name and keys, of its inputs, and of its branch.
+
+    The keys of enclosing steps count, but not their names and positions. Neither does the key of a framework's tool, because a
+    model that calls a tool again gives the call a new id.
+    """
+    keys, branches = [call.own_key], [call.branch]
+    outer = call.outer
+    while outer is not None:
+        keys += [outer.own_key] if outer.own_key and not outer.is_tool else []
+        branches.append(outer.branch)
+        outer = outer.outer
+    inputs = call.fingerprint, [one for one in call.inputs.items() if one[0] != BRANCH]
+    return [_digest(call.name, *filter(None, keys)), _digest(inputs), _digest(*filter(None, branches))]
+
+
+class Doubts:
+    """Holds the effects whose outcomes may be unknown, and the later calls that have needed a decision because of them."""
+
+    def __init__(self, history: History, matcher: Matcher, restarted: Sequence[Mapping[str, str]]) -> None:
+        """`restarted` is the assignment's `effects_in_doubt`."""
+        self._history, self._matcher, self._restarted = history, matcher, restarted
+        self.repeats = RepeatedEffects(history, matcher)
+        self._ended: defaultdict[tuple[str, ...], dict[str, _Ended]] = defaultdict(dict)
+        """The ended calls by their marks. Each is listed under its keys, and under its keys and inputs."""
+        self._followers: defaultdict[str, dict[StepId | None, int]] = defaultdict(dict)
+        """For the mark of each ended call, the calls that were taken for its retry, with their likeness."""
+        for keys, inputs, branch, mark, settled in history.notes.get("unknown_outcomes", ()):
+            self._add(_Ended(keys, inputs, branch, mark, None))
+            self._followers[mark][None] = settled
+        for entry in history.entries.values():
+            if "effect" in entry.notes:
+                self._add(_ended(entry.id, entry.notes))
+            if "follows" in entry.notes:
+                self._followers[entry.notes["follows"][0]][entry.id] = entry.notes["follows"][1]
+
+    def on_claimed(self, call: DurableCall, entry: Entry) -> None:
+        if "follows" in entry.notes:
+            call.extra_notes["follows"] = entry.notes["follows"]
+        if "doubt" in entry.notes and entry.status == "open":
+            call.extra_notes["doubt"] = entry.notes["doubt"]
+
+    def on_ended(self, call: DurableCall) -> None:
+        if call.id is None or (entry := self._history.entries.get(call.id)) is None:
+            return
+        # An earlier release did not note which call followed an unknown outcome, so the next one in the group counts.
+        following = self._history.entries.get(call.id._replace(n=call.id.n + 1))
+        if following is None or following.status == "open" or "effect" in following.notes:
+            self._add(_ended(call.id, entry.notes if "effect" in entry.notes else call.extra_notes))
+
+    def of(self, call: DurableCall) -> Doubt | None:
+        """Returns why an effect that is about to start needs a decision, or None if it does not."""
+        assert call.id is not None
+        entry = self._history.entries.get(call.id)
+        if entry is not None and entry.status == "begun":
+            return None if self._stopped_at_first_wait(entry) else "lost"
+        earlier = None if "follows" in call.extra_notes else self._follow_unknown_outcome(call)
+        if "doubt" in call.extra_notes:
+            return call.extra_notes["doubt"]
+        is_restarted = any(_is_listed(call, one) for one in self._restarted)
+        if call.may_repeat_effect and not self.repeats.can_verify(call):
+            return "unverifiable"
+        if call.may_repeat_effect and not is_restarted:
+            return "checkpoint"
+        if earlier is not None or any(map(self._has_failed, call.predecessors)):
+            return "lost" if call.has_own_key and not call.has_match else "repeat"
+        return "restart" if is_restarted else None
+
+    def notes_to_keep(self) -> TaskNotes:
+        """Returns the notes by which later calls are still found to be in doubt after `forget_steps`."""
+        ended = {one.mark: one for calls in self._ended.values() for one in calls.values() if self._is_unknown(one)}
+        kept = [[*one[:4], settled] for one in ended.values() if (settled := self._settled(one)) < _Likeness.INPUTS]
+        kept.sort(key=lambda one: ended[one[3]].id is not None)
+        notes = self.repeats.notes_to_keep()
+        if kept:
+            notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]
+        return notes
+
+    def _add(self, ended: _Ended) -> None:
+        self._ended[ended.keys,][ended.mark] = self._ended[ended.keys, ended.inputs][ended.mark] = ended
+
+    def _follow_unknown_outcome(self, call: DurableCall) -> _Ended | None:
+        """Returns the unknown outcome that the call may repeat, and notes that the call follows it.
+
+        One decision settles one unknown outcome, but not for a call that looks more like its retry. A call from another branch
+        therefore cannot use up the doubt of the real retry.
+        """
+        keys, inputs, _ = call.extra_notes["effect"]
+        found = []
+        for group, closest in (((keys,), _Likeness.BRANCH), ((keys, inputs), _Likeness.INPUTS)):
+            for one in list(self._ended.get(group, {}).values()):
+                if not self._is_unknown(one) or (settled := self._settled(one)) >= closest:
+                    del self._ended[group][one.mark]
+                elif settled < one.likeness(call) and self._has_ended_before(one, call):
+                    found.append(one)
+        earlier = max(found, key=lambda one: (one.likeness(call), -len(self._followers[one.mark])), default=None)
+        if earlier is not None:
+            self._followers[earlier.mark][call.id] = likeness = int(earlier.likeness(call))
+            call.extra_notes["follows"] = [earlier.mark, likeness]
+        return earlier
+
+    def _settled(self, ended: _Ended) -> int:
+        """Returns the greatest likeness among the following calls that have had their decision, or -1 if there is none."""
+        entries, followers = self._history.entries, self._followers.get(ended.mark, {}).items()
+        decided = (likeness for id_, likeness in followers if id_ is None or (id_ in entries and entries[id_].status != "open"))
+        return max(decided, default=-1)
+
+    def _is_unknown(self, ended: _Ended) -> bool:
+        if ended.id is None:
+            return True
+        entry, call = self._history.entries[ended.id], self._matcher.claims.get(ended.id)
+        if entry.status in ("open", "completed"):
+            return entry.status == "completed" and entry.cancelled_after is not None
+        failure = entry.notes.get("failure") or (call.extra_notes.get("failure") if call else None)
+        if failure is None:  # The call was interrupted, or an earlier release has recorded its error.
+            return entry.status == "begun" or _is_raised(entry)
+        return failure == "unknown"
+
+    def _has_ended_before(self, ended: _Ended, call: DurableCall) -> bool:
+        if ended.id is None or (earlier := self._matcher.claims.get(ended.id)) is None:
+            return True
+        entry = self._history.entries[ended.id]
+        return earlier.stage is Stage.OVER and (entry.cancelled_after is not None or entry.order <= call.called_after)
+
+    def _has_failed(self, call: DurableCall) -> bool:
+        return call.id in self._history.entries and _is_raised(self._history.entries[call.id])
+
+    def _stopped_at_first_wait(self, effect: Entry) -> bool:
+        """Returns whether the effect's function began with a question, and its attempt ended before the answer came."""
+        inner = [one for one in self._history.entries.values() if one.parent == effect.id]
+        if len(inner) != 1 or "opens_effect" not in inner[0].notes or inner[0].cancelled_after is not None:
+            return False
+        return inner[0].status == "asked" or (inner[0].status == "completed" and inner[0].epoch > effect.epoch)
+
+
+def _ended(id_: StepId, notes: Notes) -> _Ended:
+    keys, inputs, branch = notes["effect"]
+    return _Ended(keys, inputs, branch, _digest(*id_, notes.get("start_ms")), id_)
+
+
+def _is_raised(entry: Entry) -> bool:
+    return entry.error is not None and entry.error["code"].startswith(failures.RAISED)
+
+
+def _is_listed(call: DurableCall, effect: Mapping[str, str]) -> bool:
+    return effect.get("name", call.name) == call.name and effect.get("key", call.key) in (call.key, call.own_key)
+
+
+def _digest(*parts: object) -> str:
+    return short_digest(ascii(parts).encode())

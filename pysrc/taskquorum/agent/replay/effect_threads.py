@@ -62,13 +62,9 @@ def observe(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def names(task_id: str, like: DurableCall | None = None) -> list[str]:
-    """Returns the names of the task's effects that are still running, or only of those that are the same call as `like`."""
+    """Returns the names of the task's effects that are still running, or only of those with the name and keys of `like`."""
     calls = [call for task, call in list(_running.values()) if task == task_id]
-    return sorted({one.name for one in calls if like is None or _is_retry(like, one)})
-
-
-def _is_retry(call: DurableCall, earlier: DurableCall) -> bool:
-    return earlier in call.predecessors or (earlier.group, earlier.fingerprint) == (call.group, call.fingerprint)
+    return sorted({one.name for one in calls if like is None or one.extra_notes["effect"][0] == like.extra_notes["effect"][0]})
 
 
 async def outlast(task_id: str, like: DurableCall | None = None, *, has_limit: bool = True) -> bool:

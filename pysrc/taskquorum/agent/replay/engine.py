@@ -31,6 +31,7 @@ from taskquorum.agent.replay.call import (
 )
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery
+from taskquorum.agent.replay.doubts import Doubts
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.host import Host
@@ -42,7 +43,6 @@ from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_che
 from taskquorum.agent.replay.mismatches import Mismatch
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Notes
-from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Turn
@@ -101,7 +101,7 @@ class Replay:
         self.waits = Waits(ledger, state, self, self.pace, self.execution)
         self.delivery = Delivery(ledger, state, self, self.pace, self.waits)
         self._legacy_answers = LegacyAnswers(ledger, self, lambda: state.old_answers)
-        self.repeats = RepeatedEffects(self.history, self.ledger.matcher)
+        self.doubts = Doubts(self.history, ledger.matcher, state.assignment.get("effects_in_doubt", ()))
         self.logs: dict[str, Any] = {}
         """The open `StateLog` for each name."""
         self._startable: dict[DurableCall, None] = {}
@@ -172,7 +172,7 @@ class Replay:
             call.extra_notes |= {"data_version": self.history.data_version, "start_ms": now_ms, **self.timing(call)}
             self.ledger.pending[call] = None
             self.ledger.calls.append(call)
-            if call.outer is not None:
+            if call.outer is not None and not call.is_time_limit:  # A step keeps working while its time limit runs.
                 call.outer.inner.add(call)
             if (match := self.ledger.matcher.at_own_place(call)) is not None:
                 self._claim(call, match)
@@ -257,6 +257,8 @@ class Replay:
         report = functools.partial(self._report, entry, call)
         self.ledger.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
+        if call.kind == "effect":
+            self.doubts.on_claimed(call, entry)
         if "start_ms" in entry.notes and not entry.is_reopened:
             call.extra_notes["start_ms"] = entry.notes["start_ms"]
         if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.ledger.matcher.enclosing):
@@ -377,6 +379,8 @@ class Replay:
         if not self.cancellations.is_inside_unwinding(call):
             self.ledger.delivered = max(self.ledger.delivered, entry.order)
         self.waits.on_delivered(call, entry)
+        if (unreported := (call.extra_notes if call.task else entry.notes).get("unreported")) and not call.may_be_reported:
+            self.state.expect_report(call.outer, unreported)
         self.replayed_count += entry.number <= self.ledger.recorded_until and not call.task
         outcome = Outcome(call, self.ledger.next_sequence(), entry.order, entry.result, entry.error, entry.child_id)
         if entry.error is not None:
@@ -431,6 +435,8 @@ class Replay:
         self._startable.pop(call, None)
         self.delivery.discard(call)
         self.waits.discard(call)
+        if call.kind == "effect":
+            self.doubts.on_ended(call)
         if call.outer is not None:
             call.outer.inner.discard(call)
 
@@ -556,19 +562,26 @@ class Replay:
         self._startable.pop(call, None)
         if call.id is None:
             self.create(call)
-            call.may_repeat_effect |= self.repeats.may_repeat(call)
-            if call.may_repeat_effect and call.kind in ("effect", "child") and not self.repeats.can_verify(call):
-                self.state.caution(
-                    "effect_repeated",
-                    f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen "
-                    "only once, skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
-                )
+            call.may_repeat_effect |= self.doubts.repeats.may_repeat(call)
+            if call.may_repeat_effect and call.kind == "child":
+                self._note_repeated_child(call)
         if self.ledger.ending is None and call.stage is not Stage.OVER:
+            if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
+                call.doubt = call.extra_notes["doubt"] = doubt
             call.start()
             if call.work is None:
                 self.waits.start(call)
             else:
                 self.execution.start(call)
+
+    def _note_repeated_child(self, call: DurableCall) -> None:
+        if "effects_in_doubt" in self.state.assignment:  # Otherwise the cluster does not know the effects of earlier children.
+            call.request = {**call.request, "may_repeat": True}
+        self.state.caution(
+            "effect_repeated",
+            f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen only once, "
+            "skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
+        )
 
     def on_step_ended(self, call: DurableCall) -> None:
         self.ledger.running.pop(call, None)
@@ -623,7 +636,8 @@ class Replay:
             if waits_for_steps and (call in self.ledger.running or call.outer is None):
                 continue
             self.retire(call)
-            call.cut_off_outer_steps()
+            if not call.is_time_limit:
+                call.cut_off_outer_steps()
             if call.waiter is not None and not call.waiter.future.done():
                 call.waiter.future.set_exception(self.ledger.interruption())
 

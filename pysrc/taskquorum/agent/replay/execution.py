@@ -42,7 +42,7 @@ from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import is_async, spawn
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.step_errors import error_keys, failures, provider_errors
+from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.agent.step_errors.error_details import CUT, DETAILS_BYTES_MAX, describe_whole
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.common.json_values import decode, printable
@@ -158,7 +158,7 @@ class Execution:
             # A timer or I/O triggered this step, so a replay might not reach it at the same moment. Record its start now, so that
             # a replay takes the same path even if the agent dies during the step.
             await ledger.journal.write(self._ledger.record_of(call, "open"))
-        is_in_doubt, round_, failed, refused = doubts.is_in_doubt(ledger.history, call, self._state.caution), 0, 0, 0
+        is_in_doubt, round_, failed, refused = call.doubt is not None, 0, 0, 0
         is_cleanup, runs = self._state.is_cancelled, self._changes.before_run(call)
         if call.watched:
             self._watching.begin(call)
@@ -177,7 +177,7 @@ class Execution:
             except Exception as error:  # noqa: BLE001 — it is the step's outcome.
                 if call.is_cut_off:
                     return self._abandon(call, work, round_)
-                lasting = failures.lasting(error)
+                lasting, is_unknown = failures.lasting(error), call.kind == "effect" and unknown_outcomes.is_unknown(error)
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
@@ -192,7 +192,7 @@ class Execution:
                     continue
                 if pause_ms is not None:
                     self._abandon(call, work, round_, pause_ms)
-                    round_, refused, is_in_doubt = round_ + 1, refused + 1, False
+                    round_, refused, is_in_doubt = round_ + 1, refused + 1, is_unknown
                     if may_repeat and refused <= provider_errors.RATE_LIMITED_MAX:
                         await self._prepare_repetition(call, 0)
                         continue
@@ -207,6 +207,8 @@ class Execution:
                     await self._prepare_repetition(call, work.retry.pause_s(failed))
                     continue
                 call.raised = error
+                if call.kind == "effect":
+                    call.extra_notes["failure"] = "unknown" if is_unknown else "known"
                 self._note_unfinished_stream(call, work.function)
                 self._note_changes(call, runs)
                 if lasting is None:
@@ -313,17 +315,18 @@ class Execution:
         """Uses `verify` or asks a person to find out whether the effect happened. Returns its result, or `NOT_DONE`."""
         ledger = self._ledger
         task_id, call.is_in_doubt = self._state.key[0], True
+        doubt, call.doubt = call.doubt or "lost", None
         may_be_running = call.name in ledger.history.notes.get("running_effects", ()) or await effect_threads.outlast(
             task_id, call
         )
         done = None if verify is None else await verify()
-        if done is None or (done is False and may_be_running):
+        if done is None or (done is False and (may_be_running or doubt == "unverifiable")):
             entry = ledger.history.entries.get(call.id) if call.id else None
             # Include the epoch in which the effect started. If it is started and interrupted again, a person is then asked again,
             # instead of the old answer being reused.
             asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
             question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
-            prompt = f"The effect {call.name!r} was begun, and its outcome was lost. Was it done? Answer true or false."
+            prompt = doubts.prompt(doubt, call.name)
             question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
             question.extra_notes["optional"] = True
             ledger.positions.count(question)
@@ -453,6 +456,9 @@ class Execution:
         ledger = self._ledger
         if call.is_unwinding:
             call.extra_notes["absorbed"] = True
+        unreported = call.cost if call.may_be_reported else call.unreported
+        if unreported:
+            call.extra_notes["unreported"] = {unit: amount for unit, amount in unreported.items() if amount > 0}
         call.extra_notes["duration_ms"] = max(0, self._engine.wall_ms() - call.extra_notes["start_ms"])
         wire = {**self._ledger.record_of(call, status), **more, "round": round_} | ({"cost": call.cost} if call.cost else {})
         if status == "completed" and self._advances(call):

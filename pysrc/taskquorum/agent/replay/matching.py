@@ -387,7 +387,7 @@ class Matcher:
         """Releases the claims on the entries nested in a step that is about to be retried, and returns those entries."""
         released = []
         for identity, call in list(self.claims.items()):
-            if call.is_inside(step):
+            if call.is_inside(step) and not call.is_time_limit:  # The retry gets a new time limit.
                 del self.claims[identity]
                 if (entry := self._history.entries.get(identity)) is not None:
                     self.add(entry)

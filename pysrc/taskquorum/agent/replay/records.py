@@ -17,6 +17,8 @@ task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 """
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
+Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
+"""Why an effect needs a decision (doubts.py). `unverifiable` is like `checkpoint`, but `verify` may not find the earlier call."""
 
 
 class Notes(TypedDict, total=False):
@@ -69,6 +71,13 @@ class Notes(TypedDict, total=False):
     stream_key: str  # The key of the extra row with an unfinished stream.
     lost: str  # The parts of an error that could not be stored.
     job: list[Any]  # The key of a provider's background job, and what has been charged for it.
+    unreported: dict[str, int]  # The observed cost that the code around the step may report once more.
+
+    # Effects (doubts.py).
+    effect: list[str]  # Digests of the name and keys, of the inputs, and of the branch.
+    failure: Literal["known", "unknown"]  # Whether the error leaves the outcome unknown.
+    doubt: Doubt
+    follows: list[Any]  # The mark of the unknown outcome that the call may repeat, and the likeness of the two calls.
 
     # Questions and signals.
     opens_effect: bool  # The wait is the first call of an effect's function.
@@ -103,6 +112,7 @@ class TaskNotes(TypedDict, total=False):
     equal_inputs: list[str]  # The names of calls that may take only records with equal digests.
     ordered_after: int  # The order after which legacy entries are delivered in journal order.
     forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
+    unknown_outcomes: list[list[Any]]  # The effects among them whose outcomes are unknown.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.
     shown_question: Sequence[int]  # The number of a question in an asyncio timeout, and the end of its suspension.

@@ -53,8 +53,6 @@ class RepeatedEffects:
 
     def can_verify(self, call: DurableCall) -> bool:
         """Returns whether `verify` can find the earlier call. It cannot if a deleted step has given that call other arguments."""
-        if call.work is None or call.work.verify is None:
-            return False
         return not self._is_forgotten(call) or _marks(call.group, call.notes())[-1] in self._history.notes["forgotten"]
 
     def notes_to_keep(self) -> TaskNotes:

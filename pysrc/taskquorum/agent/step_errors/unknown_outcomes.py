@@ -1,0 +1,76 @@
+"""Recognises the errors after which nobody knows whether a call has had its effect.
+
+These are timeouts, connection errors, cancellations, crashes and 5xx responses. They are recognised by their attributes, their
+messages and the names of their classes, so no client library is imported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import re
+from typing import Any, Final
+
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.common.json_values import NotJsonError, TooLargeError, text_of
+
+_NAMES: Final = re.compile(
+    r"Time[dD]?[oO]ut|DeadlineExceeded|Connect|Disconnect|TransportError|NetworkError|ProtocolError|Broken|Cancel|Unavailable"
+    r"|ServerError|BadGateway|Incomplete(Read|Body)|ChunkedEncoding|PayloadError|BadStatusLine|HTTPClientError|EOFError|SSLError"
+    r"|^(OperationalError|InterfaceError|gaierror)$"
+)
+"""Matches the name of an error's class or of one of its bases. The last three are those of database drivers and of DNS."""
+_CODES: Final = re.compile(r"time[d_ ]*out|connection|cancel|unavailable|deadline|^(internal|unknown|5\d\d)$", re.IGNORECASE)
+"""Matches the code of a `TaskFailed`, and the name of a gRPC status."""
+_MESSAGES: Final = re.compile(
+    r"^5\d\d$|\b(http|status|status.code)\W{1,3}5\d\d\b|\b(server error|bad gateway|service unavailable|timed out|timeout)\b",
+    re.IGNORECASE,
+)
+"""Matches the message of an error that a program has raised in place of the original one."""
+_NETWORK_ERRNOS: Final = (errno.ENETDOWN, errno.ENETUNREACH, errno.ENETRESET, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENOTCONN)
+_STATUS_NAMES: Final = ("status_code", "status", "http_status", "code")
+_REQUEST_TIMEOUT: Final = 408
+_ERRORS_MAX: Final = 100
+
+
+def is_unknown(error: BaseException) -> bool:
+    """Returns whether the error, one of its causes or a member of its group leaves the outcome of the call unknown."""
+    found = [error]
+    for one in found:
+        with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
+            if _is_unknown_itself(one):
+                return True
+        members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        for cause in (one.__cause__, one.__context__, *members, *one.args):
+            if isinstance(cause, BaseException) and all(cause is not other for other in found):
+                found.append(cause)
+            if len(found) > _ERRORS_MAX:
+                return True
+    return False
+
+
+def _is_unknown_itself(error: BaseException) -> bool:
+    if isinstance(error, NotJsonError | TooLargeError):
+        return error.what == "step"  # The function has returned, but its result could not be recorded.
+    if _MESSAGES.search(text_of(error)[:1_000]):
+        return True
+    if isinstance(error, TaskFailed):
+        return bool(_CODES.search(str(error.code)))
+    if isinstance(error, asyncio.CancelledError) or any(_NAMES.search(kind.__name__) for kind in type(error).__mro__):
+        return True
+    if isinstance(error, OSError) and error.errno in _NETWORK_ERRNOS:
+        return True
+    if isinstance(exit_code := getattr(error, "returncode", None), int):
+        return exit_code < 0  # A signal has killed the program.
+    if any(kind.__name__ == "RpcError" for kind in type(error).__mro__) and callable(code := getattr(error, "code", None)):
+        return bool(_CODES.search(code().name))
+    return any(type(one) is not bool and (500 <= one < 600 or one == _REQUEST_TIMEOUT) for one in _statuses(error))
+
+
+def _statuses(error: BaseException) -> list[int]:
+    response: Any = getattr(error, "response", None)
+    found = [getattr(source, name, None) for source in (error, response) for name in _STATUS_NAMES]
+    if type(response) is dict:  # botocore
+        found.append(response.get("ResponseMetadata", {}).get("HTTPStatusCode"))
+    return [one for one in found if isinstance(one, int)]
