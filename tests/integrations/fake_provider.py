@@ -1,4 +1,4 @@
-"""A model provider on loopback that speaks the APIs of OpenAI, Anthropic and Gemini.
+"""A model provider on loopback that speaks the APIs of OpenAI, Anthropic, Gemini and Bedrock.
 
 Its replies depend only on the request, so an agent that is killed and replayed gets the same conversation:
 
@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
+from urllib.parse import unquote
 
 from tests.integrations import wire_formats
 from tests.integrations.wire_formats import Reply, Tokens
@@ -32,8 +33,10 @@ API_KEY = "sk-fake-0123456789abcdef"
 OPENAI_MODEL, ANTHROPIC_MODEL = "gpt-4o", "claude-haiku-4-5"
 PRICES = {
     "gpt-4o-mini": ("0.15", "0.075", "0.6"),
+    "gpt-5": ("1.25", "0.125", "10"),
     "gpt-4o": ("2.5", "1.25", "10"),
     "claude-haiku-4-5": ("1", "0.1", "5"),
+    "amazon.nova-pro-v1:0": ("0.8", "0.2", "3.2"),
     "gemini-2.5-flash": ("0.3", "0.03", "2.5"),
     "text-embedding-3-small": ("0.02", "0.02", "0"),
 }
@@ -43,6 +46,7 @@ REFUSALS = {
     401: ("authentication_error", "The API key is invalid."),
     429: ("rate_limit_error", "The rate limit was exceeded."),
     500: ("api_error", "The server had an error."),
+    503: ("overloaded_error", "The model is overloaded."),
     529: ("overloaded_error", "The provider is overloaded."),
 }
 
@@ -52,7 +56,7 @@ class Request:
     """One request, and what the provider charged for it. `money` is in millionths of a dollar, rounded up."""
 
     api: str
-    """`"chat"`, `"responses"`, `"messages"`, `"gemini"` or `"embeddings"`."""
+    """A key of `wire_formats.RESPONSES`."""
     body: dict[str, Any]
     at: float = field(default_factory=time.monotonic)
     id: str = ""
@@ -91,7 +95,9 @@ def default_script(request: Request) -> Reply:
 
 
 def limit_of(body: dict[str, Any]) -> int | None:
-    return body.get("max_tokens") or body.get("max_completion_tokens") or body.get("max_output_tokens")
+    places = (body, *(body.get(name) or {} for name in ("generationConfig", "generation_config", "inferenceConfig")))
+    names = ("max_tokens", "max_completion_tokens", "max_output_tokens", "maxOutputTokens", "maxTokens")
+    return next((place[name] for place in places for name in names if place.get(name)), None)
 
 
 def longest_reply(request: Request) -> Reply:
@@ -123,6 +129,10 @@ class FakeProvider:
     def __init__(self, script: Callable[[Request], Reply] = default_script, delay_s: float = 0.0) -> None:
         self.script, self.delay_s = script, delay_s
         self.requests: list[Request] = []
+        self.refused_fields: set[str] = set()
+        """A request with one of these fields gets the status 400."""
+        self.rate_tokens: int | None = None
+        """What is left of a rate limit, against which each request counts with its limit on output, as at OpenAI."""
         self._faults: deque[tuple[int | str, int]] = deque()
         self._lock = threading.Lock()
         self._server = _Server(("127.0.0.1", 0), _Handler)
@@ -145,7 +155,7 @@ class FakeProvider:
         self._server.server_close()
 
     def refuse(self, status: int | str, times: int = 1, retry_after_ms: int = 20) -> None:
-        """Refuses the next requests with a status in `REFUSALS`, or with `"no_credit"`. Refusals are free."""
+        """Refuses the next requests with a status in `REFUSALS`, with `"no_credit"`, or `"late"` after the status 200."""
         self._faults.extend([(status, retry_after_ms)] * times)
 
     def cut_off(self) -> None:
@@ -161,6 +171,12 @@ class FakeProvider:
         with self._lock:
             self.requests.append(request)
             request.id = f"fake-{len(self.requests):06d}"
+            if refused := self.refused_fields.intersection(request.body):
+                return f"Unrecognized request argument supplied: {min(refused)}", 0
+            if self.rate_tokens is not None:
+                if (counted := limit_of(request.body) or 20) > self.rate_tokens:
+                    return 429, 20
+                self.rate_tokens -= counted
             return self._faults.popleft() if self._faults else (200, 0)
 
 
@@ -202,6 +218,9 @@ class _Handler(BaseHTTPRequestHandler):
         if api.endswith("enerateContent"):
             request.body |= {"model": api.partition(":")[0], "stream": ":stream" in api}
             request.api = api = "gemini"
+        elif api.startswith("converse"):
+            request.body |= {"model": unquote(self.path.split("/")[-2]), "stream": api.endswith("stream")}
+            request.api = api = "converse"
         fault, retry_after_ms = provider.receive(request)
         if fault not in (200, "cut_off"):
             return self._refuse(request, fault, retry_after_ms)
@@ -209,19 +228,24 @@ class _Handler(BaseHTTPRequestHandler):
         response = wire_formats.RESPONSES[api](request.id, request.body, reply, charge(request, reply), request.turn)
         if request.body.get("stream"):
             parts = list(_encoded(wire_formats.EVENTS[api](response, request.body)))
-            return self._send(200, "text/event-stream", parts, is_cut_off=fault == "cut_off", delay_s=provider.delay_s)
+            kind = "application/vnd.amazon.eventstream" if api == "converse" else "text/event-stream"
+            return self._send(200, kind, parts, is_cut_off=fault == "cut_off", delay_s=provider.delay_s)
         raw = json.dumps(response).encode()
         return self._send(200, "application/json", [raw[:9], raw[9:]], is_cut_off=fault == "cut_off", delay_s=provider.delay_s)
 
     def _refuse(self, request: Request, fault: int | str, retry_after_ms: int) -> None:
         if isinstance(fault, int):
             request.status, (kind, message) = fault, REFUSALS[fault]
+        elif fault == "late":
+            return self._send(200, "application/json", [b'{"error": {"code": 502, "message": "The upstream provider failed."}}'])
+        elif fault != "no_credit":
+            request.status, kind, message = 400, "invalid_request_error", fault
         elif request.api == "messages":
             request.status, kind, message = 400, "invalid_request_error", "Your credit balance is too low."
         else:
             request.status, kind, message = 429, "insufficient_quota", "Your credit balance is too low."
         body = json.dumps({"type": "error", "error": {"type": kind, "code": kind, "message": message}}).encode()
-        self._send(request.status, "application/json", [body], retry_after_ms=retry_after_ms)
+        return self._send(request.status, "application/json", [body], retry_after_ms=retry_after_ms)
 
     def _send(
         self, status: int, kind: str, parts: list[bytes], *, is_cut_off: bool = False, delay_s: float = 0, retry_after_ms: int = 0
@@ -242,7 +266,10 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"".join(parts[len(parts) // 2 :]))
 
 
-def _encoded(events: Iterator[dict[str, Any] | str]) -> Iterator[bytes]:
+def _encoded(events: Iterator[dict[str, Any] | str | bytes]) -> Iterator[bytes]:
     for event in events:
+        if isinstance(event, bytes):
+            yield event
+            continue
         name = f"event: {event['type']}\n" if isinstance(event, dict) and "type" in event else ""
         yield f"{name}data: {event if isinstance(event, str) else json.dumps(event)}\n\n".encode()

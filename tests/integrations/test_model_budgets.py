@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import threading
 
 import httpx2
 import openai
@@ -67,13 +66,6 @@ def test_a_response_that_the_budget_cuts_off_is_not_returned(provider, way, stre
 @pytest.mark.parametrize("way", OPENAI_WAYS)
 def test_without_a_budget_no_limit_is_sent(provider, way):
     assert run(lambda ctx: ask(way), None)[0] == TEXT and limit_of(provider.requests[0].body) is None
-
-
-def test_calls_wait_for_each_other_before_their_limit_is_lowered(provider):
-    two = threading.Barrier(2)
-    provider.script = lambda request: (two.wait(20), Reply("ok"))[1]
-    assert run(lambda ctx: asyncio.gather(*(ask("chat", str(n)) for n in range(6))), 400_000)[0] == ["ok"] * 6
-    assert [limit_of(one.body) for one in provider.requests] == [16_384] * 6
 
 
 def test_generated_workloads_stay_within_their_limits(cluster, provider):

@@ -2,6 +2,8 @@
 
 import json
 import re
+import struct
+import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -18,6 +20,7 @@ class Reply:
     tokens: int | None = None
     """The output tokens to bill, if they are not those of the text."""
     is_cut: bool = False
+    searches: list[str] = field(default_factory=list)
 
 
 class Tokens(NamedTuple):
@@ -167,7 +170,11 @@ def embeddings(id: str, body: Json, reply: Reply, tokens: Tokens, turn: int) -> 
 
 def gemini(_id, body, reply, tokens, _turn):
     usage = {"promptTokenCount": tokens.input, "candidatesTokenCount": tokens.output}
-    candidate = {"content": {"role": "model", "parts": [{"text": reply.text}]}, "finishReason": "STOP"}
+    candidate = {
+        "content": {"role": "model", "parts": [{"text": reply.text}]},
+        "finishReason": "MAX_TOKENS" if reply.is_cut else "STOP",
+    }
+    candidate |= {"groundingMetadata": {"webSearchQueries": reply.searches}} if reply.searches else {}
     return {"candidates": [candidate], "usageMetadata": usage, "modelVersion": body["model"]}
 
 
@@ -178,5 +185,60 @@ def gemini_events(response, _body):
     yield response
 
 
-RESPONSES = {"gemini": gemini, "chat": chat, "responses": responses, "messages": messages, "embeddings": embeddings}
-EVENTS = {"gemini": gemini_events, "chat": chat_events, "responses": responses_events, "messages": messages_events}
+def interactions(id, body, reply, tokens, _turn):
+    usage = {"total_input_tokens": tokens.input, "total_output_tokens": tokens.output - 1, "total_thought_tokens": 1}
+    usage |= {"grounding_tool_count": [{"type": "google_search", "count": len(reply.searches)}]}
+    steps = [{"type": "model_output", "content": [{"type": "text", "text": reply.text}]}]
+    return {
+        "id": id,
+        "model": body["model"],
+        "status": "incomplete" if reply.is_cut else "completed",
+        "steps": steps,
+        "usage": usage,
+    }
+
+
+def interactions_events(response, _body):
+    yield {"event_type": "interaction.created", "interaction": {"id": response["id"], "status": "in_progress"}}
+    yield {"event_type": "step.start", "index": 0, "step": {"type": "model_output"}}
+    for piece in _pieces(response.pop("steps")[0]["content"][0]["text"]):
+        yield {"event_type": "step.delta", "index": 0, "delta": {"type": "text", "text": piece}}
+    yield {"event_type": "step.stop", "index": 0}
+    yield {"event_type": "interaction.completed", "interaction": response}
+    yield "[DONE]"
+
+
+def converse(_id, _body, reply, tokens, _turn):
+    return {
+        "output": {"message": {"role": "assistant", "content": [{"text": reply.text}]}},
+        "stopReason": "max_tokens" if reply.is_cut else "end_turn",
+        "usage": {"inputTokens": tokens.input, "outputTokens": tokens.output, "totalTokens": tokens.input + tokens.output},
+        "metrics": {"latencyMs": 1},
+    }
+
+
+def converse_events(response, _body):
+    yield _frame("messageStart", {"role": "assistant"})
+    for piece in _pieces(response["output"]["message"]["content"][0]["text"]):
+        yield _frame("contentBlockDelta", {"contentBlockIndex": 0, "delta": {"text": piece}})
+    yield _frame("contentBlockStop", {"contentBlockIndex": 0})
+    yield _frame("messageStop", {"stopReason": response["stopReason"]})
+    yield _frame("metadata", {"usage": response["usage"], "metrics": response["metrics"]})
+
+
+def _frame(kind, event):
+    fields = {":event-type": kind, ":content-type": "application/json", ":message-type": "event"}
+    headers = b"".join(
+        bytes([len(name)]) + name.encode() + struct.pack(">BH", 7, len(value)) + value.encode() for name, value in fields.items()
+    )
+    payload = json.dumps(event).encode()
+    lengths = struct.pack(">II", 16 + len(headers) + len(payload), len(headers))
+    frame = lengths + struct.pack(">I", zlib.crc32(lengths)) + headers + payload
+    return frame + struct.pack(">I", zlib.crc32(frame))
+
+
+RESPONSES = {one.__name__: one for one in (gemini, chat, responses, messages, embeddings, interactions, converse)}
+EVENTS = {
+    one.__name__.removesuffix("_events"): one
+    for one in (gemini_events, chat_events, responses_events, messages_events, interactions_events, converse_events)
+}

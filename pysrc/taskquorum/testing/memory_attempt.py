@@ -24,7 +24,7 @@ from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import CONSTRAINTS_VERSION
+from taskquorum.common.protocol import DOUBTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing.clock import Clock
@@ -85,7 +85,7 @@ class MemoryAttempt:
             as_json(self.environment.inputs, "inputs"),
             self.environment.strict_replay or self.environment.fail_on_warnings,
         )
-        self.machine_version, self.has_stream = CONSTRAINTS_VERSION, False
+        self.machine_version, self.has_stream = DOUBTS_VERSION, False
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)
         self.state = self.context._state
         self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay
@@ -190,17 +190,26 @@ class MemoryAttempt:
         if (exhausted := self._exhausted(fields["estimate"])) is not None:
             raise exhausted
         wanted, is_held_back = dict(fields.get("ceiling", {})), False
-        for owner, _, limits in self.task.limits():
-            for unit in wanted.keys() & limits.keys():
-                left = limits[unit] - owner.environment.cost.get(unit, 0) - fields["enclosing"].get(unit, 0)
-                wanted[unit] = max(min(wanted[unit], left), fields["estimate"][unit])
-                others = sum(one.get(unit, 0) for entry, one in self._granted.items() if entry != entry_id(fields))
-                is_held_back |= others > 0 and wanted[unit] + others > left
+        others = sum((Counter(one) for entry, one in self._granted.items() if entry != entry_id(fields)), Counter[str]())
+        rooms = [
+            (unit, limits[unit] - owner.environment.cost.get(unit, 0))
+            for owner, _, limits in self.task.limits()
+            for unit in wanted.keys() & limits.keys()
+        ]
+        for unit, room in rooms:
+            wanted[unit] = max(min(wanted[unit], room - fields["enclosing"].get(unit, 0)), fields["estimate"][unit])
+            is_held_back |= others[unit] > 0 and wanted[unit] + others[unit] > room - fields["enclosing"].get(unit, 0)
+        whole, least = dict(wanted), fields.get("least_share")
+        if least and all(room - others[unit] >= least[unit] for unit, room in rooms):
+            is_held_back = False
+            for unit, room in rooms:
+                part = (room - fields["spared"].get(unit, 0)) // (1 + fields["siblings"])
+                wanted[unit] = min(wanted[unit], room - others[unit], max(part, least[unit]))
         if is_held_back:
             return {"held_back": "budget", "cluster_us": 0}
         response = self.task.memory.request("POST", path, fields)
         self._granted[entry_id(fields)] = wanted
-        return response | {"reserved": wanted} if wanted else response
+        return response | {"reserved": wanted, "is_share": wanted != whole} if wanted else response
 
     def _write(self, path: str, fields: dict[str, Any]) -> Any:
         memory, interference, records = self.task.memory, self.task.interference, fields.get("steps", [])

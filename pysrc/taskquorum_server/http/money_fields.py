@@ -17,7 +17,20 @@ CurrencySource = Callable[[], str] | None
 """Returns the cluster's currency. With None, only the syntax of an amount is checked."""
 
 _AMOUNTS_FIELDS: Final = frozenset(
-    {"budget", "ceiling", "enclosing", "cost", "cost_estimate", "estimate", "limits", "max_cost", "needs", "raise_by", "least_share", "spared"}
+    {
+        "budget",
+        "ceiling",
+        "enclosing",
+        "cost",
+        "cost_estimate",
+        "estimate",
+        "limits",
+        "max_cost",
+        "needs",
+        "raise_by",
+        "least_share",
+        "spared",
+    }
 )
 """The fields of request bodies that map units to amounts."""
 _decode_object: Final = msgspec.json.Decoder(dict[str, Raw]).decode

@@ -80,6 +80,10 @@ class ElasticEstimate(dict[str, int]):
     """The most that the step can cost. It reserves as much of this as the budget allows, and at least its estimate."""
     reserved: Mapping[str, int] | None = None
     """The amounts that the step has reserved. It is None without a ceiling, and on a cluster before machine version 11."""
+    least_share: Mapping[str, int] | None = None
+    """With this, the step does not wait for its ceiling, but shares the budget with others if it gets at least this much."""
+    is_share = False
+    """True if the step could have reserved more by waiting."""
     has_grown = False
     """The step's function sets this before it raises an error, to be called again with a new reservation."""
 

@@ -134,8 +134,8 @@ class Doubts:
     def notes_to_keep(self) -> TaskNotes:
         """Returns the notes by which later calls are still found to be in doubt after `forget_steps`."""
         ended = {one.mark: one for calls in self._ended.values() for one in calls.values() if self._is_unknown(one)}
-        kept = [[*one[:4], settled] for one in ended.values() if (settled := self._settled(one)) < _Likeness.INPUTS]
-        kept.sort(key=lambda one: ended[one[3]].id is not None)
+        oldest_first = sorted(ended.values(), key=lambda one: one.id is not None)
+        kept = [[*one[:4], settled] for one in oldest_first if (settled := self._settled(one)) < _Likeness.INPUTS]
         notes = self.repeats.notes_to_keep()
         if kept:
             notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]

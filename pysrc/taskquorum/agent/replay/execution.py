@@ -193,7 +193,7 @@ class Execution:
                 if pause_ms is not None:
                     self._abandon(call, work, round_, pause_ms)
                     round_, refused, is_in_doubt = round_ + 1, refused + 1, is_unknown
-                    if may_repeat and refused <= provider_errors.RATE_LIMITED_MAX:
+                    if may_repeat and refused <= provider_errors.RATE_LIMITED_MAX and not provider_errors.is_passed_on(error):
                         await self._prepare_repetition(call, 0)
                         continue
                 failed += 1
@@ -272,8 +272,7 @@ class Execution:
         # A suspension would leave an enclosing effect in doubt or charge its estimate, and is refused after `ctx.expand`.
         response = await self.reservations.take(call, work, round_, loan, polls=outer is not None or self._state.has_expanded)
         if response["held_back"] is not None:
-            ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) and ledger.journal.has_ceilings else None
-            self._engine.suspend({"needs": dict(estimate)} | ({"ceiling": ceiling} if ceiling else {}))
+            self._engine.suspend(self.reservations.needs(estimate))
             raise ledger.interruption()
         if response["replayed"]:  # This attempt was assigned twice, and its first run has already recorded the step.
             self._state.restart()

@@ -25,7 +25,7 @@ from taskquorum.agent.runtime.persistence import persist
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, DOUBTS_VERSION, PAYLOAD_BYTES_MAX
 from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
@@ -149,6 +149,10 @@ class Journal:
         """
         if (last := self._last_abandoned) is not None and not last.done():
             await asyncio.wait([last])
+
+    @property
+    def has_shares(self) -> bool:
+        return self._requests.machine_version >= DOUBTS_VERSION
 
     async def begin(self, fields: Mapping[str, Any], wait_ms: int) -> Mapping[str, Any]:
         """Reserves quota capacity and budget for a step. This adds no journal row, so it does not wait for queued writes."""

@@ -118,7 +118,9 @@ class TaskNotes(TypedDict, total=False):
     shown_question: Sequence[int]  # The number of a question in an asyncio timeout, and the end of its suspension.
     running_effects: list[str]  # The effects whose threads have outlasted an attempt.
     locks_in_doubt: list[str]
+    newer_apis: bool  # Whether requests to Gemini's Interactions and Bedrock's Converse are steps.
     has_failed: bool
     raised_by: dict[str, Any] | None  # The call whose error has failed the last attempt.
+    refusals: Sequence[int]  # The waits in a row for a rate limit that the function did not handle, and the steps completed then.
     last_resorts: int  # How often handled errors have been reopened.
     mismatch: dict[str, Any]  # For people: the record that a replay error or warning is about (mismatches.py).

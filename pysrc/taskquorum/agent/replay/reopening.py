@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from taskquorum.agent.replay.call import DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.ledger import Ledger
-from taskquorum.agent.step_errors import failures
+from taskquorum.agent.step_errors import failures, provider_errors
 
 
 class Reopening:
@@ -58,6 +58,16 @@ class Reopening:
     def entry_of(self, call: DurableCall) -> Entry:
         assert call.id is not None
         return self._recorded[call.id]
+
+    def pause_ms(self, refused_before: int) -> int:
+        """Returns how long to wait for the rate limits that a model library has received and that are being removed."""
+        errors = [(one.call, one.exception) for one in self._ledger.outcomes] + [(one, one.raised) for one in self._began]
+        found = (
+            provider_errors.rate_limited_ms(error, refused_before)
+            for call, error in errors
+            if error and provider_errors.is_passed_on(error) and call.id and self._recorded.get(call.id) in self.entries
+        )
+        return max(filter(None, found), default=0)
 
     def consequences(self) -> set[int]:
         """Returns the journal positions of the errors that are being removed, and of all outcomes that followed from them."""
@@ -152,4 +162,6 @@ def _chain(error: BaseException, stop_at: set[int]) -> Iterator[BaseException]:
         yield one
         todo += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
         if id(one) not in stop_at:
-            todo += [cause for cause in (one.__cause__, one.__context__) if cause is not None]
+            todo += [
+                cause for cause in (one.__cause__, one.__context__, provider_errors.step_error_behind(one)) if cause is not None
+            ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final
 
 from taskquorum.agent.replay.call import DurableCall, ElasticEstimate, Work
@@ -20,6 +20,8 @@ SIBLING_CHECK_S: Final = 0.1
 """Seconds between checks of whether the steps that hold the budget have begun to wait for steps of their own."""
 PATIENCE_S = 2.0
 """Seconds for which a model call waits for reservations whose holders may be waiting for it. It then takes what is free."""
+GATHER_S, GATHERS_MAX = 0.01, 10
+"""A call in a branch waits this long for parallel calls before it takes its share, and again as long as more arrive."""
 EVERYTHING: Final = 1 << 52
 POLL_S, POLLS_MAX = 0.2, 600
 """How often a step asks for budget before it suspends the task, if the suspension would do harm."""
@@ -32,6 +34,8 @@ class Reservations:
         self._journal, self._check_held = journal, check_held
         self._holders: dict[DurableCall, Mapping[str, int]] = {}
         """The steps that hold a reservation or are requesting one."""
+        self._waiting: dict[DurableCall, Mapping[str, int]] = {}
+        """The steps that have no room yet, with their estimates."""
         self._released = asyncio.Event()
         self._queue = asyncio.Lock()
 
@@ -60,7 +64,7 @@ class Reservations:
         body = {**call.id.to_wire(), "round": round_} | ({} if work.quota is None else {"quota": work.quota})
         clock = asyncio.get_running_loop().time
         patient_until = clock() + PATIENCE_S
-        async with contextlib.AsyncExitStack() as place_in_queue:
+        async with self._awaiting_room(call, work.estimate or {}), contextlib.AsyncExitStack() as place_in_queue:
             while True:
                 released = self._released
                 await self._journal.flush_abandoned()
@@ -90,6 +94,36 @@ class Reservations:
                 else:
                     return response
 
+    @contextlib.asynccontextmanager
+    async def _awaiting_room(self, call: DurableCall, estimate: Mapping[str, int]) -> AsyncIterator[None]:
+        self._waiting[call], known = estimate, 0
+        try:
+            for _ in range(GATHERS_MAX if self._least_share(estimate) and _is_in_branch(call) else 0):
+                if known < (known := len(self._waiting)):
+                    await asyncio.sleep(GATHER_S)
+            yield
+        finally:
+            del self._waiting[call]
+
+    def _least_share(self, estimate: Mapping[str, int] | None) -> Mapping[str, int] | None:
+        return estimate.least_share if isinstance(estimate, ElasticEstimate) and self._journal.has_shares else None
+
+    def needs(self, estimate: Mapping[str, int]) -> dict[str, Any]:
+        """Returns the conditions of a suspension that lasts until the budget has room for the estimate."""
+        ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) and self._journal.has_ceilings else None
+        optional = {"ceiling": ceiling, "least_share": self._least_share(estimate)}
+        return {"needs": dict(estimate)} | {name: one for name, one in optional.items() if one}
+
+    def _claims_beside(self, call: DurableCall) -> dict[str, Any]:
+        """Describes what the task's other steps need from the budget that this one is going to share."""
+        siblings, spared = 0, Counter[str]()
+        for one, amounts in (self._holders | self._waiting).items():
+            if one is not call and one.work and self._least_share(one.work.estimate) and not _may_wait_for_steps(one):
+                siblings += 1
+            elif one is not call:
+                spared.update(amounts.ceiling or amounts if isinstance(amounts, ElasticEstimate) else amounts)
+        return {"siblings": siblings, "spared": {unit: min(amount, EVERYTHING) for unit, amount in spared.items()}}
+
     async def _request(
         self, call: DurableCall, work: Work, body: dict[str, Any], takes_rest: bool, wait_ms: int
     ) -> Mapping[str, Any]:
@@ -99,11 +133,13 @@ class Reservations:
             held = [Counter(amounts) for one, amounts in self._holders.items() if one is not call and _may_wait_for_steps(one)]
             held = [Counter(dict.fromkeys(estimate, EVERYTHING))] if takes_rest else held
             fields |= {"ceiling": estimate.ceiling, "enclosing": dict(sum(held, Counter()))}
+        if least_share := self._least_share(estimate):
+            fields |= {"least_share": least_share, **self._claims_beside(call)}
         if estimate:
             self._holders[call] = estimate
         response = await self._journal.begin(fields, wait_ms)
         if isinstance(estimate, ElasticEstimate):
-            estimate.reserved = response.get("reserved")
+            estimate.reserved, estimate.is_share = response.get("reserved"), response.get("is_share", False)
             self._holders[call] = estimate.reserved or estimate
         return response
 
@@ -122,3 +158,7 @@ class Reservations:
 
 def _may_wait_for_steps(call: DurableCall) -> bool:
     return bool(call.inner) or (call.work is not None and call.work.is_block)
+
+
+def _is_in_branch(call: DurableCall) -> bool:
+    return bool(call.branch) or (call.outer is not None and _is_in_branch(call.outer))

@@ -16,7 +16,7 @@ from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Suspending
 from taskquorum.agent.replay.journal import for_function
-from taskquorum.agent.replay.ledger import Ledger
+from taskquorum.agent.replay.ledger import Ledger, Phase
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
@@ -318,6 +318,8 @@ class Waits:
         older_server = ledger.journal.older_server
         if older_server is None:
             notes = {**ledger.history.notes, "cost_counted_until": self._state.cost_counted_until()}
+            if ledger.phase is Phase.LIVE:
+                notes.setdefault("newer_apis", True)
             return Suspended({"await": {**conditions, "seen_number": ledger.history.last_number, "notes": notes}})
         if older_server.questions:
             question = next(iter(older_server.questions.values()))

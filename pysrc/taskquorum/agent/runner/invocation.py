@@ -26,6 +26,7 @@ from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
+from taskquorum.agent.step_errors import provider_errors
 from taskquorum.common.json_values import text_of
 
 STALE_MAX: Final = 200
@@ -263,7 +264,8 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
             )
             is_retried = False
             decided.entries[decided.entry_of(step)] = None  # A manual retry does run it again.
-    is_last_resort = _is_last_resort(replay, decided, is_retried)
+    pause_ms = _pause_for_rate_limit(state, replay, decided) if is_retried else 0
+    is_last_resort = not pause_ms and _is_last_resort(replay, decided, is_retried)
     if is_last_resort:
         first = decided.standing[-1].call
         reason = f"the task keeps failing after handling the error of {first.title}, so that {first.kind} will be run again"
@@ -274,8 +276,10 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
         )
         decided.entries |= dict.fromkeys(decided.entry_of(one.call) for one in decided.standing)
     now = {entry for entry in decided.entries if is_last_resort or (is_retried and not reopening.is_lasting(entry))}
-    notes: TaskNotes = {"cost_counted_until": state.cost_counted_until(), "has_failed": True}
-    if decided.causes or history.notes.get("raised_by"):
+    notes: TaskNotes = {"cost_counted_until": state.cost_counted_until()}
+    if not pause_ms:
+        notes["has_failed"] = True
+    if not pause_ms and (decided.causes or history.notes.get("raised_by")):
         notes["raised_by"] = _raised_by(decided, state.key[1])
     stale = decided.consequences()
     if stale & {entry.called_after for entry in history.entries.values()}:
@@ -289,6 +293,20 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
         journal.mark({**entry.id.to_wire(), "status": "reopen" if entry in now else "reopen_at_retry"})
     if is_last_resort:
         state.restart()
+    elif pause_ms:
+        replay.ledger.ending = replay.waits.suspension({"until_cluster_us": journal.cluster_us() + pause_ms * 1000})
+
+
+def _pause_for_rate_limit(state: AttemptState, replay: Replay, decided: reopening.Reopening) -> int:
+    """Returns the milliseconds for which the task waits instead of failing, because a model library gave up on a rate limit."""
+    history = replay.history
+    completed = sum(one.status == "completed" and "is_input" not in one.notes for one in history.entries.values())
+    waits, completed_then = history.notes.get("refusals", (0, 0))
+    waits *= completed == completed_then
+    may_wait = waits < provider_errors.RATE_LIMITED_MAX and not state.has_expanded and replay.ledger.ending is None
+    if pause_ms := decided.pause_ms(waits) if may_wait else 0:
+        replay.journal.note(refusals=[waits + 1, completed])
+    return pause_ms
 
 
 def _raised_by(decided: reopening.Reopening, epoch: int) -> dict[str, Any] | None:

@@ -21,6 +21,10 @@ PAUSE_MS_MAX: Final = 86_400_000
 RETRY_AFTER_MS_MAX: Final = 120_000
 """The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
 
+STEP_ERROR: Final = "taskquorum_step_error"
+"""The key among the extensions of a response for the step's error that the response stands for."""
+
+_RECORDING: Final = "taskquorum.integrations.models.recording"
 _CLIENT_PACKAGES: Final = (
     "openai.",
     "anthropic.",
@@ -29,7 +33,7 @@ _CLIENT_PACKAGES: Final = (
     "groq.",
     "mistralai.",
     "cohere.",
-    "taskquorum.integrations.models.recording.",
+    f"{_RECORDING}.",
 )
 _BEDROCK_OPERATIONS: Final = ("Converse", "ConverseStream", "InvokeModel", "InvokeModelWithResponseStream")
 _BEDROCK_STATUSES: Final = {"throttlingexception": 429, "serviceunavailableexception": 503, "modelnotreadyexception": 503}
@@ -61,6 +65,19 @@ def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
             return None
         said_ms = min(_retry_after_ms(error) or 0, RETRY_AFTER_MS_MAX)
     return int(min(max(1, said_ms), PAUSE_MS_MAX)) if said_ms else min(60_000, 1_000 << refused_before)
+
+
+def is_passed_on(error: BaseException | None) -> bool:
+    """Returns whether a step's error goes to a model library as a response. The library then decides what happens next."""
+    return type(error).__module__ == _RECORDING
+
+
+def step_error_behind(error: BaseException) -> BaseException | None:
+    """Returns the rate limit that a library has received as a response, and has turned into this error."""
+    with contextlib.suppress(Exception):
+        found: BaseException = error.response.extensions[STEP_ERROR]  # type: ignore[attr-defined]
+        return found if rate_limited_ms(found, 0) else None
+    return None
 
 
 def is_final(error: BaseException) -> bool:

@@ -37,6 +37,23 @@ def is_managed_by_step(context: Context) -> bool:
     return step is not None
 
 
+def is_accounted_for(context: Context) -> bool:
+    """Returns whether the caller is in a step, and that step or an enclosing one has an estimate if the task has a budget."""
+    step = context._state.step
+    while step is not None and context.budget_units and not (step.work and step.work.estimate):
+        step = step.outer
+    return step is not None
+
+
+def records_newer_apis(context: Context) -> bool:
+    """Returns false for a task that has sent such requests under a release that did not record them, and remembers the answer."""
+    replay = replay_of(context)
+    if (is_recorded := replay.history.notes.get("newer_apis")) is None:
+        is_recorded = not replay.is_replaying
+        call_on(replay.loop, lambda: replay.journal.note(newer_apis=is_recorded))
+    return is_recorded
+
+
 def expect_report(context: Context) -> None:
     """Notes that the code around the running step may report the step's cost once more, because it does not know of the step."""
     if (step := context._state.step) is not None:

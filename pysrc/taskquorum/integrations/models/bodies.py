@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple, cast
 
 from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.integrations.models.event_frames import CONTENT_TYPE
 from taskquorum.integrations.models.records import ModelResult
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec
@@ -34,6 +35,11 @@ def headers_of(response: Any) -> dict[str, str]:
     return dict(KeyMask([response]).apply(kept))
 
 
+def encoding_of(headers: dict[str, str] | None) -> str:
+    """Returns how the bytes of a stream are stored as text. Latin-1 can hold any binary data."""
+    return "latin-1" if CONTENT_TYPE in (headers or {}).get("content-type", "") else "utf-8"
+
+
 class AsyncBody:
     """The body of a streamed response. `rebuild` returns it for a record that has no pieces."""
 
@@ -41,14 +47,14 @@ class AsyncBody:
         self._items, self.first, self._rebuild = items, first, rebuild
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        piece = self.first
+        piece, encoding = self.first, encoding_of(self.first and self.first.headers)
         if piece is None:
             yield self._rebuild(await self._items.result()).encode()
         while piece is not None:
             # The caller may stop reading at this piece and finish the task, so wait until the call has been recorded.
             if piece.is_finishing:
                 await self._items.result()
-            yield piece.text.encode()
+            yield piece.text.encode(encoding)
             piece = await anext(self._items, None)
 
     async def aclose(self) -> None:
@@ -62,13 +68,13 @@ class SyncBody:
         self._items, self.first, self._rebuild = items, first, rebuild
 
     def __iter__(self) -> Iterator[bytes]:
-        piece = self.first
+        piece, encoding = self.first, encoding_of(self.first and self.first.headers)
         if piece is None:
             yield self._rebuild(self._items.result()).encode()
         while piece is not None:
             if piece.is_finishing:
                 self._items.result()
-            yield piece.text.encode()
+            yield piece.text.encode(encoding)
             piece = next(self._items, None)
 
     def close(self) -> None:
@@ -80,7 +86,8 @@ def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) ->
     body.__class__ = _joined(
         cast(type, type(body)), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream
     )
-    headers = {**((body.first and body.first.headers) or {}), "content-type": "text/event-stream"}
+    headers = (body.first and body.first.headers) or {}
+    headers = headers | {"content-type": "text/event-stream" if encoding_of(headers) == "utf-8" else CONTENT_TYPE}
     return library.Response(200, headers=library.Headers(headers, "utf-8"), stream=body, request=request)
 
 

@@ -199,6 +199,7 @@ class LiveCall:
 
     def __init__(self, ctx: Context, emits_tokens: bool, channel: Channel | None) -> None:
         self._ctx, self._emits_tokens, self._channel = ctx, emits_tokens, channel
+        self._held: list[Any] = []
 
     @property
     def is_closed(self) -> bool:
@@ -245,13 +246,27 @@ class LiveCall:
     def send(self, item: Any) -> None:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
         # The reader must not see the end of a response that the budget has cut off, because it may stop reading there.
-        if self._channel is not None and not ((meter := current_meter.get()) and meter.cut_at):
-            self._channel.send(item, replay_of(self._ctx).ledger.delivered)
+        # Only the usage, which can come later, shows whose limit it was.
+        self._held.append(item)
+        if not ((meter := current_meter.get()) and meter.cut_at):
+            self._release()
+
+    def _release(self) -> None:
+        items, self._held = self._held, []
+        for item in items:
+            if self._channel is not None:
+                self._channel.send(item, replay_of(self._ctx).ledger.delivered)
 
 
 def is_inside_model_call() -> bool:
     """Returns whether the caller runs inside a model call that is already being recorded, and so must not record another step."""
     return current_meter.get() is not None
+
+
+def note_added_usage() -> None:
+    """Notes that an adapter asks for the usage of a stream, although the program has not. A provider may then refuse that."""
+    if (meter := current_meter.get()) is not None:
+        meter.adds_usage = True
 
 
 def continues_old_run() -> bool:
@@ -370,9 +385,10 @@ class _Work(ModelWork):
 
         A call that has a quota always raises, because the step then does the waiting.
         """
+        self._live._held.clear()
         self._meter.settle(None, is_free=provider_errors.is_free(error))
         pause_ms = provider_errors.rate_limited_ms(error, refused)
-        may_wait = self.is_repeatable() and self._calls.quota is None
+        may_wait = self.is_repeatable() and self._calls.quota is None and not provider_errors.is_passed_on(error)
         if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:
             raise error
         self._ctx.note_retry(waited_ms=pause_ms)
@@ -381,6 +397,9 @@ class _Work(ModelWork):
     def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
         request = result.request or self._request
         model, failure = result.model or request.model, self._live.failure
+        if self._meter.cut_at:
+            self._live._held.clear()
+        self._live._release()
         self._note(model, usage := self._meter.settle(result if failure is None else None))
         if failure is not None:
             raise ConnectionError(f"the stream of {model!r} has failed: {failure.get('code') or 'it ended early'}")

@@ -20,7 +20,7 @@ import httpx2
 from taskquorum import current_or_none
 from taskquorum.agent.step_errors.error_keys import KeyMask
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
-from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call
+from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call, note_added_usage
 from taskquorum.integrations.models.endpoints import Endpoint, Json
 from taskquorum.integrations.models.exchanges import api_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
@@ -178,6 +178,8 @@ class _Call:
         options.headers = {name: value for name, value in (options.headers or {}).items() if name != _RAW_RESPONSE_HEADER}
         if self._is_stream:
             options.extra_json = {**(options.extra_json or {}), **self.endpoint.stream_additions()} or None
+            if "include_usage" not in self.endpoint.body.get("stream_options", {}):
+                note_added_usage()
         else:
             options.headers[_RAW_RESPONSE_HEADER] = "raw"
         return options

@@ -27,6 +27,14 @@ _OUTPUT_MAXIMA: Final = (
     (r"(?:^|/)o[134]\b", 100_000),
     (r"gemini-(?:2\.5|3)", 65_536),
 )
+_CONFIGS: Final = ("generationConfig", "generation_config")
+_LIMITS: Final[dict[str, list[tuple[str, ...]]]] = {
+    "chat": [("max_completion_tokens",), ("max_tokens",)],
+    "responses": [("max_output_tokens",)],
+    "gemini": [(config, name) for config in _CONFIGS for name in ("maxOutputTokens", "max_output_tokens")],
+    "interactions": [("generation_config", "max_output_tokens")],
+    "converse": [("inferenceConfig", "maxTokens")],
+}
 _COUNTING: Final = {
     "responses": (
         "/input_tokens",
@@ -35,7 +43,7 @@ _COUNTING: Final = {
     "messages": ("/count_tokens", "model messages system tools tool_choice thinking output_config"),
 }
 """For each API that can count a request's input, the suffix of that route and the fields that it accepts."""
-_REFERENCES: Final = frozenset({"file_id", "file_url", "previous_response_id", "conversation"})
+_REFERENCES: Final = frozenset({"file_id", "file_url", "previous_response_id", "previous_interaction_id", "conversation"})
 _DENSE: Final = (string.digits + string.punctuation).encode()
 _UNPACKED_BYTES_MAX: Final = 16 << 20
 
@@ -46,28 +54,39 @@ def output_maximum(model: str) -> int | None:
 
 def output_limit(api: str, body: Json) -> int:
     """Returns the request's limit on generated tokens, or 0 if it has none."""
-    return count(body, *_limit_path(api, body))
+    return max(_number(body, *path) for path in limit_paths(api, body))
 
 
-def with_output_limit(api: str, body: Json, tokens: int) -> Json:
-    name, *inner = _limit_path(api, body)
+def with_output_limit(body: Json, path: tuple[str, ...], tokens: int) -> Json:
+    name, *inner = path
     return body | {name: {**(body.get(name) or {}), inner[0]: tokens} if inner else tokens}
 
 
-def _limit_path(api: str, body: Json) -> tuple[str, ...]:
-    if api in ("gemini", "responses"):
-        return ("generationConfig", "maxOutputTokens") if api == "gemini" else ("max_output_tokens",)
+def limit_paths(api: str, body: Json) -> list[tuple[str, ...]]:
+    """Returns the fields that can limit the request's output, the best first. A field that the request has is the only one."""
+    paths = list(_LIMITS.get(api, [("max_tokens",)]))
     # OpenAI's reasoning models reject `max_tokens`, and many other servers ignore `max_completion_tokens`.
-    is_of_openai = api == "chat" and re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model")))
-    is_new = body.get("max_completion_tokens") or (is_of_openai and not body.get("max_tokens"))
-    return ("max_completion_tokens" if is_new else "max_tokens",)
+    if api == "chat" and not re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model"))):
+        paths.reverse()
+    if own := [path for path in paths if _number(body, *path)]:
+        return [max(own, key=lambda path: _number(body, *path))]
+    return sorted(paths, key=lambda path: path[0] not in body)[:1] if api == "gemini" else paths
+
+
+def _number(body: Json, *path: str) -> int:
+    """Works like `count`, and also reads a number in a string, as Google's APIs do."""
+    value: Any = body
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return int(value) if isinstance(value, str) and re.fullmatch(r"[0-9]{1,18}", value) else count(value)
 
 
 def choices_of(body: Json) -> int:
     """Returns the number of responses that a request generates. The limit on output applies to each of them."""
     prompts = body.get("prompt")
     batch = len(prompts) if isinstance(prompts, list) and prompts and not isinstance(prompts[0], int) else 1
-    return batch * max(1, count(body, "n"), count(body, "best_of"), count(body, "generationConfig", "candidateCount"))
+    candidates = (_number(body, config, name) for config in _CONFIGS for name in ("candidateCount", "candidate_count"))
+    return batch * max(1, count(body, "n"), count(body, "best_of"), *candidates)
 
 
 def counting_request(api: str, body: Json) -> tuple[str, Json] | None:

@@ -7,18 +7,30 @@ import json
 import re
 from collections.abc import Callable
 from typing import Any, Final
+from urllib.parse import unquote
 
 import orjson
 
 from taskquorum.integrations.models.endpoints import Json
+from taskquorum.integrations.models.event_frames import EventFrames
 from taskquorum.integrations.models.usage import Reading, read_usage
 
 _APIS: Final = re.compile(
     r"(?:/(?P<chat>chat/completions)|/(?P<completions>completions)|/(?P<responses>responses)|/(?P<compact>responses/compact)"
-    r"|/(?P<embeddings>embeddings)|(?P<messages>/v1/messages|:(?:streamR|r)awPredict)|:(?P<gemini>(?:streamG|g)enerateContent))$"
+    r"|/(?P<embeddings>embeddings)|(?P<messages>/v1/messages|:(?:streamR|r)awPredict)|:(?P<gemini>(?:streamG|g)enerateContent)"
+    r"|/v1\w*/(?:projects/[^/]+/locations/[^/]+/)?(?P<interactions>interactions)|/model/.+/(?P<converse>converse(?:-stream)?))$"
 )
-_MODEL_IN_PATH: Final = re.compile(r"/(?:models|deployments)/([^/:]+)")
-_CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "MAX_TOKENS"})
+_OTHER_APIS: Final = re.compile(
+    r"(?:/images/(?:generations|edits|variations)|/audio/(?:speech|transcriptions|translations)|/v1/(?:videos|(?:messages/)?batches)"
+    r"|/model/.+/invoke(?:-with-response-stream)?|/v\d/(?:chat|embed|rerank)|/api/(?:chat|generate|embed)"
+    r"|/models/[^/]+:(?:embedContent|batchEmbedContents|batchGenerateContent|predict|predictLongRunning))$"
+)
+"""The paths of model APIs whose requests are neither recorded nor charged."""
+_MODEL_IN_PATH: Final = re.compile(r"/(?:models|deployments)/([^/:]+)|/model/(.+)/converse")
+_STREAM_IN_URL: Final = re.compile(r"[?&]alt=sse|/converse-stream")
+_CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "MAX_TOKENS", "incomplete"})
+_OUTPUTS: Final = ("choices", "candidates", "content", "data", "output", "steps")
+_ERROR_STATUSES: Final = {"server_error": 500, "rate_limit_exceeded": 429, "rate_limit_error": 429, "overloaded_error": 529}
 _NOT_GENERATED: Final = frozenset({"type", "role", "id", "signature", "thoughtSignature", "audio", "inlineData"})
 _RECEIVED_BYTES_PER_TOKEN: Final = 4
 
@@ -26,6 +38,10 @@ _RECEIVED_BYTES_PER_TOKEN: Final = 4
 def api_of(path: str) -> str | None:
     """Returns the name of the model API that has this path, or None for any other service."""
     return None if (found := _APIS.search(path)) is None else found.lastgroup
+
+
+def is_model_path(path: str) -> bool:
+    return bool(api_of(path) or _OTHER_APIS.search(path))
 
 
 def parsed(text: bytes) -> Json:
@@ -41,17 +57,40 @@ class Exchange:
 
     def __init__(self, api: str, url: str, body: Json) -> None:
         self.api, self.url, self.body = api, url, body
-        self.model = str(body.get("model") or next(iter(_MODEL_IN_PATH.findall(url)), ""))
+        self.model = str(body.get("model") or unquote("".join(next(iter(_MODEL_IN_PATH.findall(url)), ()))))
+        self.provider = "aws" if api == "converse" else None
+        self.asks_for_stream = bool(body.get("stream") or _STREAM_IN_URL.search(url))
         self.response: Json = {}
         self.is_stream = self.has_ended = False
         self.stop_reasons: set[str] = set()
         self.on_end: Callable[[], None] | None = None
         self._pieces: list[bytes] = []
+        self._frames = EventFrames()
         self._generated_bytes = self._deltas = 0
 
+    def has_reached(self, limit: int) -> bool:
+        """Returns whether this limit has cut the response off. Without the usage, a server's own limit looks the same."""
+        if _CUT_REASONS.isdisjoint(self.stop_reasons):
+            return False
+        # Some providers stop a few tokens early.
+        return (reading := self.reading()) is None or reading.parts[0][1].output_tokens >= limit * 9 // 10
+
     @property
-    def is_cut_by_limit(self) -> bool:
-        return not _CUT_REASONS.isdisjoint(self.stop_reasons)
+    def error_status(self) -> int | None:
+        """The status that belongs to the failure in a whole response that came with the status 200, if it has one."""
+        response = self.response
+        choices = [one for one in response.get("choices") or () if isinstance(one, dict)] if "error" in self.stop_reasons else ()
+        error = next(
+            (one.get("error") or "failed" for one in choices), None if any(map(response.get, _OUTPUTS)) else response.get("error")
+        )
+        if self.is_stream or not error:
+            return None
+        fields = error if isinstance(error, dict) else {}
+        for code in (str(fields.get("code")), str(fields.get("type"))):
+            if re.fullmatch(r"[45]\d\d", code) or code in _ERROR_STATUSES:
+                return _ERROR_STATUSES.get(code) or int(code)
+        # A response with a status of its own, such as a refused prompt, is the provider's final answer.
+        return None if "status" in response else 502
 
     @property
     def is_job(self) -> bool:
@@ -65,7 +104,7 @@ class Exchange:
 
     def reading(self) -> Reading | None:
         """Returns the reported usage. The streams of Anthropic and Google report a preliminary one before their end."""
-        is_preliminary = self.is_stream and self.api in ("messages", "gemini") and not self.stop_reasons
+        is_preliminary = self.is_stream and self.api in ("messages", "gemini", "interactions") and not self.stop_reasons
         return None if is_preliminary else read_usage(self.api, self.response, self.body)
 
     def failure(self) -> Json | None:
@@ -78,14 +117,20 @@ class Exchange:
             return {"message": "the provider has reported a failure"}
         return None if self.stop_reasons or self.reading() else {"message": "the stream ended before the response was complete"}
 
-    def feed(self, chunk: bytes) -> None:
+    def feed(self, chunk: bytes) -> list[Json]:
+        """Returns the events of a stream that the chunk completes."""
+        events = self._frames.feed(chunk) if self.is_stream and self.api == "converse" else self._lines(chunk)
+        for event in events:
+            self._add(event)
+        return events
+
+    def _lines(self, chunk: bytes) -> list[Json]:
         self._pieces.append(chunk)
-        if self.is_stream and (b"\n" in chunk or b"\r" in chunk):
-            *lines, rest = b"".join(self._pieces).replace(b"\r", b"\n").split(b"\n")
-            self._pieces = [rest]
-            for line in lines:
-                if line.startswith(b"data:") and not line.endswith(b"[DONE]"):
-                    self._add(parsed(line[5:]))
+        if not self.is_stream or not (b"\n" in chunk or b"\r" in chunk):
+            return []
+        *lines, rest = b"".join(self._pieces).replace(b"\r", b"\n").split(b"\n")
+        self._pieces = [rest]
+        return [parsed(line[5:]) for line in lines if line.startswith(b"data:") and not line.endswith(b"[DONE]")]
 
     def end(self) -> None:
         if self.has_ended:
@@ -100,7 +145,9 @@ class Exchange:
 
     def _add(self, event: Json) -> None:
         with contextlib.suppress(AttributeError, TypeError):  # The client decides what a malformed event means.
-            whole = next((event[name] for name in ("response", "message") if isinstance(event.get(name), dict)), event)
+            whole = next(
+                (event[name] for name in ("response", "message", "interaction") if isinstance(event.get(name), dict)), event
+            )
             usage = self.response.get("usage")
             self.response |= {name: one for name, one in whole.items() if one}
             if usage and whole.get("usage"):
@@ -111,12 +158,14 @@ class Exchange:
                 delta = part.get("delta") or (None if part is whole else part.get("text") or part.get("content"))
                 size = _generated_bytes(delta)
                 self._generated_bytes, self._deltas = self._generated_bytes + size, self._deltas + bool(size)
-                reasons = [part.get("finish_reason"), part.get("finishReason"), part.get("stop_reason")]
+                reasons = [part.get("finish_reason"), part.get("finishReason"), part.get("stop_reason"), part.get("stopReason")]
                 reasons += [
                     isinstance(delta, dict) and delta.get("stop_reason"),
                     (part.get("promptFeedback") or {}).get("blockReason"),
                 ]
                 self.stop_reasons.update(str(reason) for reason in reasons if reason)
+            if self.api == "interactions" and whole.get("status") not in (None, "queued", "in_progress"):
+                self.stop_reasons.add(str(whole["status"]))
             if event.get("type") in ("response.completed", "response.incomplete") or whole.get("incomplete_details"):
                 self.stop_reasons.add(str((whole.get("incomplete_details") or {}).get("reason", "completed")))
 

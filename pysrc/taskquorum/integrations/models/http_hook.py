@@ -106,7 +106,7 @@ def with_body(request: Any, body: Json, suffix: str = "") -> Any:
 def follow(response: Any, exchange: Exchange) -> None:
     """Passes the body of a response to the exchange, as the client reads it."""
     kind = response.headers.get("content-type", "")
-    exchange.is_stream = "event-stream" in kind or (bool(exchange.body.get("stream")) and "json" not in kind)
+    exchange.is_stream = "event-stream" in kind or (exchange.asks_for_stream and "json" not in kind)
     if response.is_closed:
         exchange.feed(response.content)
         exchange.end()

@@ -7,7 +7,6 @@ refers to a file. It is then not sent, and the step runs again with a larger res
 from __future__ import annotations
 
 import dataclasses
-import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
@@ -15,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from taskquorum import BudgetExhausted, Context
 from taskquorum.agent.replay.call import ElasticEstimate
 from taskquorum.agent.steps import model_costs
-from taskquorum.integrations.models import estimates
+from taskquorum.integrations.models import estimates, refusals
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count
 from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
@@ -23,20 +22,22 @@ from taskquorum.integrations.models.exchanges import Exchange, parsed
 from taskquorum.integrations.models.http_hook import Handling, follow, with_body
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
+from taskquorum.integrations.models.refusals import Objection
 
 LIMIT_MIN: Final = 16
 """The smallest limit on output that all providers accept."""
 ENVELOPE_TOKENS: Final = 300
 """A reservation allows for this much input, and for a tenth more, that a framework or a provider adds to a request."""
-
-_ABOUT_LIMIT: Final = re.compile(r"(?i)max_?\w*tokens|context.(?:length|window)|request too large")
+LONG_RESPONSE_TOKENS: Final = 8_000
+"""Calls share a budget only while each share covers this much output."""
 
 
 class _Sent(NamedTuple):
     exchange: Exchange
     request: ModelRequest
     input: Input | None
-    lowered_to: int | None
+    limit: int | None
+    """The limit on output that the request has because of the budget."""
 
 
 class Meter:
@@ -55,6 +56,9 @@ class Meter:
         self._counted: dict[bytes, int] = {}
         self._refusal: BudgetExhausted | None = None
         self._told_limit: int | None = None
+        self._reached: int | None = None
+        self.adds_usage = False
+        """True if the adapter has added `stream_options.include_usage`, which the request can do without."""
         self._is_in_transit = self._was_cut = self._has_asked = False
         self._input = Input(request.estimate_input_tokens())
         self.estimate = ElasticEstimate(self._cost(request, self._input, self._expected))
@@ -62,6 +66,9 @@ class Meter:
             self._input = Input.of(request.content)
             padded = dataclasses.replace(self._input, tokens=self._input.tokens * 11 // 10 + ENVELOPE_TOKENS)
             self.estimate.ceiling = self._cost(request, padded, self._most)
+            if not self._has_own_limit:
+                long = min(self._most, max(self._expected, LONG_RESPONSE_TOKENS * choices))
+                self.estimate.least_share = Counter(self._cost(request, padded, long)) | Counter(self.estimate)
 
     def _cost(self, request: ModelRequest, given: Input, output_tokens: int) -> dict[str, int]:
         return amounts_of(given.usage(output_tokens), request, None, self._prices, self._ctx.currency)
@@ -86,54 +93,70 @@ class Meter:
         return limit
 
     def handle(self, http_request: Any, exchange: Exchange) -> Handling:
-        """Sends one HTTP request of the call, with a limit on its output if the task has a budget."""
-        api, body, request = exchange.api, exchange.body, self._priced(exchange)
-        given, limit, is_lowered = None, None, False
+        """Sends one HTTP request of the call, with a limit on its output if its reservation could not pay for it otherwise."""
+        request, given, limit = self._priced(exchange), None, None
         if self._refusal is not None:
             raise self._refusal
+        is_signed = http_request.headers.get("authorization", "").startswith("AWS4")
         if self.estimate.reserved is not None:
-            given = Input.of(body)
-            if given.needs_counting and (counting := estimates.counting_request(api, body)) is not None:
+            given = Input.of(exchange.body)
+            if given.needs_counting and (counting := estimates.counting_request(exchange.api, exchange.body)) is not None:
                 if http_request.content not in self._counted:
                     counted = yield with_body(http_request, counting[1], counting[0]), True
                     self._counted[http_request.content] = count(parsed(counted.content), "input_tokens")
                 given.tokens = self._counted[http_request.content] or given.tokens
-            is_signed = http_request.headers.get("authorization", "").startswith("AWS4")
-            limit, is_lowered = self._fit(exchange, request, given, is_signed)
+            limit = self._fit(exchange, request, given, is_signed)
+        response, limit = yield from self._send(http_request, _Sent(exchange, request, given, limit), is_signed)
+        if response.is_success:
+            follow(response, exchange)
+            if (status := exchange.error_status) is not None:
+                response.status_code = status
+            if status is None or exchange.reading() is not None:
+                self._sent.append(_Sent(exchange, request, given, limit or self._told_limit))
+        return response
+
+    def _send(self, http_request: Any, sent: _Sent, is_signed: bool) -> Handling:
+        """Sends a request until the provider has no objection to what was added. Returns the response and the last limit."""
+        exchange, request, given, limit = sent
+        body, paths = exchange.body, estimates.limit_paths(exchange.api, exchange.body)
         while True:
             self._is_in_transit = self._has_asked = True
-            limited = http_request if limit is None else with_body(http_request, estimates.with_output_limit(api, body, limit))
-            response = yield limited, False
+            changed = body if limit is None else estimates.with_output_limit(body, paths[0], limit)
+            is_whole = not exchange.asks_for_stream and ":stream" not in exchange.url
+            response = yield http_request if changed is exchange.body else with_body(http_request, changed), is_whole
             self._is_in_transit = False
-            if limit is None or response.status_code not in (400, 413, 422, 429) or not _ABOUT_LIMIT.search(response.text):
-                break
-            if (
-                response.status_code == 400
-                and "max_completion_tokens" in response.text
-                and b'"max_tokens": ' in limited.content
-                and "max_completion_tokens" not in body
-            ):
-                body = body | {"max_completion_tokens": limit}  # The model is one of OpenAI's under another name.
-            elif response.status_code in (413, 429) and is_lowered:  # The account's rate limit counts our limit.
-                if limit <= self._expected:
-                    break
-                limit = max(self._expected, limit // 4, LIMIT_MIN)
-            else:  # The model cannot generate as much as the limit allows, so the reservation covers the original request.
-                limit, is_lowered = None, False
-        if response.is_success:
-            self._sent.append(_Sent(exchange, request, given, limit if is_lowered else self._told_limit))
-            follow(response, exchange)
-        return response
+            status, text = response.status_code, response.text if response.is_client_error else ""
+            if self.adds_usage and not is_signed and body is exchange.body and refusals.is_about_usage(status, text):
+                options = {name: one for name, one in body.get("stream_options", {}).items() if name != "include_usage"}
+                body = {name: one for name, one in body.items() if name != "stream_options"}
+                body |= {"stream_options": options} if options else {}
+                continue
+            if limit is None or given is None or (objection := refusals.to_limit(status, text, limit)) is None:
+                return response, limit
+            if objection is Objection.RATE:
+                if limit <= (least := max(self._expected, LIMIT_MIN, count(body, "thinking", "budget_tokens") + LIMIT_MIN)):
+                    return response, limit
+                limit = max(least, limit // 4)
+            elif objection is Objection.ABOVE_MAXIMUM:
+                limit = None
+            elif objection is Objection.REACHED:  # The provider reports no usage, but may bill what it has generated.
+                self._reached = limit
+                self._sent.append(sent._replace(limit=limit))
+                return response, limit
+            elif not (paths := paths[1:]):
+                reason = f"the provider of {request.model!r} refuses a limit on output, and the budget needs one"
+                self._ctx.log(f"{reason}: {text[:300]}", "warning")
+                raise self._grow(Counter(self._cost(request, given, self._most)) + self._spent(None), {}, reason)
 
     def _priced(self, exchange: Exchange) -> ModelRequest:
         """Returns the request by which to price an exchange. A fallback may have sent it to another model."""
         own = self._request
-        other = ModelRequest(exchange.model, None, base_url=exchange.url)
+        other = ModelRequest(exchange.model, None, exchange.provider, base_url=exchange.url)
         is_same = not exchange.model or own.model.endswith(exchange.model)
         return own if is_same or "money" not in self._cost(other, Input(), 0) else other
 
-    def _fit(self, exchange: Exchange, request: ModelRequest, given: Input, is_signed: bool) -> tuple[int | None, bool]:
-        """Returns the limit to add to a request, and whether it is below what the model could generate otherwise.
+    def _fit(self, exchange: Exchange, request: ModelRequest, given: Input, is_signed: bool) -> int | None:
+        """Returns the limit to add to a request, or None if the reservation covers all that it can generate.
 
         Raises BudgetExhausted if the step has to reserve more first.
         """
@@ -157,39 +180,40 @@ class Meter:
         has_all_wanted = all(room[unit] >= wanted[unit] for unit in self._units & room.keys())
         # A fallback does not start the call again for more output than the first model could have generated.
         is_enough = self._has_asked and limit >= self._most
-        if limit < least or (limit < most and has_all_wanted and not is_enough):
+        # A share is no reason to lower a limit that the adapter did not see, or to send a request that cannot be limited.
+        needs_whole = estimate.is_share and (is_fixed or estimates.chosen_limit(request.model, own) is not None)
+        if limit < least or (limit < most and (needs_whole or (has_all_wanted and not is_enough))):
             needs, wants = (Counter(self._cost(request, given, tokens)) + spent for tokens in (least, most))
-            self._grow(needs, wants, f"the request to {request.model!r} needs more than the budget has left")
-            assert self._refusal is not None
-            raise self._refusal
-        if is_fixed or (limit == most and (own or known is None)):
-            return None, False
-        return limit // choices, limit < most
+            raise self._grow(needs, wants, f"the request to {request.model!r} needs more than the budget has left")
+        return None if is_fixed or limit == most else limit // choices
 
-    def _grow(self, least: Mapping[str, int], most: Mapping[str, int], reason: str) -> None:
+    def _grow(self, least: Mapping[str, int], most: Mapping[str, int], reason: str) -> BudgetExhausted:
+        """Makes the step run again with a larger reservation, and returns the error with which it ends for now."""
         estimate, ceiling = self.estimate, self.estimate.ceiling or {}
+        estimate.least_share = None
         estimate.update({unit: max(amount, least.get(unit, 0) + 2) for unit, amount in estimate.items()})
         estimate.ceiling = {unit: max(amount, ceiling[unit], most.get(unit, 0)) for unit, amount in estimate.items()}
         estimate.has_grown, self._refusal = True, BudgetExhausted(f"{reason}. Retry the task with a higher limit")
+        return self._refusal
 
     # ---- after a request -------------------------------------------------------------------------
 
     @property
     def cut_at(self) -> int | None:
         """The limit with which the budget has cut a response off, if it has."""
-        return next((one.lowered_to for one in self._sent if one.lowered_to and one.exchange.is_cut_by_limit), None)
+        return self._reached or next((one.limit for one in self._sent if one.limit and one.exchange.has_reached(one.limit)), None)
 
     def failure(self) -> dict[str, Any] | None:
         return self._sent[-1].exchange.failure() if self._sent else None
 
     def _spent(self, result: ModelResult | None) -> Counter[str]:
         total = Counter[str]()
-        for exchange, request, given, lowered_to in self._sent:
+        for exchange, request, given, limit in self._sent:
             if (reading := exchange.reading()) is not None:
                 total.update(cost_of_reading(self._ctx, reading, request, exchange, self._prices))
             elif result is None or result.usage is None:
-                output_tokens = max(self._expected, exchange.received_tokens)
-                output_tokens = min(output_tokens, lowered_to or (self._expected if self._has_own_limit else output_tokens))
+                output_tokens = max(self._expected, exchange.received_tokens, self._reached or 0)
+                output_tokens = min(output_tokens, limit or (self._expected if self._has_own_limit else output_tokens))
                 inputs = given if given is not None and given.needs_counting else Input(self._request.estimate_input_tokens())
                 tier = Input.of({name: exchange.body.get(name) for name in ("service_tier", "speed")})
                 total.update(self._cost(request, dataclasses.replace(tier, tokens=inputs.tokens), output_tokens))
@@ -226,17 +250,24 @@ class Meter:
         if not sent and usage is not None and self._told_limit is not None and usage.output_tokens >= self._told_limit:
             cut_at = self._told_limit
         if cut_at is not None:
-            needs = self._cost(self._request, self._input, min(self._most, 2 * cut_at))
-            self._grow(
-                needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within the budget"
-            )
-            ctx.log(str(self._refusal), "warning")
-            # The call is repeated once, which lets a budget ask for more. Each repetition is paid for.
-            self.estimate.has_grown, self._was_cut = not self._was_cut, True
-        refusal, self._refusal, self._sent, self._has_asked = self._refusal, None, [], False
+            self._after_cut(cut_at)
+        refusal, self._refusal, self._sent, self._has_asked, self._reached = self._refusal, None, [], False, None
         if refusal is not None:
             raise refusal
         return usage
+
+    def _after_cut(self, cut_at: int) -> None:
+        is_share = self.estimate.is_share
+        needs = self._cost(self._request, self._input, min(self._most, cut_at + (cut_at // 8 if is_share else cut_at)))
+        room = "its share of the budget" if is_share else "the budget"
+        refusal = self._grow(
+            needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within {room}"
+        )
+        self._ctx.log(str(refusal), "warning")
+        # A stream cannot start again, but the task's next attempt can.
+        refusal.attempt_retryable = is_share
+        # With the whole budget, the call is repeated once, which lets a budget ask for more. Each repetition is paid for.
+        self.estimate.has_grown, self._was_cut = not self._was_cut, self._was_cut or not is_share
 
 
 def warn_unbounded(ctx: Context, reason: str) -> None:

@@ -13,10 +13,11 @@ from typing import Any, Unpack
 from taskquorum import Context, TaskFailed, current_or_none
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.agent.step_errors.provider_errors import STEP_ERROR
 from taskquorum.agent.steps.model_costs import expect_report, replay_of
 from taskquorum.integrations.models import estimates, requests
-from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
-from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions
+from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, encoding_of, headers_of, streamed_response
+from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions, note_added_usage
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange, parsed
 from taskquorum.integrations.models.http_hook import with_body
@@ -61,7 +62,7 @@ class _Recording:
     def __init__(self, calls: ModelCalls, ctx: Context, request: Any, exchange: Exchange) -> None:
         self._calls, self._ctx, self._http, self._exchange = calls, ctx, request, exchange
         api, body = exchange.api, exchange.body
-        self._is_stream = bool(body.get("stream")) or request.url.params.get("alt") == "sse"
+        self._is_stream = exchange.asks_for_stream
         # Mistral always reports the usage and refuses the option. A signed request cannot be changed.
         is_fixed = "mistral" in request.url.host or request.headers.get("authorization", "").startswith("AWS4")
         self._adds_usage = self._is_stream and api in ("chat", "completions") and not body.get("stream_options") and not is_fixed
@@ -69,6 +70,7 @@ class _Recording:
         self._request = ModelRequest(
             exchange.model,
             body,
+            exchange.provider,
             max_output_tokens=0 if api == "embeddings" else estimates.chosen_limit(exchange.model, limit),
             base_url=exchange.url.partition("?")[0],
             operation="embeddings" if api == "embeddings" else "chat",
@@ -119,8 +121,10 @@ class _Recording:
 
     def _to_send(self) -> Any:
         expect_report(self._ctx)
-        body = self._exchange.body
-        return with_body(self._http, body | {"stream_options": {"include_usage": True}}) if self._adds_usage else self._http
+        if not self._adds_usage:
+            return self._http
+        note_added_usage()
+        return with_body(self._http, self._exchange.body | {"stream_options": {"include_usage": True}})
 
     @contextlib.contextmanager
     def _enforcing(self) -> Iterator[None]:
@@ -139,6 +143,7 @@ class _Recording:
         )
         response = library.Response(status, headers=library.Headers(source.headers, "utf-8"), content=body, request=self._http)
         response.elapsed = timedelta(milliseconds=getattr(source, "duration_ms", 0))
+        response.extensions = {} if isinstance(source, ModelResult) else {STEP_ERROR: source}
         return response
 
 
@@ -156,6 +161,7 @@ class _Relay:
         self._live, self._seen = live, Exchange(sent.api, sent.url, sent.body)
         self._headers: dict[str, str] | None = headers_of(response)
         self._seen.is_stream, self._hides_usage = True, hides_usage
+        response.encoding = self._encoding = encoding_of(self._headers)
         self._unsent: list[str] = []
         self._texts: list[str] = []
         self._tool_calls = StreamedToolCalls()
@@ -165,6 +171,8 @@ class _Relay:
         return bool(self._seen.stop_reasons)
 
     def add(self, text: str) -> None:
+        if self._seen.api == "converse":  # Its events are not lines.
+            return self._send(text)
         lines, newline, rest = text.rpartition("\n")
         if newline:
             self._send("".join([*self._unsent, lines, newline]))
@@ -178,16 +186,20 @@ class _Relay:
         return ModelResult(summary | {"stop_reason": min(self._seen.stop_reasons, default=None)})
 
     def _send(self, lines: str) -> None:
-        self._seen.feed(raw := lines.encode())
-        events = [(line, parsed(line[5:]) if line.startswith(b"data:") else {}) for line in raw.splitlines(keepends=True)]
-        if self._hides_usage:
-            lines = b"".join(line for line, event in events if event.get("choices") or not event.get("usage")).decode()
-        self._texts.append(_text([event for _, event in events]))
-        for _, event in events:
+        events = self._seen.feed(raw := lines.encode(self._encoding))
+        if self._hides_usage and any(map(_is_only_usage, events)):
+            kept = (line for line in raw.splitlines(keepends=True) if not _is_only_usage(parsed(line[5:])))
+            lines = b"".join(kept).decode()
+        self._texts.append(_text(events))
+        for event in events:
             self._tool_calls.add(event)
         self._live.emit(self._texts[-1])
         self._live.send(Piece(lines, self.is_finishing, self._headers))
         self._headers, self._unsent = None, []
+
+
+def _is_only_usage(event: Json) -> bool:
+    return bool(event.get("usage")) and not event.get("choices")
 
 
 def _text(part: Json | list[Any] | str | None) -> str:
@@ -196,8 +208,17 @@ def _text(part: Json | list[Any] | str | None) -> str:
         return "".join(map(_text, part))
     if not isinstance(part, dict):
         return part if isinstance(part, str) else ""
-    kinds = (None, "message", "text", "output_text", "content_block_delta", "text_delta", "response.output_text.delta")
-    fields = ("choices", "candidates", "output", "message", "delta", "content", "parts", "text")
+    kinds = (
+        None,
+        "message",
+        "text",
+        "output_text",
+        "content_block_delta",
+        "text_delta",
+        "response.output_text.delta",
+        "model_output",
+    )
+    fields = ("choices", "candidates", "output", "steps", "message", "delta", "content", "parts", "text")
     return _text(next(filter(None, map(part.get, fields)), None)) if part.get("type") in kinds and not part.get("thought") else ""
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
+import http.client
 import re
 from collections.abc import Callable
 from typing import Any, Final
@@ -15,7 +16,7 @@ from taskquorum import Context, current_or_none
 from taskquorum.agent.steps import model_costs
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
-from taskquorum.integrations.models.exchanges import Exchange, api_of, parsed
+from taskquorum.integrations.models.exchanges import Exchange, api_of, is_model_path, parsed
 from taskquorum.integrations.models.http_hook import Handling, Recorder, follow, install, is_sending
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
@@ -28,24 +29,41 @@ own_prices: Final[dict[str, Price]] = {}
 recorders: Final[list[Callable[[Context, Any, Exchange], Recorder]]] = []
 """The last one, if there is any, turns the requests outside recorded model calls into steps."""
 
-_JOB: Final = re.compile(r"/responses/(?!input_tokens$)[^/]+(?:/cancel)?$")
+_NEWER_APIS: Final = ("interactions", "converse")
+"""A task that an earlier release has begun keeps sending these requests outside steps, because its journal has none for them."""
+_JOB: Final = re.compile(r"/(responses|interactions)/(?!input_tokens$)[^/]+(?:/cancel)?$")
 
 
 @functools.cache
 def install_hooks() -> None:
     install(handler_for)
-    send = aiohttp.ClientSession.request
+    _watch(aiohttp.ClientSession, "_request")
+    _watch(http.client.HTTPConnection, "putrequest")  # urllib, requests and boto3 are built on this class.
+
+
+def _watch(client: type, name: str) -> None:
+    """Wraps the method through which another HTTP library sends its requests."""
+    send = getattr(client, name)
 
     @functools.wraps(send)
-    def request(self: Any, method: str, url: Any, **options: Any) -> Any:
-        # Google's async client prefers aiohttp, which is always installed with this package.
-        is_unseen = (ctx := current_or_none()) is not None and current_meter.get() is None and not is_sending.get()
-        if ctx is not None and is_unseen and api_of(str(url).partition("?")[0]) == "gemini":
-            reason = "a request to Gemini was sent through aiohttp, so it is not charged"
-            model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Call record_model_calls() when the agent starts.")
-        return send(self, method, url, **options)
+    def watched(self: Any, *arguments: Any, **options: Any) -> Any:
+        if arguments[:1] in (("POST",), ("post",)) and (ctx := current_or_none()) is not None and not is_sending.get():
+            _warn_if_model(ctx, str(arguments[1] if arguments[1:] else options.get("url")).partition("?")[0])
+        return send(self, *arguments, **options)
 
-    aiohttp.ClientSession.request = request  # type: ignore[method-assign]
+    setattr(client, name, watched)
+
+
+def _warn_if_model(ctx: Context, path: str) -> None:
+    """Warns about a request that is neither recorded nor charged, unless a step of the user's accounts for it."""
+    if current_meter.get() is not None or not is_model_path(path):
+        return
+    reason = f"a request to …/{path.rpartition('/')[2]} looks like a model call that cannot be recorded, so it is not charged"
+    advice = "Put it in a step with an estimate, and report its cost with ctx.add_cost."
+    if api_of(path) in ("gemini", "interactions") and not recorders:
+        advice = "Call record_model_calls() when the agent starts."
+    if not model_costs.is_accounted_for(ctx):
+        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. {advice}")
 
 
 def handler_for(request: Any) -> Handling | Recorder | None:
@@ -57,11 +75,17 @@ def handler_for(request: Any) -> Handling | Recorder | None:
             exchange = Exchange(api, str(request.url), parsed(request.content))
             if meter is not None and exchange.body:
                 return meter.handle(request, exchange)
-            if recorders and exchange.model and not model_costs.is_managed_by_step(ctx):
+            is_recorded = recorders and exchange.model and not model_costs.is_managed_by_step(ctx)
+            if is_recorded and (api not in _NEWER_APIS or model_costs.records_newer_apis(ctx)):
                 return recorders[-1](ctx, request, exchange)
-            return _observe(ctx, request, exchange) if exchange.model else None
-    elif meter is None and _JOB.search(path):
-        return _observe(ctx, request, Exchange("responses", str(request.url), {}))
+            if exchange.model:
+                return _observe(ctx, request, exchange)
+            if not exchange.body.get("agent"):  # Without a model or one of Gemini's agents, the path belongs to another service.
+                return None
+    elif meter is None and (job := _JOB.search(path)):
+        return _observe(ctx, request, Exchange(job[1], str(request.url), {}))
+    if request.method == "POST":
+        _warn_if_model(ctx, path)
     return None
 
 
@@ -81,7 +105,7 @@ def _charge(ctx: Context, exchange: Exchange) -> None:
         reading = Reading([(None, Input.of(exchange.body).usage(exchange.received_tokens))], [])
     if reading is None or exchange.is_job:
         return
-    request = ModelRequest(exchange.model or str(exchange.response.get("model")), None, base_url=exchange.url)
+    request = ModelRequest(exchange.model or str(exchange.response.get("model")), None, exchange.provider, base_url=exchange.url)
     cost = cost_of_reading(ctx, reading, request, exchange, own_prices)
     if is_poll:
         model_costs.charge_job(ctx, str(exchange.response.get("id")), cost)

@@ -29,6 +29,12 @@ class StreamedToolCalls:
                 self._extend(index, None, text)
             case {"type": "response.output_item.done", "item": {"name": name, "arguments": text}}:
                 self._extend(None, name, text)
+            case {"start": {"toolUse": dict(call)}, **place} | {"delta": {"toolUse": dict(call)}, **place}:
+                self._extend(place.get("contentBlockIndex"), call.get("name"), call.get("input"))
+            case {"step": {"type": "function_call", "name": name}, "index": index}:
+                self._extend(index, name, None)
+            case {"delta": {"type": "arguments_delta", "arguments": text}, "index": index}:
+                self._extend(index, None, text)
             case {"functionCall": dict(call)}:
                 self._extend(None, call.get("name"), json.dumps(call.get("args", {})))
 

@@ -23,13 +23,22 @@ _FORMATS: Final = {
     "images": ("openai", "images"),
     "messages": ("anthropic", "default"),
     "gemini": ("google", "default"),
+    "converse": ("aws", "default"),
 }
 """For each API, the provider and the flavour under which genai-prices knows its format."""
+_INTERACTION_COUNTS: Final = {
+    "input": "prompt",
+    "output": "candidates",
+    "thought": "thoughts",
+    "cached": "cachedContent",
+    "tool_use": "toolUsePrompt",
+}
 _TOTALS: Final = ("input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens")
 _AT_USUAL_PRICE: Final = ("output_reasoning_tokens", "cache_write_5m_tokens")
 _FREE_OR_INCLUDED: Final = re.compile(
     r"total_?[tT]oken.*|.*tokens_details\.\w+|.*Details\..*|.*\.ttl_30m_tokens|.*\.web_fetch_requests|.*time.*|cost.*|iterations\..*"
     r"|prompt_cache_(hit|miss)_tokens|cached_tokens|reasoning_tokens|(in|out)put_tokens|cache_\w+_input_tokens"
+    r"|cache\w+InputTokenCount"
 )
 """Matches the usage fields that cost nothing, or whose tokens are part of a total."""
 
@@ -45,6 +54,12 @@ class Reading(NamedTuple):
 
 def read_usage(api: str, response: Json, request: Json) -> Reading | None:
     """Returns the usage in a response, or None if it reports none. `request` is the body of the request."""
+    searches = sum(len(_searches(one)) for one in _objects(response.get("candidates")))
+    other_tools: list[str] = []
+    if api == "interactions" and isinstance(totals := response.get("usage"), dict):
+        grounded = {str(one.get("type")): count(one, "count") for one in _objects(totals.get("grounding_tool_count"))}
+        searches, other_tools = grounded.pop("google_search", 0), [name for name, uses in grounded.items() if uses]
+        api, response = "gemini", response | {"usageMetadata": _as_generate_content(totals)}
     given = response.get("usageMetadata" if api == "gemini" else "usage")
     if not isinstance(given, dict) or not (counts := _counts(api, given)):
         return None
@@ -54,7 +69,7 @@ def read_usage(api: str, response: Json, request: Json) -> Reading | None:
         )
     made = [item.get("type") for item in _objects(response.get("output"))]
     tools = dict(_numbers(response.get("tool_usage")))
-    counts.setdefault("web_searches", int(tools.pop("web_search.num_requests", 0)) or made.count("web_search_call"))
+    counts.setdefault("web_searches", int(tools.pop("web_search.num_requests", 0)) or made.count("web_search_call") or searches)
     counts["storage_searches"] = made.count("file_search_call")
     tier, speed = (_setting(name, response, given, request) for name in ("service_tier", "speed"))
     parts: list[tuple[str | None, Usage]] = [(None, _usage(counts, tier, speed))]
@@ -70,9 +85,27 @@ def read_usage(api: str, response: Json, request: Json) -> Reading | None:
         parts.append((tool.get("model", "gpt-image-1"), _usage(_counts("images", response["tool_usage"]["image_gen"]))))
     elif "image_generation_call" in made:
         unknown.append("image_generation_call")
-    unknown += ["code_interpreter_call"] * ("code_interpreter_call" in made)
+    unknown += ["code_interpreter_call"] * ("code_interpreter_call" in made) + other_tools
     unknown += (name for name, _ in _numbers(given) if name not in _mapped(api) and not _FREE_OR_INCLUDED.fullmatch(name))
     return Reading(parts, unknown)
+
+
+def _searches(candidate: Json) -> list[Any]:
+    grounding = candidate.get("groundingMetadata")
+    queries = grounding.get("webSearchQueries") if isinstance(grounding, dict) else None
+    return list(filter(None, queries)) if isinstance(queries, list) else []
+
+
+def _as_generate_content(usage: Json) -> Json:
+    """Returns the usage of Gemini's Interactions API under the names of `generateContent`, which genai-prices knows."""
+    renamed: Json = {}
+    for name, older in _INTERACTION_COUNTS.items():
+        renamed[f"{older}TokenCount"] = count(usage, f"total_{name}_tokens")
+        renamed[f"{older.removesuffix('dContent')}TokensDetails"] = [
+            {"modality": str(one.get("modality")).upper(), "tokenCount": count(one, "tokens")}
+            for one in _objects(usage.get(f"{name}_tokens_by_modality"))
+        ]
+    return renamed
 
 
 @functools.cache

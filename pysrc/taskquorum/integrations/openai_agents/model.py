@@ -29,6 +29,7 @@ from openai.types.responses import Response
 
 from taskquorum import current
 from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
+from taskquorum.integrations.models.calls import note_added_usage
 from taskquorum.integrations.openai.responses import Responses
 from taskquorum.integrations.openai_agents.reader import EVENTS, Reader
 
@@ -75,13 +76,15 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
         system_instructions: str | None, input: Any, model_settings: ModelSettings, *others: Any, **keywords: Any
     ) -> AsyncIterator[TResponseStreamEvent]:
         # By default, the Agents SDK requests token usage only from OpenAI's own servers. Request it from every server.
-        if model_settings.include_usage is None:
+        if adds_usage := model_settings.include_usage is None:
             model_settings = dataclasses.replace(model_settings, include_usage=True)
         arguments = (system_instructions, input, model_settings, *others)
 
         async def send(live: LiveCall) -> ModelResult:
             if live.is_closed:  # An earlier attempt cancelled the call, but did not live to record it.
                 return ModelResult(_unfinished([]), Usage())
+            if adds_usage:
+                note_added_usage()
             with provider_managed_retries_disabled(True):
                 events = cast(AsyncGenerator[Any, None], model.stream_response(*_limited(model, arguments, live), **keywords))
                 return await _forward(events, live, _requested_tier(model_settings))

@@ -132,7 +132,7 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     enclosing: Costs = {}
     """The amounts reserved by steps that may be waiting for this one. To avoid a deadlock, this step does not wait for them."""
     least_share: Costs = {}
-    """If this much is free, the step does not wait for its `ceiling`, but shares the budget with the steps and tasks that wait."""
+    """If this much is free, the step shares the budget with the waiting steps and tasks instead of awaiting `ceiling`."""
     siblings: Count = 0
     """The number of the task's other steps that have a share or wait for one."""
     spared: Costs = {}

@@ -1,0 +1,44 @@
+"""Tells from a provider's error whether it objects to a field that the SDK has added to the request."""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+from typing import Final
+
+_BAD_REQUEST: Final = (400, 422)
+_NAMES_LIMIT: Final = re.compile(r"(?i)max(?:imum)?[ _]?(?:output|completion|new)?[ _]?tokens")
+_CONTEXT: Final = re.compile(r"(?i)context.(?:length|window|size|limit)")
+_TOO_HIGH: Final = re.compile(r"(?i)too (?:large|big|high)|at most|less than|<=| > \d|exceed|range|between|maximum")
+_REACHED: Final = re.compile(r"(?i)\breached|higher max|could not finish")
+_MAXIMUM: Final = re.compile(r"(?<![\w.-])[1-9]\d{3,8}(?![\w-])")
+
+
+class Objection(Enum):
+    """The reason for which a provider has refused a request with an added limit on output."""
+
+    RATE = auto()
+    """The account's rate limit, against which some providers count the limit."""
+    ABOVE_MAXIMUM = auto()
+    """The model cannot generate that much, so the request is safe without the limit."""
+    REACHED = auto()
+    """The model has used the limit up before it had a response."""
+    FIELD = auto()
+    """Anything else about the limit, such as its name."""
+
+
+def to_limit(status: int, text: str, limit: int) -> Objection | None:
+    if status == 429 or (status == 413 and "token" in text.lower()):
+        return Objection.RATE
+    if status in _BAD_REQUEST and _CONTEXT.search(text):  # The limit and the input do not fit together.
+        return Objection.ABOVE_MAXIMUM
+    if status not in _BAD_REQUEST or not _NAMES_LIMIT.search(text):
+        return None
+    if _REACHED.search(text):
+        return Objection.REACHED
+    names_less = _TOO_HIGH.search(text) and any(int(number) < limit for number in _MAXIMUM.findall(text))
+    return Objection.ABOVE_MAXIMUM if names_less else Objection.FIELD
+
+
+def is_about_usage(status: int, text: str) -> bool:
+    return status in _BAD_REQUEST and ("stream_options" in text or "include_usage" in text)
