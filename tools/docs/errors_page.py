@@ -465,7 +465,8 @@ WARNINGS: Final = {
         "budget. The guide to budgets lists these cases."
     ),
     "model_call_not_recorded": (
-        "A model request was sent outside every step. A replay sends it again. Call `record_model_calls`."
+        "A model request was sent outside every step, so a replay sends it again. Call `record_model_calls`. If the request "
+        "cannot be recorded, put it in a step with an estimate."
     ),
     "usage_unknown": "A provider has reported usage that has no known price. Upgrade genai-prices, or use `ctx.add_cost`.",
     "cost_repeated": (
