@@ -78,3 +78,24 @@ def test_the_children_of_a_failed_attempt_repeat_no_effect(site):
 
     site.serve(plan, pay)
     assert site.run(plan).succeeded and paid == [1]
+
+
+def test_verify_cannot_rule_out_a_discarded_call_with_other_arguments(site):
+    paid = []
+
+    async def pay(ctx, data):
+        await ctx.effect("pay", paid.append, str(await ctx.uuid()), key="order", verify=paid.__contains__)
+
+    def plan(ctx, data):
+        child = ctx.expand([site.task(pay, name="pay")]).tasks["pay"]
+        if ctx.attempt == 1:
+            site.reach(child, "completed")
+            raise ConnectionError
+
+    site.serve(plan, pay)
+    task = site.client.submit(site.task(plan))
+    [asked] = until(
+        lambda: [one for one in site.client.inbox()["questions"] if "'order'" in one["question"]["prompt"]], "a question"
+    )
+    site.client.give_input(asked["task_id"], True, question=asked["question"]["id"])
+    assert site.finish(task.id).succeeded and len(paid) == 1

@@ -155,7 +155,9 @@ def test_waiting_children_share_the_budget(provider, cluster, on_node):
         if request.id.endswith("1"):
             with Client(cluster.url) as client:
                 until(
-                    lambda: [one["status"] for one in client.list(task_type="child").items if one["attempts"]].count("ready") == 4,
+                    lambda: (
+                        [one["status"] for one in client.list(task_type="child").items if one["attempts"]].count("ready") == 4
+                    ),
                     "the others wait",
                 )
         else:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import http.client
+import json
 import socket
 import sqlite3
 import subprocess
@@ -70,6 +71,9 @@ UNKNOWN = [
     sqlite3.OperationalError(),
     type("APIConnectionError", (Exception,), {})(),
     with_status(500),
+    RuntimeError("Payment API returned 500"),
+    subprocess.CalledProcessError(28, "curl"),
+    json.JSONDecodeError("Expecting value", "<html>", 0),
     RuntimeError("the bank returned HTTP 503"),
     caused_by(ValueError(), asyncio.CancelledError()),
     caused_by(TaskFailed("no_payment", retryable=False), with_status(504)),
@@ -248,3 +252,38 @@ def test_the_crash_check_reports_an_effect_before_forget_steps():
 
     with pytest.raises(ReplayMismatch, match="may have called the effect"):
         TaskEnvironment().run_with_crashes(job)
+
+
+def test_the_same_key_and_arguments_need_a_decision_in_any_scope():
+    provider = Provider(TimeoutError())
+
+    async def job(ctx, data):
+        for round_, order in enumerate(["a", "b", "a"]):
+            with ctx.scope(round_), contextlib.suppress(TimeoutError):
+                await ctx.effect("pay", provider.pay, order, key="deposit")
+
+    _, prompts = decided(job, answer=True)
+    assert provider.paid == [("a",), ("b",)] and len(prompts) == 1
+
+
+def test_a_question_names_its_call():
+    provider = Provider(None, TimeoutError())
+
+    async def job(ctx, data):
+        for order in "abc":
+            with contextlib.suppress(TimeoutError):
+                await ctx.effect("pay", provider.pay, order, key="order")
+
+    assert decided(job)[1][0].endswith("\nThis is call number 3 with that name and the key 'order'.")
+
+
+def test_a_prepared_answer_needs_only_the_first_line_of_the_prompt():
+    async def job(ctx, data):
+        return await ctx.effect("pay", Provider().pay, key="order")
+
+    task = TaskEnvironment(
+        answers={"The effect 'pay' was begun, and its outcome was lost. Was it done? Answer true or false.": True}
+    )
+    with pytest.raises(Crashed):
+        task.run(job, crash_during="pay")
+    assert task.run(job) is True

@@ -91,7 +91,7 @@ class ToolStep:
                 warn(
                     self._ctx,
                     "change_lost",
-                    f"the tool {self._name!r} has changed the module variable {name}, and the replay lacks that change. Keep the "
+                    f"the module variable {name} changed while the tool {self._name!r} ran, and the replay lacks that. Keep the "
                     "value in a context variable, return it from the tool, or list the tool in unrecorded_tools=.",
                 )
 

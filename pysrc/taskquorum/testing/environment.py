@@ -40,7 +40,7 @@ from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.memory_blobs import MemoryBlobs
 from taskquorum.testing.memory_task import to_show
 from taskquorum.testing.scheduler import Scheduler
-from taskquorum.testing.simulated_task import SimulatedTask
+from taskquorum.testing.simulated_task import SimulatedTask, labels_of
 from taskquorum.testing.step_retry import reopen_for_retry
 
 ATTEMPTS_MAX: Final = 2_000
@@ -335,7 +335,7 @@ class TaskEnvironment:
             RuntimeError: The task has no such open question.
         """
         questions = self._task.memory.open_questions
-        found = [one for one in questions if question is None or question in (one.get("id"), one["name"], one.get("prompt"))]
+        found = [one for one in questions if question is None or question in (one.get("id"), *labels_of(one))]
         if not questions:
             raise RuntimeError(
                 "the task is not waiting for an answer. Call answer() after run() has raised InputRequired, or pass "

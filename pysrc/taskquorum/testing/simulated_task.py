@@ -173,7 +173,7 @@ class SimulatedTask:
 
     def _given_for(self, question: Mapping[str, Any]) -> Any:
         answers = self.environment.answers
-        return answers.get(question["name"], answers.get(question.get("prompt", ""), _NO_ANSWER))
+        return next((answers[label] for label in labels_of(question) if label in answers), _NO_ANSWER)
 
     def _will_be_answered(self, question: Mapping[str, Any]) -> bool:
         """Returns whether the test has an answer for the question, and the question's deadline has not passed in real time.
@@ -183,3 +183,9 @@ class SimulatedTask:
         """
         is_given = self._given_for(question) is not _NO_ANSWER and question.get("id", 0) not in self._unanswered
         return is_given and seconds_of(question["deadline"]) > time.time()
+
+
+def labels_of(question: Mapping[str, Any]) -> list[str]:
+    """Returns the texts by which a test can refer to a question: its name, its prompt, and the first line of that."""
+    prompt = question.get("prompt") or ""
+    return [question["name"], prompt, prompt.partition("\n")[0]]

@@ -150,6 +150,7 @@ class DurableCall:
     """Set if the call was made in a `StateLog.skippable` block. A replay is allowed to skip such a call."""
     has_own_key: bool = False
     """True if `key=` was passed, as opposed to a key that comes only from scopes."""
+    unscoped_key: str = ""
     own_key: str = ""
     """The call's key, prefixed only with the scopes inside the enclosing step."""
     is_tool: bool = False
@@ -386,7 +387,7 @@ def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> D
         raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")
     if not isinstance(key, str | int | None):
         raise TypeError(f"a step's key must be a string or an integer that is the same in every attempt, got {key!r:.100}")
-    text = own_key = scope.get() + ("" if key is None else str(key))
+    text = own_key = scope.get() + (unscoped := "" if key is None else str(key))
     if (place := skippable.get()) is not None:
         text = f"{place()}/{text}"
     is_keyed = bool(text)
@@ -397,7 +398,9 @@ def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> D
         text += "?"  # The suffix allows a step and a question to have the same name.
     if len(raw := text.encode(errors="surrogatepass")) > NAME_BYTES_MAX or not text.isprintable():
         text = blake2b(raw, digest_size=16).hexdigest()
-    return DurableCall(kind, name, text, outer, is_keyed, place, has_own_key=key is not None, own_key=own_key)
+    return DurableCall(
+        kind, name, text, outer, is_keyed, place, has_own_key=key is not None, own_key=own_key, unscoped_key=unscoped
+    )
 
 
 class Positions:

@@ -24,15 +24,14 @@ FORGOTTEN_MAX: Final = 64
 """Maximum number of unknown outcomes that are remembered after `forget_steps` has deleted their records. The newest are kept."""
 
 BEFORE_CHECKPOINT: Final = "before the task's checkpoint"
-_ASK: Final = "Was this call already done? Answer true or false."
+_ASK: Final = "Was the work of this call already done? Answer true to skip the call, or false to make it."
+_DIFFERENT: Final = "If the two calls are for different things, answer false, and give each its own key=."
 _PROMPTS: Final[dict[Doubt, str]] = {
     "lost": "The effect {} was begun, and its outcome was lost. Was it done? Answer true or false.",
-    "repeat": f"An earlier call of the effect {{}} may have happened, and this call may repeat it. {_ASK} If the two calls are "
-    "for different things, answer false. Calls that each have their own key= avoid this question.",
-    "checkpoint": f"An earlier attempt may have called the effect {{}} {BEFORE_CHECKPOINT}. {_ASK} To avoid this "
-    "question, skip the call when the task has a checkpoint, or give a different call its own key=.",
-    "restart": f"This work has started again, and its earlier run has called the effect {{}}. {_ASK} If the two calls are for "
-    "different things, answer false. Calls that each have their own key= avoid this question.",
+    "repeat": f"An earlier call of the effect {{}} may have happened, and this call may repeat it. {_ASK} {_DIFFERENT}",
+    "checkpoint": f"An earlier attempt may have called the effect {{}} {BEFORE_CHECKPOINT}. {_ASK} {_DIFFERENT} If they are the "
+    "same, avoid this question by skipping the call when the task has a checkpoint.",
+    "restart": f"This work has started again, and its earlier run has called the effect {{}}. {_ASK} {_DIFFERENT}",
 }
 
 
@@ -59,15 +58,27 @@ class _Ended(NamedTuple):
         return _Likeness.INPUTS if inputs == self.inputs else _Likeness(branch == self.branch)
 
 
-def prompt(doubt: Doubt, name: str) -> str:
-    return _PROMPTS["checkpoint" if doubt == "unverifiable" else doubt].format(repr(name))
+def prompt(doubt: Doubt, call: DurableCall) -> str:
+    """Returns the question for a person. If the name may not identify the call, a second line does."""
+    text = _PROMPTS["checkpoint" if doubt == "unverifiable" else doubt].format(repr(call.name))
+    number = 1 + (call.id.n if call.id else 0)
+    if not call.own_key and number == 1:
+        return text
+    return f"{text}\nThis is call number {number} with that name" + (
+        f" and the key {call.own_key!r:.200}." if call.own_key else "."
+    )
+
+
+def distrusts_false(doubt: Doubt, call: DurableCall) -> bool:
+    """Returns whether the earlier call may have had other arguments, without a record that would show it."""
+    return doubt == "unverifiable" or (doubt == "restart" and call.has_own_key)
 
 
 def identity(call: DurableCall) -> list[str]:
     """Returns digests of an effect's name and keys, of its inputs, and of its branch.
 
     The keys of enclosing steps count, but not their names and positions. Neither does the key of a framework's tool, because a
-    model that calls a tool again gives the call a new id.
+    model that calls a tool again gives the call a new id. Calls with the same `key=` and inputs are alike in every scope.
     """
     keys, branches = [call.own_key], [call.branch]
     outer = call.outer
@@ -75,8 +86,9 @@ def identity(call: DurableCall) -> list[str]:
         keys += [outer.own_key] if outer.own_key and not outer.is_tool else []
         branches.append(outer.branch)
         outer = outer.outer
-    inputs = call.fingerprint, [one for one in call.inputs.items() if one[0] != BRANCH]
-    return [_digest(call.name, *filter(None, keys)), _digest(inputs), _digest(*filter(None, branches))]
+    named = _digest(call.name, *filter(None, keys))
+    inputs = call.name, call.unscoped_key or named, call.fingerprint, [one for one in call.inputs.items() if one[0] != BRANCH]
+    return [named, _digest(inputs), _digest(*filter(None, branches))]
 
 
 class Doubts:
@@ -86,8 +98,8 @@ class Doubts:
         """`restarted` is the assignment's `effects_in_doubt`."""
         self._history, self._matcher, self._restarted = history, matcher, restarted
         self.repeats = RepeatedEffects(history, matcher)
-        self._ended: defaultdict[tuple[str, ...], dict[str, _Ended]] = defaultdict(dict)
-        """The ended calls by their marks. Each is listed under its keys, and under its keys and inputs."""
+        self._ended: defaultdict[str, dict[str, _Ended]] = defaultdict(dict)
+        """The ended calls by their marks. Each is listed under the digest of its keys, and under that of its inputs."""
         self._followers: defaultdict[str, dict[StepId | None, int]] = defaultdict(dict)
         """For the mark of each ended call, the calls that were taken for its retry, with their likeness."""
         for keys, inputs, branch, mark, settled in history.notes.get("unknown_outcomes", ()):
@@ -142,7 +154,7 @@ class Doubts:
         return notes
 
     def _add(self, ended: _Ended) -> None:
-        self._ended[ended.keys,][ended.mark] = self._ended[ended.keys, ended.inputs][ended.mark] = ended
+        self._ended[ended.keys][ended.mark] = self._ended[ended.inputs][ended.mark] = ended
 
     def _follow_unknown_outcome(self, call: DurableCall) -> _Ended | None:
         """Returns the unknown outcome that the call may repeat, and notes that the call follows it.
@@ -152,7 +164,7 @@ class Doubts:
         """
         keys, inputs, _ = call.extra_notes["effect"]
         found = []
-        for group, closest in (((keys,), _Likeness.BRANCH), ((keys, inputs), _Likeness.INPUTS)):
+        for group, closest in ((keys, _Likeness.BRANCH), (inputs, _Likeness.INPUTS)):
             for one in list(self._ended.get(group, {}).values()):
                 if not self._is_unknown(one) or (settled := self._settled(one)) >= closest:
                     del self._ended[group][one.mark]

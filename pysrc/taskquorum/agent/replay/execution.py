@@ -319,13 +319,13 @@ class Execution:
             task_id, call
         )
         done = None if verify is None else await verify()
-        if done is None or (done is False and (may_be_running or doubt == "unverifiable")):
+        if done is None or (done is False and (may_be_running or doubts.distrusts_false(doubt, call))):
             entry = ledger.history.entries.get(call.id) if call.id else None
             # Include the epoch in which the effect started. If it is started and interrupted again, a person is then asked again,
             # instead of the old answer being reused.
             asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
             question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
-            prompt = doubts.prompt(doubt, call.name)
+            prompt = doubts.prompt(doubt, call)
             question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
             question.extra_notes["optional"] = True
             ledger.positions.count(question)

@@ -18,17 +18,23 @@ from taskquorum.common.json_values import NotJsonError, TooLargeError, text_of
 _NAMES: Final = re.compile(
     r"Time[dD]?[oO]ut|DeadlineExceeded|Connect|Disconnect|TransportError|NetworkError|ProtocolError|Broken|Cancel|Unavailable"
     r"|ServerError|BadGateway|Incomplete(Read|Body)|ChunkedEncoding|PayloadError|BadStatusLine|HTTPClientError|EOFError|SSLError"
+    r"|JSONDecodeError"
     r"|^(OperationalError|InterfaceError|gaierror)$"
 )
-"""Matches the name of an error's class or of one of its bases. The last three are those of database drivers and of DNS."""
+"""Matches the name of an error's class or of one of its bases. A response that is not JSON is often a gateway's error page.
+The last three names are those of database drivers and of DNS.
+"""
 _CODES: Final = re.compile(r"time[d_ ]*out|connection|cancel|unavailable|deadline|^(internal|unknown|5\d\d)$", re.IGNORECASE)
 """Matches the code of a `TaskFailed`, and the name of a gRPC status."""
 _MESSAGES: Final = re.compile(
-    r"^5\d\d$|\b(http|status|status.code)\W{1,3}5\d\d\b|\b(server error|bad gateway|service unavailable|timed out|timeout)\b",
+    r"^5\d\d$|\b(http|status|status.code|returned|responded(\swith)?)\W{1,3}5\d\d\b"
+    r"|\b(server error|bad gateway|service unavailable|timed out|timeout)\b",
     re.IGNORECASE,
 )
 """Matches the message of an error that a program has raised in place of the original one."""
 _NETWORK_ERRNOS: Final = (errno.ENETDOWN, errno.ENETUNREACH, errno.ENETRESET, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENOTCONN)
+_LOST_EXIT_CODES: Final = (28, 52, 56, 124, 137)
+"""The exit codes of `curl` after a timeout or a lost response, of `timeout`, and of a shell whose command was killed."""
 _STATUS_NAMES: Final = ("status_code", "status", "http_status", "code")
 _REQUEST_TIMEOUT: Final = 408
 _ERRORS_MAX: Final = 100
@@ -62,7 +68,7 @@ def _is_unknown_itself(error: BaseException) -> bool:
     if isinstance(error, OSError) and error.errno in _NETWORK_ERRNOS:
         return True
     if isinstance(exit_code := getattr(error, "returncode", None), int):
-        return exit_code < 0  # A signal has killed the program.
+        return exit_code < 0 or exit_code in _LOST_EXIT_CODES  # A negative code is the signal that has killed the program.
     if any(kind.__name__ == "RpcError" for kind in type(error).__mro__) and callable(code := getattr(error, "code", None)):
         return bool(_CODES.search(code().name))
     return any(type(one) is not bool and (500 <= one < 600 or one == _REQUEST_TIMEOUT) for one in _statuses(error))
