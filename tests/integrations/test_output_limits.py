@@ -60,7 +60,7 @@ def _result(on_node, work, money):
 @pytest.fixture
 def on_node(cluster, request):
     def submit(function, *others, **options):
-        agent = Agent(cluster.url, slots=16)
+        agent = Agent(cluster.url, slots=16, strict_replay=True)
         for one in (function, *others):
             agent.add(f"{one.__name__}-{id(request)}" if one is function else one.__name__, one)
         with agent_in_thread(agent), Client(cluster.url) as client:
@@ -117,7 +117,7 @@ def test_a_call_that_its_share_cuts_off_runs_again(provider, on_node, stream):
         return await asyncio.gather(*(gpt5(str(tokens), stream) for tokens in (30_000, 1, 2, 3, 4)))
 
     provider.script, provider.delay_s = needing, 0.5
-    task = on_node(job, max_cost=1_000_000, retry={"backoff_ms": 1})
+    task = on_node(job, max_cost=1_000_000, retry={"max_attempts": 1})
     assert (task.result, task["attempts"], len(provider.requests)) == (["whole"] * 5, 1 + stream, 6)
 
 
@@ -216,6 +216,7 @@ def test_a_rate_limit_lowers_the_limit(provider):
         ("This model's maximum context length is 32768 tokens. You requested 35000.", Objection.ABOVE_MAXIMUM),
         ("max_completion_tokens is enabled only for API versions between 2024-12-01-preview and now", Objection.FIELD),
         ("max_tokens must be at most 64000", Objection.FIELD),
+        ("Requests with max_tokens > 4096 must have stream=true", Objection.FIELD),
         ("temperature must be at most 2", None),
     ],
 )
@@ -309,3 +310,40 @@ def test_a_task_of_an_earlier_release_keeps_its_steps(provider, monkeypatch):
     monkeypatch.setattr(model_costs, "records_newer_apis", as_before)
     assert TaskEnvironment(strict_replay=True).run(job) == [TEXT] * 2
     assert [one.api for one in provider.requests] == ["interactions", "chat", "interactions", "interactions"]
+
+
+def test_only_a_rate_limit_that_may_count_tokens_lowers_the_limit():
+    assert refusals.to_limit(429, "Rate limit reached on requests per min (RPM)", 20_000) is None
+    assert refusals.to_limit(402, "This requires more credits, or fewer max_tokens.", 20_000) is Objection.RATE
+
+
+def test_a_limit_that_a_rate_has_lowered_grows_after_a_cut(provider):
+    provider.script = needing
+    provider.refuse(429, times=3)
+    assert in_memory(lambda: gpt5("3000"), 1_000_000)[0] == "whole" and limits(provider)[3] == 2_048
+
+
+@pytest.mark.parametrize(("tokens", "expected"), [(3_000, "whole"), (9_000, "budget_exhausted")])
+def test_a_stream_without_usage_is_charged_its_limit_or_warns(provider, tokens, expected):
+    provider.script, provider.refused_fields = needing, {"stream_options"}
+    result, task = in_memory(lambda: gpt5(str(tokens), stream=True), 50_000)
+    assert (result, [one["code"] for one in task.warnings]) == (expected, ["cost_not_bounded"])
+    assert expected == "whole" or task.cost["money"] > 49_000
+
+
+def test_a_call_that_cannot_fit_beside_its_enclosing_step_fails(provider, on_node):
+    async def job(ctx, data):
+        return await ctx.step("outer", gpt5, estimate={"money": 90_000})
+
+    assert "enclosing step" in on_node(job, max_cost=100_000).error["message"] and not provider.requests
+
+
+def test_a_step_in_finally_does_not_keep_a_task_from_waiting_out_a_rate_limit(provider, on_node):
+    async def job(ctx, data):
+        try:
+            return await ask("chat", provider.url)
+        finally:
+            await ctx.step("clean up", int)
+
+    provider.refuse(429, times=2)
+    assert on_node(job, retry={"max_attempts": 1}).result == TEXT

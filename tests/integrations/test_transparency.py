@@ -131,8 +131,8 @@ def observe(program, way, mode):
                 record_model_calls()
             task = TaskEnvironment(strict_replay=True, budget={"money": "100 USD"} if mode == "budget" else None)
             task.run(job)
-            assert results == [results[0]] * 2 and not task.warnings
-            assert task.cost == provider.charged or program is without_usage
+            assert results == [results[0]] * 2
+            assert program is without_usage or (task.cost == provider.charged and not task.warnings)
     # Intended: a chat stream asks for its usage, and is sent again without that field if the provider refuses it.
     sent = [one.body for one in provider.requests if not provider.refused_fields.intersection(one.body)]
     return results[0], sorted(json.dumps(body | {"stream_options": None}, sort_keys=True) for body in sent)

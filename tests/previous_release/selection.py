@@ -1,6 +1,7 @@
 """The tests of the previous release that run on this version, and those of them that are expected to differ."""
 
 _REPEATED = "An effect whose record was deleted ran twice, with only a warning. It now needs a decision."
+_BUDGETS, _STATE = "tests/integrations/test_model_budgets.py", "tests/integrations/test_framework_state.py"
 _RULES = "tests/sdk/test_replay_rules.py"
 
 EXPECTED_TO_DIFFER = {
@@ -11,6 +12,11 @@ EXPECTED_TO_DIFFER = {
     "tests/cluster/test_replay_warnings.py::test_an_effect_that_forget_steps_has_deleted_is_not_repeated": (
         "Only fail_on_warnings kept such an effect from running twice, by failing the task. Every mode now waits for a decision."
     ),
+    f"{_BUDGETS}::test_calls_wait_for_each_other_before_their_limit_is_lowered": (
+        "Parallel calls ran in turn, and each got a limit that the budget did not need and that filled rate limits."
+    ),
+    f"{_BUDGETS}::test_a_cost_that_is_reported_again_after_its_step_warns": "The cost counted twice, with only a warning.",
+    f"{_STATE}::test_a_sleep_in_a_runners_tool_is_not_reported_to_the_model": "A sleep in a tool failed the task.",
 }
 """The tests that must fail, each with the wrong result that it asserts and that this version corrects.
 
@@ -65,5 +71,5 @@ TESTS = (
 )
 """Files and tests that use the public interface. Together they must take less than five minutes on two cores."""
 
-NOT_BLACK_BOX: tuple[str, ...] = ()
+NOT_BLACK_BOX = (f"{_STATE}::test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool",)
 """Tests in the files of `TESTS` that are left out, because they use private names."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from taskquorum.agent.exceptions import BudgetExhausted
 from taskquorum.agent.replay.call import DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.ledger import Ledger
@@ -59,15 +60,11 @@ class Reopening:
         assert call.id is not None
         return self._recorded[call.id]
 
-    def pause_ms(self, refused_before: int) -> int:
-        """Returns how long to wait for the rate limits that a model library has received and that are being removed."""
+    def pause_ms(self, waits_before: int) -> int:
+        """Returns how long the task should wait instead of failing, because of the errors that are being removed."""
         errors = [(one.call, one.exception) for one in self._ledger.outcomes] + [(one, one.raised) for one in self._began]
-        found = (
-            provider_errors.rate_limited_ms(error, refused_before)
-            for call, error in errors
-            if error and provider_errors.is_passed_on(error) and call.id and self._recorded.get(call.id) in self.entries
-        )
-        return max(filter(None, found), default=0)
+        removed = (error for call, error in errors if error and call.id and self._recorded.get(call.id) in self.entries)
+        return max((_pause_ms(error, waits_before) for error in removed), default=0)
 
     def consequences(self) -> set[int]:
         """Returns the journal positions of the errors that are being removed, and of all outcomes that followed from them."""
@@ -143,6 +140,18 @@ class Reopening:
         while outer is not None and not (outer.id in self._recorded and self.entry_of(outer).status == "completed"):
             outer = outer.outer
         return outer is not None
+
+
+def passes_by_itself(error: BaseException) -> bool:
+    """Returns whether the error comes from a model call that is meant to wait and run again, without the function's help."""
+    return any(_pause_ms(one, 0) for one in _chain(error, stop_at=set()))
+
+
+def _pause_ms(error: BaseException, waits_before: int) -> int:
+    """Returns the pause after a rate limit that a model library has received, or after a share of a budget has cut a stream."""
+    if isinstance(error, BudgetExhausted):
+        return int(error.attempt_retryable)
+    return (provider_errors.is_passed_on(error) and provider_errors.rate_limited_ms(error, waits_before)) or 0
 
 
 def is_lasting(entry: Entry) -> bool:

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final
 
+from taskquorum.agent.exceptions import BudgetExhausted
 from taskquorum.agent.replay.call import DurableCall, ElasticEstimate, Work
 from taskquorum.agent.replay.journal import Journal
 
@@ -89,10 +90,34 @@ class Reservations:
                     is_queued = True
                 if working or released.is_set() or self._working(call):
                     await self._wait_for_siblings(call, released)
+                elif (granted := await self._check_beside_enclosing(call, work, body)) is not None:
+                    return granted
                 elif (polls_left := polls_left - 1) >= 0:
                     await asyncio.sleep(POLL_S)
                 else:
                     return response
+
+    async def _check_beside_enclosing(self, call: DurableCall, work: Work, body: dict[str, Any]) -> Mapping[str, Any] | None:
+        """Raises BudgetExhausted if the step can never fit beside the steps around it, which cannot finish before it does.
+
+        It finds that out by asking for their sum. If the budget has just made room for that, the response is returned.
+        """
+        held = [Counter(amounts) for one, amounts in self._holders.items() if call.is_inside(one) and one is not call]
+        if not held or not work.estimate:
+            return None
+        both = {unit: amount + sum(one[unit] for one in held) for unit, amount in work.estimate.items()}
+        try:
+            response = await self._journal.begin({**body, "estimate": both}, 0)
+        except BudgetExhausted as error:
+            raise BudgetExhausted(
+                f"{call.title} does not fit beside the estimate of its enclosing step: {error.message}"
+            ) from None
+        if response["held_back"] is not None:
+            return None
+        self._holders[call] = both
+        if isinstance(work.estimate, ElasticEstimate):
+            work.estimate.reserved, work.estimate.is_share = both, True
+        return response
 
     @contextlib.asynccontextmanager
     async def _awaiting_room(self, call: DurableCall, estimate: Mapping[str, int]) -> AsyncIterator[None]:

@@ -247,10 +247,11 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
     if shown is None or journal.older_server is not None or not history.entries:
         return
     is_retried = shown["retryable"]
-    decided = reopening.Reopening(replay.ledger, error, despite_cleanup=not state.strict_replay)
+    despite_cleanup = not state.strict_replay or reopening.passes_by_itself(error)
+    decided = reopening.Reopening(replay.ledger, error, despite_cleanup=despite_cleanup)
     for step, cleanup in decided.cleaned_up if is_retried else ():
         reason = f"{cleanup.title} ran because {step.title} raised {_shown(step.raised or error)}"
-        if not state.strict_replay:
+        if despite_cleanup:
             state.warn(
                 "step_failed",
                 f"{reason}, but the next attempt will run the failed {step.kind} again. Give that {step.kind} retry= so "
@@ -264,7 +265,7 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
             )
             is_retried = False
             decided.entries[decided.entry_of(step)] = None  # A manual retry does run it again.
-    pause_ms = _pause_for_rate_limit(state, replay, decided) if is_retried else 0
+    pause_ms = _pause_instead_of_failure(state, replay, decided) if is_retried else 0
     is_last_resort = not pause_ms and _is_last_resort(replay, decided, is_retried)
     if is_last_resort:
         first = decided.standing[-1].call
@@ -297,13 +298,13 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
         replay.ledger.ending = replay.waits.suspension({"until_cluster_us": journal.cluster_us() + pause_ms * 1000})
 
 
-def _pause_for_rate_limit(state: AttemptState, replay: Replay, decided: reopening.Reopening) -> int:
-    """Returns the milliseconds for which the task waits instead of failing, because a model library gave up on a rate limit."""
+def _pause_instead_of_failure(state: AttemptState, replay: Replay, decided: reopening.Reopening) -> int:
+    """Returns the milliseconds for which the task waits instead of failing, because a model call needs only to run again."""
     history = replay.history
     completed = sum(one.status == "completed" and "is_input" not in one.notes for one in history.entries.values())
     waits, completed_then = history.notes.get("refusals", (0, 0))
     waits *= completed == completed_then
-    may_wait = waits < provider_errors.RATE_LIMITED_MAX and not state.has_expanded and replay.ledger.ending is None
+    may_wait = waits < provider_errors.RATE_LIMITED_MAX and not state.has_expanded
     if pause_ms := decided.pause_ms(waits) if may_wait else 0:
         replay.journal.note(refusals=[waits + 1, completed])
     return pause_ms

@@ -57,6 +57,7 @@ class Meter:
         self._refusal: BudgetExhausted | None = None
         self._told_limit: int | None = None
         self._reached: int | None = None
+        self._is_under_rate, self._least_under_rate = False, self._expected
         self.adds_usage = False
         """True if the adapter has added `stream_options.include_usage`, which the request can do without."""
         self._is_in_transit = self._was_cut = self._has_asked = False
@@ -118,6 +119,7 @@ class Meter:
     def _send(self, http_request: Any, sent: _Sent, is_signed: bool) -> Handling:
         """Sends a request until the provider has no objection to what was added. Returns the response and the last limit."""
         exchange, request, given, limit = sent
+        self._is_under_rate = False
         body, paths = exchange.body, estimates.limit_paths(exchange.api, exchange.body)
         while True:
             self._is_in_transit = self._has_asked = True
@@ -134,9 +136,9 @@ class Meter:
             if limit is None or given is None or (objection := refusals.to_limit(status, text, limit)) is None:
                 return response, limit
             if objection is Objection.RATE:
-                if limit <= (least := max(self._expected, LIMIT_MIN, count(body, "thinking", "budget_tokens") + LIMIT_MIN)):
+                if limit <= (least := max(self._least_under_rate, count(body, "thinking", "budget_tokens") + LIMIT_MIN)):
                     return response, limit
-                limit = max(least, limit // 4)
+                limit, self._is_under_rate = max(least, limit // 4), True
             elif objection is Objection.ABOVE_MAXIMUM:
                 limit = None
             elif objection is Objection.REACHED:  # The provider reports no usage, but may bill what it has generated.
@@ -212,7 +214,7 @@ class Meter:
             if (reading := exchange.reading()) is not None:
                 total.update(cost_of_reading(self._ctx, reading, request, exchange, self._prices))
             elif result is None or result.usage is None:
-                output_tokens = max(self._expected, exchange.received_tokens, self._reached or 0)
+                output_tokens = max(self._expected, exchange.received_tokens, self.cut_at or 0)
                 output_tokens = min(output_tokens, limit or (self._expected if self._has_own_limit else output_tokens))
                 inputs = given if given is not None and given.needs_counting else Input(self._request.estimate_input_tokens())
                 tier = Input.of({name: exchange.body.get(name) for name in ("service_tier", "speed")})
@@ -244,6 +246,9 @@ class Meter:
             model_costs.warn(
                 ctx, "cost_not_bounded", f"{reason}. The provider may bill more. Give the request a limit on output."
             )
+        if reserved is not None and usage is None and not self._has_own_limit and any(one.exchange.stop_reasons for one in sent):
+            reason = f"the provider of {self._request.model!r} has reported no usage, so the call is charged only an estimate"
+            model_costs.warn(ctx, "cost_not_bounded", f"{reason}. It may bill more. Give the request a limit on output.")
         if reserved is not None and any(cost[unit] > reserved.get(unit, 0) for unit in self._units):
             warn_unbounded(ctx, f"a call of {self._request.model!r} has cost more than it had reserved")
         cut_at = self.cut_at
@@ -257,14 +262,14 @@ class Meter:
         return usage
 
     def _after_cut(self, cut_at: int) -> None:
-        is_share = self.estimate.is_share
+        is_share, self._least_under_rate = self.estimate.is_share or self._is_under_rate, max(self._expected, 2 * cut_at)
         needs = self._cost(self._request, self._input, min(self._most, cut_at + (cut_at // 8 if is_share else cut_at)))
-        room = "its share of the budget" if is_share else "the budget"
+        room = "the provider's rate limit" if self._is_under_rate else "its share of the budget" if is_share else "the budget"
         refusal = self._grow(
             needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within {room}"
         )
         self._ctx.log(str(refusal), "warning")
-        # A stream cannot start again, but the task's next attempt can.
+        # A stream cannot start again, but the task can.
         refusal.attempt_retryable = is_share
         # With the whole budget, the call is repeated once, which lets a budget ask for more. Each repetition is paid for.
         self.estimate.has_grown, self._was_cut = not self._was_cut, self._was_cut or not is_share

@@ -9,7 +9,8 @@ from typing import Final
 _BAD_REQUEST: Final = (400, 422)
 _NAMES_LIMIT: Final = re.compile(r"(?i)max(?:imum)?[ _]?(?:output|completion|new)?[ _]?tokens")
 _CONTEXT: Final = re.compile(r"(?i)context.(?:length|window|size|limit)")
-_TOO_HIGH: Final = re.compile(r"(?i)too (?:large|big|high)|at most|less than|<=| > \d|exceed|range|between|maximum")
+_TOO_HIGH: Final = re.compile(r"(?i)too (?:large|big|high)|at most|less than|<=|exceed|range|between|maximum")
+_COUNTS_REQUESTS: Final = re.compile(r"(?i)requests[ _]per|\bRP[MD]\b|(?:request|call) rate|concurren")
 _REACHED: Final = re.compile(r"(?i)\breached|higher max|could not finish")
 _MAXIMUM: Final = re.compile(r"(?<![\w.-])[1-9]\d{3,8}(?![\w-])")
 
@@ -18,7 +19,7 @@ class Objection(Enum):
     """The reason for which a provider has refused a request with an added limit on output."""
 
     RATE = auto()
-    """The account's rate limit, against which some providers count the limit."""
+    """The account's rate limit or credit, against which some providers count the limit."""
     ABOVE_MAXIMUM = auto()
     """The model cannot generate that much, so the request is safe without the limit."""
     REACHED = auto()
@@ -28,7 +29,7 @@ class Objection(Enum):
 
 
 def to_limit(status: int, text: str, limit: int) -> Objection | None:
-    if status == 429 or (status == 413 and "token" in text.lower()):
+    if (status in (402, 413, 429) and "token" in text.lower()) or (status == 429 and not _COUNTS_REQUESTS.search(text)):
         return Objection.RATE
     if status in _BAD_REQUEST and _CONTEXT.search(text):  # The limit and the input do not fit together.
         return Objection.ABOVE_MAXIMUM
