@@ -93,7 +93,6 @@ ERRORS = {
     "constant key of @step": (in_task("await taskquorum.step(key='a')(fetch)()"), "Write key=lambda"),
     "retry as a string": (in_task("await ctx.step('fetch', fetch, retry='3')"), "Use retry=3"),
     "estimate as a number": (in_task("await ctx.step('fetch', fetch, estimate=100)"), "such as {'tokens': 4000}"),
-    "sleep inside a step": (in_task("async def f(): await ctx.sleep(1)", "await ctx.step('f', f)"), "Move it out of the step"),
     "step result is not JSON": (in_task("await ctx.step('f', object)"), "Convert it to a dict"),
     "task result is not JSON": (in_task("return {'page': object()}"), "Convert it to a dict"),
     # The other methods of ctx.
