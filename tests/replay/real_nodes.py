@@ -25,6 +25,7 @@ from tests.replay.programs import MIXES, Program
 from tests.replay.real_agent import Ledger
 from tests.replay.verdicts import HUNG, SILENTLY_WRONG, STUCK, WARNED, Observed, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
+from tests.replay.world import is_about_setup
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
@@ -101,7 +102,10 @@ def _serve_questions(client: Client, task: _Submitted) -> bool:
     """Answers each open question with its own prompt. Returns True if the task has not finished yet."""
     state = client.get(task.task_id)
     for question in state.raw.get("questions", ()):
-        if question.get("prompt"):
+        if question.get("prompt") and is_about_setup(question):
+            with contextlib.suppress(ConflictError):
+                client.give_input(task.task_id, True, question=question["id"])
+        elif question.get("prompt"):
             # A conflict means that the question was withdrawn, or that a retried request already answered it. The oracle allows
             # both.
             task.answered[question["id"]] = question["prompt"]

@@ -115,9 +115,10 @@ class _DurableOperations:
             return self._outside.has_acted(label) and label
 
         reference = "r" * self._ctx.attempt if is_resumed else ""
-        return str(
-            await self._ctx.effect("setup", self._act, "effect", label, 0.05, reference, verify=None if is_resumed else verify)
+        result = await self._ctx.effect(
+            "setup", self._act, "effect", label, 0.05, reference, verify=None if is_resumed else verify
         )
+        return label if result is True else str(result)
 
     def _call(self, node: Node, label: str) -> Any:
         ctx, kind, key = self._ctx, node.kind, self._key(node)

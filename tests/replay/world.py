@@ -155,5 +155,11 @@ class World:
     def _answer(self, question: Mapping[str, Any]) -> None:
         """Answers a question with its own prompt, so that an answer delivered to the wrong question is visible in the result."""
         if any(question is still_open for still_open in self.task.open_questions):
-            self.done[question["prompt"]] += 1
-            self.task.request("POST", f"{TASK_PATH}/input", question["prompt"], {"question": question.get("id")})
+            is_done = is_about_setup(question)
+            self.done[question["prompt"]] += not is_done
+            self.task.request("POST", f"{TASK_PATH}/input", is_done or question["prompt"], {"question": question.get("id")})
+
+
+def is_about_setup(question: Mapping[str, Any]) -> bool:
+    """Returns whether the SDK asks about the setup effect. It lacks `verify` only after a checkpoint, so it has been done."""
+    return "the effect 'setup'" in question["prompt"]
