@@ -33,6 +33,8 @@ def main() -> int:
         for_pytest.append(f"--junitxml={options.junitxml.resolve()}")
     _check_installation()
     is_previous = options.commit == PREVIOUS
+    if not is_previous:
+        for_pytest.append("--continue-on-collection-errors")
     with tempfile.TemporaryDirectory(prefix="release-") as scratch:
         release = Path(scratch) / "files"
         extract(options.commit, release, ":!pysrc", ":!tests/golden")
