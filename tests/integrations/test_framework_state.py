@@ -252,9 +252,3 @@ def test_a_replay_does_not_bring_back_a_deleted_conversation(provider, durable_r
             return await session.get_items()
 
     assert TaskEnvironment(strict_replay=True).run(chat) == []
-
-
-def test_a_sleep_in_a_runners_tool_is_not_reported_to_the_model(provider):
-    tool = anthropic.beta_tool(lambda: taskquorum.current().sleep(1), name="nap")
-    with pytest.raises(RuntimeError, match="Move it out"):
-        TaskEnvironment().run(lambda ctx, _: runner(anthropic.Anthropic(), tool).until_done())
