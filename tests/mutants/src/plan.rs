@@ -38,6 +38,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "event-counts-skip-empty-revision" => &[(Steps, 3)],
         "agent-keeps-lost-task" | "view-sees-later-index" => &[(Agents, 3)],
         "row-change-renews-lease" => &[(Liveness, 3)],
+        "isolation-searched-once" => &[(Liveness, 3)],
         "capacity-freed-twice" => &[(Agents, 3), (Crash, 3)],
         "election-timeout-once" => &[(Partition, 3), (Crash, 5)],
         "append-joined-blindly" => &[(Partition, 3), (Partition, 5)],
