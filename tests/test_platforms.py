@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import fcntl
+import json
 import os
 import socket
 import subprocess
@@ -39,6 +40,32 @@ def test_ports_are_released_before_servers_start_but_not_given_twice() -> None:
         for port in (*first, *second):
             with socket.socket() as server:  # Linux without SO_REUSEADDR is as strict as macOS with it.
                 server.bind(("127.0.0.1", port))
+
+
+EPHEMERAL_FROM = 32_768
+"""The lowest port that Linux, macOS or Windows gives to a program that asks for any."""
+
+
+@pytest.mark.usefixtures("not_linux")
+def test_the_system_cannot_give_a_released_port_to_another_program() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        with process.held_ports(3) as chosen, process.held_ports(1, preferred=taken.getsockname()[1]) as replaced:
+            assert max(*chosen, *replaced) < EPHEMERAL_FROM
+
+
+async def test_the_stored_raft_ports_of_a_development_cluster_are_not_ephemeral(tmp_path: Path) -> None:
+    await Fleet(tmp_path, nodes=3).stop()
+    assert max(json.loads((tmp_path / "raft-ports.json").read_text())) < EPHEMERAL_FROM
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux keeps the ports bound")
+def test_a_lasting_port_is_held_for_its_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    with process.held_ports(1, lasting=True) as [port]:
+        monkeypatch.setattr(process, "_LASTING_PORTS", [port])
+        monkeypatch.setattr(process, "_LASTING_TRIES", 1)
+        with process.held_ports(1, lasting=True) as [other]:
+            assert other != port
+        socket.create_server(("127.0.0.1", port)).close()
 
 
 @pytest.mark.cluster

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import random
 import signal
 import socket
 import sys
@@ -21,6 +22,9 @@ _libc = ctypes.CDLL(None) if sys.platform == "linux" else None
 _PARENT_POLL_S = 0.5
 _held: set[int] = set()
 """The ports of the `held_ports` blocks that are open in this process."""
+_LASTING_PORTS = range(20_000, 24_000)
+"""Ports below the ephemeral range, from which the system gives ports to outgoing connections and to servers that ask for any."""
+_LASTING_TRIES = 100
 
 
 def die_with_parent() -> None:
@@ -83,20 +87,26 @@ def child_environment() -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def held_ports(count: int, preferred: int | None = None, host: str = "127.0.0.1") -> Iterator[list[int]]:
+def held_ports(
+    count: int, preferred: int | None = None, host: str = "127.0.0.1", *, lasting: bool = False
+) -> Iterator[list[int]]:
     """Reserves `count` free ports, counting up from `preferred`. A port that is in use is replaced by a random free one.
 
     On Linux, the ports stay bound until the block ends, so a restarting server finds its port still free. A server that sets
-    SO_REUSEADDR can listen on them anyway. Other systems do not allow that second bind. There the ports are released before the
-    block starts, and only this process avoids reusing them.
+    SO_REUSEADDR can listen on them anyway. Other systems do not allow that second bind, so there the ports are released before
+    the block starts.
+
+    A port that is needed after its release is chosen outside the ephemeral range, so that the system does not give it to
+    another program. Pass `lasting=True` for ports that are needed after the block.
     """
+    lasting = lasting or _libc is None
     with contextlib.ExitStack() as sockets:
         ports = []
         for offset in range(count):
-            port = _bind(sockets, host, 0 if preferred is None else preferred + offset)
+            port = _bind(sockets, host, 0 if preferred is None else preferred + offset, lasting)
             # Rejected sockets stay bound, so no port is returned twice and the loop terminates.
             while port in ports or (_libc is None and port in _held):
-                port = _bind(sockets, host, 0)
+                port = _bind(sockets, host, 0, lasting)
             ports.append(port)
         if _libc is None:
             sockets.close()
@@ -107,12 +117,18 @@ def held_ports(count: int, preferred: int | None = None, host: str = "127.0.0.1"
             _held.difference_update(ports)
 
 
-def _bind(sockets: contextlib.ExitStack, host: str, port: int) -> int:
-    """Binds a new socket to `port`, or to any port if that one is taken, and returns the port."""
+def _bind(sockets: contextlib.ExitStack, host: str, port: int, lasting: bool) -> int:
+    """Binds a new socket to `port`, or to a free port if that one is 0 or taken, and returns the port."""
     sock = sockets.enter_context(socket.socket())
+    # SystemRandom, because programs that seed `random` alike would otherwise choose the same ports.
+    spare = random.SystemRandom().sample(_LASTING_PORTS, _LASTING_TRIES) if lasting else []
+    for candidate in [port, *spare] if port else spare:
+        # Without SO_REUSEADDR, the bind also fails for a spare port that another process holds without listening on it.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, candidate == port)
+        with contextlib.suppress(OSError):
+            sock.bind((host, candidate))
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            return candidate
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    try:
-        sock.bind((host, port))
-    except OSError:
-        sock.bind((host, 0))
+    sock.bind((host, 0))
     return int(sock.getsockname()[1])

@@ -139,7 +139,7 @@ class Fleet:
         ports_file = self.directory / "raft-ports.json"
         ports = json.loads(ports_file.read_text()) if ports_file.exists() else _ports_from_logs(self.directory)
         if not ports:
-            ports = self._ports.enter_context(held_ports(nodes))
+            ports = self._ports.enter_context(held_ports(nodes, lasting=True))
         elif len(ports) != nodes:
             raise ConfigError(
                 f"--nodes: {self.directory} holds a cluster of {len(ports)}. Pass --nodes {len(ports)}, or use another --data-dir"
