@@ -78,6 +78,8 @@ cdef class Connection:
     # The size of the writes that the transport still holds in part, and the owner for which `Backlog` counts them.
     cdef long long held_bytes
     cdef object owner
+    # The large ones among those writes, which other connections may share.
+    cdef list held_bodies
     # With TLS, the parts of large writes that the transport has not been given yet.
     cdef object outbox
     cdef bint closes_when_sent
@@ -492,16 +494,23 @@ cdef class Connection:
             extra += request.response_headers
         return b"".join((line, self.server.date_line, b"Content-Type: ", content_type, b"\r\n", framing, extra, end))
 
-    cdef write_answer(self, Request request, int status, bytes body, bytes content_type, bytes extra):
-        framing = b"" if status == 204 else b"Content-Length: %d\r\n" % len(body)
-        head = self.head(request, status, content_type, extra, framing)
-        if request.method == "HEAD" or status == 304:  # Content-Length still gives the size of the omitted body.
-            body = b""
-        if len(body) <= PIECE_BYTES:
-            self.write(head + body)
-        else:
-            self.write(head)
-            self.write(body)
+    cdef write_answer(self, Request request, int status, list parts, bytes content_type, bytes extra):
+        cdef bytes part
+        cdef Py_ssize_t size = 0
+        for part in parts:
+            size += len(part)
+        framing = b"" if status == 204 else b"Content-Length: %d\r\n" % size
+        small = [self.head(request, status, content_type, extra, framing)]
+        if request.method != "HEAD" and status != 304:  # Content-Length still gives the size of the omitted body.
+            for part in parts:
+                if len(part) <= PIECE_BYTES:
+                    small.append(part)
+                    continue
+                self.write(b"".join(small))
+                self.write(part)
+                small = []
+        if small:
+            self.write(b"".join(small))
         self.finish(request)
 
     cdef begin_stream(self, Request request, Stream stream, int status, bytes content_type, bytes extra):
@@ -527,7 +536,7 @@ cdef class Connection:
             else:
                 self.transport.write(data)
             if (len(data) > PIECE_BYTES or not self.writable) and data and self.transport.get_write_buffer_size():
-                self.server.backlog.add(self, None if self.current is None else self.current.owner, len(data))
+                self.server.backlog.add(self, None if self.current is None else self.current.owner, data)
 
     cdef write_outbox(self):
         while self.outbox and self.writable and not self.transport.is_closing():

@@ -21,8 +21,10 @@ cdef class Request:
     cdef readonly int status
     cdef tuple rejection
 
-    cpdef answer(self, int status, bytes body, bytes content_type=b"application/json", bytes extra=b""):
+    cpdef answer(self, int status, body, bytes content_type=b"application/json", bytes extra=b""):
         """Sends a complete response. `extra` holds additional header lines, each ending with CRLF.
+
+        `body` is bytes or a list of bytes. Large ones are not copied, so several responses can share them.
 
         Does nothing if the client has disconnected. Raises RuntimeError if a response was already sent.
         """
@@ -32,7 +34,7 @@ cdef class Request:
         self.status = status
         self.on_gone = None
         if self.connection is not None:
-            self.connection.write_answer(self, status, body, content_type, extra)
+            self.connection.write_answer(self, status, body if type(body) is list else [body], content_type, extra)
 
     def drop_body(self):
         """Discards the body, including the part that has not arrived yet. Returns False if the request was already dispatched."""

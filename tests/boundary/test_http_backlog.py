@@ -27,7 +27,7 @@ def test_slow_readers_cost_only_their_own_tenant(has_tls, connection, tmp_path):
         def dispatch(request):
             request.owner = request.path
             had_room.put_nowait(request.has_room)
-            request.answer(200, BODY)
+            request.answer(200, b"x" * len(BODY))
 
         async def ask(tenant):
             clients.append(await asyncio.open_connection(*listening.sockets[0].getsockname(), ssl=trusting))
@@ -44,6 +44,40 @@ def test_slow_readers_cost_only_their_own_tenant(has_tls, connection, tmp_path):
         while server.backlog.total:
             server.sweep()
             await asyncio.sleep(0.01)
+        for _, writer in clients:
+            writer.transport.abort()
+        while server.open_connections:
+            await asyncio.sleep(0.01)
+        listening.close()
+
+    uvloop.run(asyncio.wait_for(scenario(), 60))
+
+
+def test_a_body_that_responses_share_counts_once_until_the_last_is_read():
+    async def scenario():
+        answered = asyncio.Queue()
+
+        def dispatch(request):
+            request.owner = request.path
+            answered.put_nowait(request.has_room)
+            request.answer(200, [b"<", b"", BODY, b">"])
+
+        async def read(reader):
+            assert b"Content-Length: %d\r\n" % (len(BODY) + 2) in await reader.readuntil(b"\r\n\r\n")
+            assert await reader.readexactly(len(BODY) + 2) == b"<%b>" % BODY
+            server.sweep()
+            return server.backlog.total // len(BODY)
+
+        server = Server(lambda _: 0, dispatch, lambda *_: b"", lambda: 0.0, Limits())
+        server.backlog.bytes_max = 5 * len(BODY)
+        listening = await asyncio.get_running_loop().create_server(server.protocol, "127.0.0.1", 0)
+        clients = []
+        for tenant in "aaaaaaaab":
+            clients.append(await asyncio.open_connection(*listening.sockets[0].getsockname()))
+            clients[-1][1].write(f"GET /{tenant} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+            assert await answered.get()
+        assert [await read(reader) for reader, _ in clients] == [2] * 7 + [1, 0]
+        assert server.backlog.total == 0
         for _, writer in clients:
             writer.transport.abort()
         while server.open_connections:

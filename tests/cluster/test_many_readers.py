@@ -4,6 +4,7 @@ import http.client
 import json
 import socket
 import sys
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -150,6 +151,24 @@ def test_slow_readers_share_one_copy(cluster: Cluster, send: Callable[[Readers],
         send(readers)
         assert readers.grown_mib() < GROWN_MIB_MAX
         assert large_line(readers.response(0)) and large_line(readers.response(-1))
+
+
+def test_waits_for_different_lists_share_a_result(cluster: Cluster) -> None:
+    with Readers(cluster.leader(), cluster.leader(), "lists", 1) as readers:
+        agent, lists = HandAgent(readers.leader, "lists-small", ["lists-small"]), []
+        for number in range(READERS):
+            small = readers.leader.call("POST", SUBMIT, {"task_type": agent.name}).body["id"]
+            [attempt] = agent.take()
+            agent.report(attempt, "start")
+            agent.report(attempt, "complete", result=number)
+            lists.append([small, readers.task, str(uuid.uuid4())][: 2 + number % 2])
+            readers.connect("/tasks/wait", {"ids": lists[-1], "wait_ms": 30_000})
+        readers.complete()
+        assert readers.grown_mib() < GROWN_MIB_MAX
+        for number in (0, READERS - 1):
+            shown = json.load(readers.response(number))
+            assert [item["result"] for item in shown["items"]] == [number, LARGE]
+            assert (shown["unknown"], shown["left"]) == (lists[number][2:], 0)
 
 
 def test_a_relaying_node_keeps_no_copies_and_ends_the_stream_after_the_result(cluster: Cluster) -> None:

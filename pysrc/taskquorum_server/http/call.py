@@ -7,7 +7,7 @@ callbacks. Any exception becomes a problem document. No further work is done for
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -206,10 +206,19 @@ class Call(Caller):
             extra = b"Taskquorum-Revision: %d\r\n%b" % (revision, extra)
         if content_type != OCTETS:
             body = blob_references.shown(body, self.request.headers)
-        if len(body) > LARGE_RESPONSE_BYTES:
-            body = self.lifetime.bodies.shared(self.tenant, body)
-        self.request.answer(status, body, content_type, extra)
+        self.request.answer(status, self.shared(body), content_type, extra)
         self._hooks.record_response(self.request)
+
+    def json_in_parts(self, parts: Iterable[bytes], revision: int) -> None:
+        """Responds with JSON that is split between values. Responses that differ can still share their large parts."""
+        self.request.owner = self.tenant
+        shown = [self.shared(blob_references.shown(part, self.request.headers)) for part in parts]
+        self.request.answer(200, shown, JSON, b"Taskquorum-Revision: %d\r\n" % revision)
+        self._hooks.record_response(self.request)
+
+    def shared(self, text: bytes) -> bytes:
+        """Returns the tenant's shared copy of a large text. A small text is returned as it is."""
+        return self.lifetime.bodies.shared(self.tenant, text) if len(text) > LARGE_RESPONSE_BYTES else text
 
     def stream(self, content_type: bytes, extra: bytes = b"", status: int = 200) -> Stream:
         """Starts a streaming response, which ends at the latest when the caller's token expires. HEAD requests are rejected."""

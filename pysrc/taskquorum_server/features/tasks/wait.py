@@ -10,6 +10,7 @@ about seven checks instead of a notification for each.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from itertools import groupby
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -18,12 +19,12 @@ from msgspec import Meta, Raw, Struct
 from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUSES
 from taskquorum.errors import NotFoundError
-from taskquorum_server._http import pack_uuids
+from taskquorum_server._http import json_parts, pack_uuids
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.tasks import causes
 from taskquorum_server.features.tasks.answers import TaskError
 from taskquorum_server.http import reads
-from taskquorum_server.http.call import Call
+from taskquorum_server.http.call import LARGE_RESPONSE_BYTES, Call
 from taskquorum_server.http.caller import Caller, until
 from taskquorum_server.http.field_types import Uuid, WaitMs
 from taskquorum_server.node.node import guarded
@@ -239,17 +240,17 @@ class _Waiting:
             if unknown:
                 self._unknown.append(unknown)
             if text:
-                self._items.append(text)
+                self._items += map(self._call.shared, _apart(text, tasks))
                 self._size += len(text)
                 self._count += tasks
         if self._read < len(self._ids) and self._size < ANSWER_BYTES:
             self._call.loop.call_soon(guarded, self._read_chunk, self._call.fail)
             return
         left = len(self._ids) // 16 - self._count - len(self._unknown)
-        items = Raw(b"[%b]" % b",".join(self._items))
+        parts = [part for item in self._items for part in (b",", item)][1:]
         self._items.clear()  # Callbacks refer to this object, so it lives until the next garbage collection.
-        shown = {"items": items, "unknown": self._unknown, "left": left, "revision": self._revision}
-        self._call.object(shown, self._revision)
+        end = b'],"unknown":%b,"left":%d,"revision":%d}' % (msgspec.json.encode(self._unknown), left, self._revision)
+        self._call.json_in_parts([b'{"items":[', *parts, end], self._revision)
 
     def _item(self, raw: bytes) -> _Items:
         """Reads one task. Unless it completed, the whole task is read to get its error."""
@@ -264,6 +265,16 @@ class _Waiting:
         _, text = self._native.task(raw, False, False)
         error = bytes(_failed.decode(causes.with_cause(self._native, text)).error) if text else b"null"
         return _Items(revision, b'{"id":"%b","status":"%b","error":%b}' % (task_id, name.encode(), error))
+
+
+def _apart(text: bytes, tasks: int) -> list[bytes]:
+    """Separates the large items in the JSON of consecutive tasks, so that waits for different lists can share them."""
+    if tasks == 1 or len(text) <= LARGE_RESPONSE_BYTES:
+        return [text]
+    parts: list[bytes] = []
+    for is_large, items in groupby(json_parts(b"[%b]" % text) or [text], lambda item: len(item) > LARGE_RESPONSE_BYTES):
+        parts += items if is_large else [b",".join(items)]
+    return parts
 
 
 def wait_for_tasks(call: Call) -> None:
