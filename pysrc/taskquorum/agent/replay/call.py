@@ -81,7 +81,7 @@ class ElasticEstimate(dict[str, int]):
     reserved: Mapping[str, int] | None = None
     """The amounts that the step has reserved. It is None without a ceiling, and on a cluster before machine version 11."""
     least_share: Mapping[str, int] | None = None
-    """With this, the step does not wait for its ceiling, but shares the budget with others if it gets at least this much."""
+    """The smallest share of the budget that the step accepts instead of waiting for its ceiling."""
     is_share = False
     """True if the step could have reserved more by waiting."""
     has_grown = False
@@ -154,7 +154,7 @@ class DurableCall:
     own_key: str = ""
     """The call's key, prefixed only with the scopes inside the enclosing step."""
     is_tool: bool = False
-    """True if an adapter has made the call for a framework, which it shows by `ctx.watching`."""
+    """True if an adapter made the call for a framework. Adapters mark such calls with `ctx.watching`."""
     state: object = None
     """The `AttemptState` that the call belongs to."""
 

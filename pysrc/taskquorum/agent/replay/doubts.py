@@ -59,7 +59,7 @@ class _Ended(NamedTuple):
 
 
 def prompt(doubt: Doubt, call: DurableCall) -> str:
-    """Returns the question for a person. If the name may not identify the call, a second line does."""
+    """Returns the question for a person. A second line identifies the call if its name is ambiguous."""
     text = _PROMPTS["checkpoint" if doubt == "unverifiable" else doubt].format(repr(call.name))
     number = 1 + (call.id.n if call.id else 0)
     if not call.own_key and number == 1:
@@ -144,7 +144,7 @@ class Doubts:
         return "restart" if is_restarted else None
 
     def notes_to_keep(self) -> TaskNotes:
-        """Returns the notes by which later calls are still found to be in doubt after `forget_steps`."""
+        """Returns the notes that keep the unknown outcomes after `forget_steps` has deleted their records."""
         ended = {one.mark: one for calls in self._ended.values() for one in calls.values() if self._is_unknown(one)}
         oldest_first = sorted(ended.values(), key=lambda one: one.id is not None)
         kept = [[*one[:4], settled] for one in oldest_first if (settled := self._settled(one)) < _Likeness.INPUTS]

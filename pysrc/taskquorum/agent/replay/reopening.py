@@ -143,7 +143,7 @@ class Reopening:
 
 
 def passes_by_itself(error: BaseException) -> bool:
-    """Returns whether the error comes from a model call that is meant to wait and run again, without the function's help."""
+    """Returns whether the error comes from a model call that the SDK itself retries after a pause."""
     return any(_pause_ms(one, 0) for one in _chain(error, stop_at=set()))
 
 

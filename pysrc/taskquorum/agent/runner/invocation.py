@@ -299,7 +299,7 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
 
 
 def _pause_instead_of_failure(state: AttemptState, replay: Replay, decided: reopening.Reopening) -> int:
-    """Returns the milliseconds for which the task waits instead of failing, because a model call needs only to run again."""
+    """Returns the pause in milliseconds if the error comes from a model call that the SDK retries instead of failing."""
     history = replay.history
     completed = sum(one.status == "completed" and "is_input" not in one.notes for one in history.entries.values())
     waits, completed_then = history.notes.get("refusals", (0, 0))

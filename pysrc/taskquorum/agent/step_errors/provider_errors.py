@@ -22,7 +22,7 @@ RETRY_AFTER_MS_MAX: Final = 120_000
 """The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
 
 STEP_ERROR: Final = "taskquorum_step_error"
-"""The key among the extensions of a response for the step's error that the response stands for."""
+"""The key in a response's `extensions` that holds the step's error, if the response was built from one."""
 
 _RECORDING: Final = "taskquorum.integrations.models.recording"
 _CLIENT_PACKAGES: Final = (

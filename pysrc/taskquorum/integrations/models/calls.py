@@ -264,7 +264,7 @@ def is_inside_model_call() -> bool:
 
 
 def note_added_usage() -> None:
-    """Notes that an adapter asks for the usage of a stream, although the program has not. A provider may then refuse that."""
+    """Notes that an adapter has added `include_usage` to the request, so that it can be removed if the provider rejects it."""
     if (meter := current_meter.get()) is not None:
         meter.adds_usage = True
 

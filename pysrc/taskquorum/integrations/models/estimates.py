@@ -63,7 +63,7 @@ def with_output_limit(body: Json, path: tuple[str, ...], tokens: int) -> Json:
 
 
 def limit_paths(api: str, body: Json) -> list[tuple[str, ...]]:
-    """Returns the fields that can limit the request's output, the best first. A field that the request has is the only one."""
+    """Returns the fields that can limit the output, in order of preference. If the request has one, returns only that field."""
     paths = list(_LIMITS.get(api, [("max_tokens",)]))
     # OpenAI's reasoning models reject `max_tokens`, and many other servers ignore `max_completion_tokens`.
     if api == "chat" and not re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model"))):

@@ -117,7 +117,7 @@ class Meter:
         return response
 
     def _send(self, http_request: Any, sent: _Sent, is_signed: bool) -> Handling:
-        """Sends a request until the provider has no objection to what was added. Returns the response and the last limit."""
+        """Sends a request, and resends it if the provider rejects an added field. Returns the response and the last limit."""
         exchange, request, given, limit = sent
         self._is_under_rate = False
         body, paths = exchange.body, estimates.limit_paths(exchange.api, exchange.body)

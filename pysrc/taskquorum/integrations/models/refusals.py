@@ -1,4 +1,4 @@
-"""Tells from a provider's error whether it objects to a field that the SDK has added to the request."""
+"""Recognises the errors with which a provider rejects a field that the SDK has added to the request."""
 
 from __future__ import annotations
 
