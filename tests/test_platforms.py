@@ -48,9 +48,12 @@ EPHEMERAL_FROM = 32_768
 
 @pytest.mark.usefixtures("not_linux")
 def test_the_system_cannot_give_a_released_port_to_another_program() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        with process.held_ports(3) as chosen, process.held_ports(1, preferred=taken.getsockname()[1]) as replaced:
-            assert max(*chosen, *replaced) < EPHEMERAL_FROM
+    with (
+        socket.create_server(("127.0.0.1", 0)) as taken,
+        process.held_ports(3) as chosen,
+        process.held_ports(1, preferred=taken.getsockname()[1]) as replaced,
+    ):
+        assert max(*chosen, *replaced) < EPHEMERAL_FROM
 
 
 async def test_the_stored_raft_ports_of_a_development_cluster_are_not_ephemeral(tmp_path: Path) -> None:
