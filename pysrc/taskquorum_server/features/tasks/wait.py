@@ -273,7 +273,10 @@ def _apart(text: bytes, tasks: int) -> list[bytes]:
         return [text]
     parts: list[bytes] = []
     for is_large, items in groupby(json_parts(b"[%b]" % text) or [text], lambda item: len(item) > LARGE_RESPONSE_BYTES):
-        parts += items if is_large else [b",".join(items)]
+        if is_large:
+            parts += items
+        else:
+            parts.append(b",".join(items))
     return parts
 
 
