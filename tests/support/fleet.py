@@ -51,14 +51,19 @@ async def fleet_of(cluster: Cluster, *functions: Callable[..., Any], slots: int 
 @contextmanager
 def agent_in_thread(agent: Agent) -> Iterator[None]:
     loop, stop = asyncio.new_event_loop(), asyncio.Event()
-    thread = threading.Thread(target=lambda: loop.run_until_complete(agent.serve(stop)))
+
+    def serve() -> None:
+        # Like `Agent.run`, this cancels the tasks that libraries have left behind. They would otherwise fail a later test.
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(agent.serve(stop))
+
+    thread = threading.Thread(target=serve)
     thread.start()
     try:
         yield
     finally:
         loop.call_soon_threadsafe(stop.set)
         thread.join(30)
-        loop.close()
 
 
 def sibling(ctx: Context, kind: str, data: Any = None, **options: Any) -> Task:
