@@ -151,6 +151,9 @@ impl World {
                 self.queue.push(again, SimEvent::Deliver(Box::new(Delivery { from: at, to, connection, body })));
             }
             self.queue.push(when, SimEvent::Deliver(Box::new(Delivery { from: at, to, connection, body })));
+        } else if matches!(body, PeerBody::SnapshotAnswer(_)) {
+            // TCP delivers a message or loses the connection. The sender of the snapshot relies on one of the two.
+            self.disconnect(at, to);
         }
     }
 

@@ -31,6 +31,12 @@ fn every_profile_passes_with_three_voters() {
     }
 }
 
+/// In this seed, a follower confirms a snapshot during a partition that is too short to break the connection by itself.
+#[test]
+fn a_transfer_ends_when_its_response_is_lost() {
+    assert!(clean(&options(370, Profile::Everything, 3)).snapshots >= 2);
+}
+
 #[test]
 fn only_the_steps_profile_records_steps() {
     let report = clean(&options(1, Profile::Steps, 3));
