@@ -10,6 +10,7 @@ import pytest
 
 import taskquorum
 from taskquorum import AsyncClient, ConflictError, Dag
+from taskquorum.agent.replay.journal import Journal
 from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of
 
@@ -169,3 +170,30 @@ async def test_an_exhausted_budget_asks_once_and_a_raise_resumes_the_oldest_task
         await question_of(client, budget, question["id"])
         await client.answer_budget(budget, {})
         assert (await client.wait(tasks[3].id, timeout_s=30)).error["code"] == "budget_exhausted"
+
+
+@pytest.mark.parametrize(("has_started", "charged"), [(False, 0), (True, 500)])
+async def test_a_cancelled_step_is_charged_its_estimate_only_if_it_has_started(
+    shared: Cluster, monkeypatch: pytest.MonkeyPatch, has_started: bool, charged: int
+) -> None:
+    stalled, begin = asyncio.Event(), Journal.begin
+
+    async def stall():
+        stalled.set()
+        await asyncio.Event().wait()
+
+    async def begin_with_late_response(journal, fields, wait_ms):
+        response = await begin(journal, fields, wait_ms)
+        return response if has_started else await stall()
+
+    async def work(ctx, data):
+        step = asyncio.ensure_future(ctx.step("ask", stall, estimate={"tokens": 500}))
+        await stalled.wait()
+        step.cancel()
+        await asyncio.wait([step])
+
+    monkeypatch.setattr(Journal, "begin", begin_with_late_response)
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.put_budget(budget := uuid.uuid4().hex, {"tokens": 1_000})
+        assert (await fleet.run("work", budget=budget)).succeeded
+        assert await tokens_of(fleet.client, budget) == (charged, 0)

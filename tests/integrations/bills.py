@@ -106,6 +106,8 @@ def campaign(server, provider, seeds, kills):
                 or not (task.succeeded or "budget" in str(task.error))
             ):
                 problems.append(f"seed {seed}: limit {limit}, billed {billed}, charged {charged}, {task.error}")
+                problems += [f"  request: {one.status}, {one.money}" for one in requests]
+                problems += [f"  step: {step}" for step in client.steps(task.id)]
     agent.kill()
     agent.join()
     return report, problems

@@ -241,6 +241,8 @@ class DurableCall:
     raised: BaseException | None = None
     """The exception that the step's function raised in this attempt. It is None in a replay, which only has the recorded error.
     """
+    has_started: bool = False
+    """True once the step's function has been called in the current try. Until then, the try cannot have cost anything."""
     cost: dict[str, int] = field(default_factory=dict)
     unreported: dict[str, int] = field(default_factory=dict)
     """See `AttemptState.add_cost`."""
@@ -339,6 +341,13 @@ class DurableCall:
         outer = self.outer
         while outer is not None:
             outer.is_cut_off, outer = True, outer.outer
+
+    def cost_before_start(self) -> dict[str, int]:
+        """Returns zero for each estimated unit if the step's function has not started, and otherwise nothing.
+
+        The server may already have granted the reservation, and would charge the estimate for a unit that is not reported.
+        """
+        return {} if self.has_started or self.task is None or self.work is None else dict.fromkeys(self.work.estimate or (), 0)
 
     def is_inside(self, step: DurableCall) -> bool:
         outer = self.outer

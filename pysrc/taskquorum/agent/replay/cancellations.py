@@ -120,4 +120,6 @@ class Cancellations:
             wire = ledger.record_of(call, "cancel") | {"cancelled_after": after}
             if entry is not None and not entry.is_legacy and entry.has_outcome:
                 wire["notes"] = {**entry.notes, **timing} if timing["woken"] else entry.notes
+            if cost := call.cost_before_start():
+                wire["cost"] = cost
             self._engine.write_first(wire | ({"cancel_child": True} if call.cancels_child else {}))

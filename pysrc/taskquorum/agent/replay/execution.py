@@ -286,6 +286,7 @@ class Execution:
         if self._ledger.ending is not None:
             raise self._ledger.interruption()
         call.has_emitted = call.has_made_call = False
+        call.has_started = True
         try:
             with step_span(self._state, call):
                 return await self._invoke_in_time(call, work)
@@ -360,7 +361,8 @@ class Execution:
 
     def _abandon(self, call: DurableCall, work: Work, round_: int, pause_ms: int = 0) -> None:
         """Charges the cost of one execution of a step's function without recording an outcome."""
-        cost, call.cost, call.unreported = call.cost, {}, {}
+        cost = call.cost_before_start() | call.cost
+        call.cost, call.unreported, call.has_started = {}, {}, False
         self.reservations.release(call)
         if work.quota is None and work.estimate is None:
             self._state.add_unrecorded_cost(cost)
