@@ -1,5 +1,6 @@
 """Tests that names in paths can contain any character, and that invalid names are rejected with their field."""
 
+import itertools
 import re
 from typing import Any
 from urllib.parse import quote
@@ -25,10 +26,24 @@ TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 @example(name="a%2Fb")
 @example(name="a?b#c+ d")
 def test_a_name_in_a_path_is_decoded_unchanged(path: str, name: str) -> None:
-    found = ROUTER.match(re.sub(r"\{\w+(:path)?\}", lambda _: quote(name, safe=""), path))
-    assert found is not None
+    check_decoded(path, name)
+
+
+def test_no_fixed_part_of_a_path_hides_a_name() -> None:
+    words = {word for route in ROUTES for word in route.path.split("/") if word and "{" not in word}
+    for path, word in itertools.product(PLACES, words):
+        check_decoded(path, word)
+
+
+def check_decoded(path: str, name: str) -> None:
+    # A task's id is a UUID, so it cannot be confused with a path such as /tasks/changes.
+    is_task = path.startswith("/api/v1/tasks/{id}")
+    values = [TASK] * is_task + [name] * (path.count("{") - is_task)
+    unused = iter(values)
+    found = ROUTER.match(re.sub(r"\{\w+(:path)?\}", lambda _: quote(next(unused), safe=""), path))
+    assert found is not None, (path, name)
     methods, params = found
-    assert list(params.values()) == [name] * path.count("{")
+    assert list(params.values()) == values
     assert path in {route.path for route in methods.values()}
 
 
