@@ -11,6 +11,7 @@ import pytest
 import taskquorum
 from taskquorum import AsyncClient, ConflictError, Dag
 from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.reservations import Reservations
 from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of
 
@@ -197,3 +198,32 @@ async def test_a_cancelled_step_is_charged_its_estimate_only_if_it_has_started(
         await fleet.client.put_budget(budget := uuid.uuid4().hex, {"tokens": 1_000})
         assert (await fleet.run("work", budget=budget)).succeeded
         assert await tokens_of(fleet.client, budget) == (charged, 0)
+
+
+async def test_a_step_that_has_not_started_when_its_attempt_ends_costs_nothing(
+    shared: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    granted, begin = asyncio.Event(), Journal.begin
+
+    async def begin_with_late_response(journal, fields, wait_ms):
+        if fields["name"] == "waits":
+            await granted.wait()
+            return {"held_back": "budget"}
+        await begin(journal, fields, wait_ms)
+        granted.set()
+        await asyncio.Event().wait()
+
+    async def work(ctx, data):
+        if granted.is_set():
+            return
+        await asyncio.gather(
+            ctx.step("granted", call_model, 1, estimate={"tokens": 500}),
+            ctx.step("waits", call_model, 1, estimate={"tokens": 600}),
+        )
+
+    monkeypatch.setattr(Journal, "begin", begin_with_late_response)
+    monkeypatch.setattr(Reservations, "_working", lambda self, call: False)  # Otherwise the second step waits for the first.
+    async with fleet_of(shared, work) as fleet:
+        await fleet.client.put_budget(budget := uuid.uuid4().hex, {"tokens": 2_000})
+        assert (await fleet.run("work", budget=budget)).succeeded
+        assert await tokens_of(fleet.client, budget) == (0, 0)
