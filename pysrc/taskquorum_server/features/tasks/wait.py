@@ -10,7 +10,6 @@ about seven checks instead of a notification for each.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from itertools import groupby
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -19,7 +18,7 @@ from msgspec import Meta, Raw, Struct
 from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUSES
 from taskquorum.errors import NotFoundError
-from taskquorum_server._http import json_parts, pack_uuids
+from taskquorum_server._http import json_runs, pack_uuids
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.tasks import causes
 from taskquorum_server.features.tasks.answers import TaskError
@@ -35,6 +34,8 @@ ANSWER_BYTES: Final = 4 << 20
 """No more tasks are added to a response once it reaches this size."""
 CHECKED_BYTES: Final = 1 << 18
 """Number of bytes of results that are read together with the tasks' statuses. Any further results are read in chunks."""
+ITEM_BYTES_MIN: Final = len(b'{"id":"","status":"completed","result":0}') + 36
+"""Size of a task in the response if its result is as small as possible. The id takes 36 bytes."""
 
 
 class _Timeout:
@@ -268,16 +269,11 @@ class _Waiting:
 
 
 def _apart(text: bytes, tasks: int) -> list[bytes]:
-    """Separates the large items in the JSON of consecutive tasks, so that waits for different lists can share them."""
-    if tasks == 1 or len(text) <= LARGE_RESPONSE_BYTES:
+    """Splits the JSON of consecutive tasks so that each large result is a part of its own, which other waits can share."""
+    if tasks == 1 or len(text) - tasks * ITEM_BYTES_MIN <= LARGE_RESPONSE_BYTES:
         return [text]
-    parts: list[bytes] = []
-    for is_large, items in groupby(json_parts(b"[%b]" % text) or [text], lambda item: len(item) > LARGE_RESPONSE_BYTES):
-        if is_large:
-            parts += items
-        else:
-            parts.append(b",".join(items))
-    return parts
+    array = b"[%b]" % text
+    return [array[start:end] for start, end, _ in json_runs(array, LARGE_RESPONSE_BYTES)]
 
 
 def wait_for_tasks(call: Call) -> None:
