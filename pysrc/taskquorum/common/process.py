@@ -23,7 +23,7 @@ _PARENT_POLL_S = 0.5
 _held: set[int] = set()
 """The ports of the `held_ports` blocks that are open in this process."""
 _LASTING_PORTS = range(20_000, 24_000)
-"""Ports below the ephemeral range, from which the system gives ports to outgoing connections and to servers that ask for any."""
+"""Ports that the system never assigns by itself, because they are below its ephemeral range."""
 _LASTING_TRIES = 100
 
 

@@ -29,7 +29,7 @@ LIMIT_MIN: Final = 16
 ENVELOPE_TOKENS: Final = 300
 """A reservation allows for this much input, and for a tenth more, that a framework or a provider adds to a request."""
 LONG_RESPONSE_TOKENS: Final = 8_000
-"""Calls share a budget only while each share covers this much output."""
+"""Parallel calls share a budget only if each can still generate this many tokens. Otherwise they wait for each other."""
 
 
 class _Sent(NamedTuple):

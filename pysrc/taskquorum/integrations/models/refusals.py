@@ -19,13 +19,13 @@ class Objection(Enum):
     """The reason for which a provider has refused a request with an added limit on output."""
 
     RATE = auto()
-    """The account's rate limit or credit, against which some providers count the limit."""
+    """The account's rate limit or credit is too low. Some providers count the requested output against it."""
     ABOVE_MAXIMUM = auto()
     """The model cannot generate that much, so the request is safe without the limit."""
     REACHED = auto()
-    """The model has used the limit up before it had a response."""
+    """The model reached the limit before it produced any text, for example while reasoning."""
     FIELD = auto()
-    """Anything else about the limit, such as its name."""
+    """Any other error about the limit, such as an unsupported field name."""
 
 
 def to_limit(status: int, text: str, limit: int) -> Objection | None:
