@@ -11,9 +11,11 @@ import numpy as np
 
 from bench.scheduling.contract import BadInput, Report, Request
 from taskquorum_server.scheduling.columns import I32, I64
+from taskquorum_server.scheduling.constants import GAP_SLICE_MS, GAP_SLICES
 from taskquorum_server.scheduling.generalized_assignment import solve
 
 COLUMNS = ("Path", "Best known solution value")
+NODE_BUDGET_MS = GAP_SLICES * GAP_SLICE_MS
 BUDGET_MS = 20.0
 LARGE = 400
 LARGE_BUDGET_MS = 1000.0
@@ -81,7 +83,7 @@ def run(request: Request) -> Report:
         cost, size, capacity = read(path)
         folder = row["Path"].split("/")[0]
         large = len(cost) >= LARGE
-        budgets = [request.budget_ms] if request.budget_ms else [BUDGET_MS, LARGE_BUDGET_MS] if large else [BUDGET_MS]
+        budgets = [request.budget_ms] if request.budget_ms else [NODE_BUDGET_MS, BUDGET_MS, *[LARGE_BUDGET_MS] * large]
         try:
             best = float(row["Best known solution value"])
         except ValueError:
@@ -98,7 +100,7 @@ def run(request: Request) -> Report:
                 metric={"gap": gap}, decide_ms=[took_ms],
             )  # fmt: skip
             if policy == "ours":
-                infeasible += not feasible
+                infeasible += not feasible and budget != NODE_BUDGET_MS
                 family = folder if folder in LIMITS else path.name[0]
                 found.setdefault((family, large, budget), []).append(np.inf if gap is None else gap)
                 for task, chosen in enumerate(agent.tolist()):
@@ -109,7 +111,7 @@ def run(request: Request) -> Report:
         name = f"{family} {'n>=400' if large else 'n<=200'} {budget:g} ms gap"
         mean = report.group(name, gaps)
         limit = (LARGE_LIMITS if large else LIMITS).get(family)
-        if limit is not None and (not large or budget > BUDGET_MS):
+        if limit is not None and budget != NODE_BUDGET_MS and (not large or budget > BUDGET_MS):
             report.mark("Q1", name, mean, limit)
     report.mark("Q1", "infeasible answers", infeasible, 0)
     return report

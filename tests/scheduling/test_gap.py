@@ -1,6 +1,7 @@
 """Tests the generalised assignment solver. It must place all tasks within capacity, at close to the optimal cost."""
 
 import itertools
+import time
 
 import numpy as np
 import pytest
@@ -54,3 +55,13 @@ def test_a_task_without_room_pushes_another_aside() -> None:
     agent = np.empty(4, np.int32)
     assert greedy(reduced, size, np.full((2, 1), 10), agent)
     assert agent.tolist() == [0, 1, 1, 0]
+
+
+def test_the_result_does_not_depend_on_the_speed_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = np.random.default_rng(1)
+    cost, size = rng.integers(10, 51, (60, 6)).astype(np.int32), rng.integers(5, 26, (60, 6, 1))
+    capacity = (0.8 * size.sum(axis=0) / 6).astype(np.int64)
+    usual, seconds = solve(cost, size, capacity, 6.0), itertools.count()
+    for clock in ("perf_counter", "monotonic"):
+        monkeypatch.setattr(time, clock, lambda: next(seconds))
+    assert (solve(cost, size, capacity, 6.0) == usual).all() and next(seconds) == 0

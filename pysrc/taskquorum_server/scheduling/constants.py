@@ -285,8 +285,6 @@ RANKED_AT_ONCE: Final = 64
 """
 
 # Matching (see slice_optimizer.py).
-MATCH_MS: Final = 20.0
-"""Time limit for optimising the placement of one batch of tasks. If it is exceeded, the initial greedy placement is used."""
 FLOW_WORK: Final = 4_000_000
 """Maximum number of arcs that the min-cost flow examines before it gives up (about 10 ms)."""
 FLOW_CLASSES: Final = 256
@@ -345,6 +343,4 @@ GAP_KICK: Final = 150
 GAP_SLICE_WORK: Final = 50_000
 """Number of candidate moves that one round of the local search evaluates. Each candidate moves up to two tasks."""
 GAP_SLICE_MS: Final = 0.6
-"""Approximate duration of one search round. No round is started if less time than this remains."""
-GAP_SLICES_MAX: Final = 200_000
-"""Maximum number of rounds in one search (about a minute)."""
+"""Approximate duration of one search round. It only converts a budget to a number of rounds."""

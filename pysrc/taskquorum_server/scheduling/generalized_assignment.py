@@ -1,6 +1,4 @@
-"""Solves the generalised assignment problem within a time limit, for batches of tasks with unequal sizes."""
-
-import time
+"""Solves the generalised assignment problem with a fixed amount of work, for batches of tasks with unequal sizes."""
 
 import numpy as np
 
@@ -9,16 +7,15 @@ from taskquorum_server.scheduling.columns import I32, I64
 from taskquorum_server.scheduling.kernels import generalized_assignment_kernels, generalized_assignment_search
 
 
-def solve(cost: I32, size: I64, capacity: I64, budget_ms: float, slices_max: int = k.GAP_SLICES_MAX) -> I32:
-    """Returns the cheapest feasible assignment found in time, as an agent per task (i32[n]), or all −1 if none was found.
+def solve(cost: I32, size: I64, capacity: I64, budget_ms: float) -> I32:
+    """Returns the cheapest feasible assignment that the search finds, as an agent per task (i32[n]), or all −1 if it finds none.
 
-    `cost` is i32[n, m], `size` is i64[n, m, R] and `capacity` is i64[m, R], for n tasks, m agents and R resources. The call takes
-    about `budget_ms` at most, but always computes its initial solution and runs one search round. The result is only
-    deterministic if all `slices_max` search rounds finish within the time limit.
+    `cost` is i32[n, m], `size` is i64[n, m, R] and `capacity` is i64[m, R], for n tasks, m agents and R resources. The search
+    runs one round for each `GAP_SLICE_MS` of `budget_ms`, and at least one. It reads no clock, so its result depends only on its
+    input.
 
     Raises ValueError if the shapes do not match, or if a size or capacity is negative.
     """
-    until = time.perf_counter() + budget_ms / 1000.0
     n, m = cost.shape
     if size.shape[:2] != (n, m) or capacity.shape != (m, size.shape[2]):
         raise ValueError(
@@ -53,14 +50,12 @@ def solve(cost: I32, size: I64, capacity: I64, budget_ms: float, slices_max: int
     kept = np.full(n, -1, np.int32)
     cell = np.zeros(generalized_assignment_search.CELLS, np.int64)
     cell[generalized_assignment_search.LOOK] = n
-    # The greedy solution is the fallback if time runs out before the search finds a feasible one.
+    # The greedy solution is the fallback if the search finds no feasible one.
     if generalized_assignment_kernels.greedy(reduced, size, capacity, kept):
         cell[generalized_assignment_search.FOUND] = 1
         cell[generalized_assignment_search.BEST] = int(cost[np.arange(n), kept].sum(dtype=np.int64))
-    for _ in range(slices_max):
+    for _ in range(max(1, round(budget_ms / k.GAP_SLICE_MS))):
         generalized_assignment_search.search(
             cost, size, capacity, near, unit, agent, load, members, count, place, look, kept, cell, k.GAP_SLICE_WORK
         )
-        if time.perf_counter() >= until - k.GAP_SLICE_MS / 1000.0:
-            break
     return kept

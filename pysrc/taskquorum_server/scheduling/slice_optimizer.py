@@ -63,7 +63,7 @@ def by_sizes(view: View, rows: I64, picks: I64, count: int, agents: I64, terms: 
         capacity = np.maximum(a.total[near] - a.leased[near], 0)
         size = np.where(near_cost[:, :, None] < 0, capacity.max() + 1, c.demand[klasses][:, None, :])
         found = generalized_assignment.solve(
-            (near_cost // k.SCALE).astype(np.int32)[kind], size[kind], capacity, k.MATCH_MS, k.GAP_SLICES
+            (near_cost // k.SCALE).astype(np.int32)[kind], size[kind], capacity, k.GAP_SLICES * k.GAP_SLICE_MS
         )
         if (found >= 0).all():
             new = near[found]
