@@ -43,6 +43,8 @@ class Test(NamedTuple):
     has: Callable[[int], Any]
     """Returns an agent's actual value for the constraint, given the agent's row."""
     met: NDArray[np.bool_]
+    amounts: NDArray[Any] | None = None
+    """Each agent's actual value, if `needs` is a number."""
 
     def to_json(self, agent: int | None = None) -> dict[str, Any]:
         """Returns the constraint as a JSON object, including the actual value of `agent` if one is given."""
@@ -80,13 +82,13 @@ def tests_of(view: View, klass: int, excluded: frozenset[int] = frozenset()) -> 
     for name, least, _ in spec.capabilities:
         if not names.is_refused(names.capabilities, name):
             level = np.maximum(a.capability[:m, names.capabilities.at.get(name, NOBODY)], 0)
-            tests.append(Test("capability", name, least / k.SCALE, _cell(level / k.SCALE), level >= least))
+            tests.append(Test("capability", name, least / k.SCALE, _cell(level / k.SCALE), level >= least, level / k.SCALE))
     demands = []
     for name, amount in spec.resources:
         if amount > 0 and not names.is_refused(names.resources, name):
             at = names.resources.at.get(name)
             total = nothing if at is None else a.total[:m, at]
-            tests.append(Test("resource", name, amount, _cell(total), total >= amount))
+            tests.append(Test("resource", name, amount, _cell(total), total >= amount, total))
             demands += [] if at is None else [(name, amount, at)]
     if lacks_column := _refused_names(fleet, spec):
         # The scheduler can track only a limited number of names. If the task type is the only name that did not fit, agents that
@@ -97,7 +99,7 @@ def tests_of(view: View, klass: int, excluded: frozenset[int] = frozenset()) -> 
         tests.append(Test("excluded", None, None, _declared(fleet, lambda agent: None), ~np.isin(np.arange(m), list(excluded))))
     for name, amount, at in demands:
         free = _free(a, at)[:m]
-        tests.append(Test("busy", name, amount, _cell(np.maximum(free, 0)), free >= amount))
+        tests.append(Test("busy", name, amount, _cell(np.maximum(free, 0)), free >= amount, free))
     return tests
 
 
@@ -293,8 +295,7 @@ def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) ->
         tests.append(Test("devices", None, None, _declared(fleet, lambda agent: None), ~split_devices))
         failed = np.vstack((failed, split_devices))
     first = np.where(failed.any(axis=0), failed.argmax(axis=0), -1)
-    # Sort by the number of failed constraints, and then by score.
-    order = np.lexsort((fleet.agents.rank[:m], free, -scores, failed.sum(axis=0)))
+    order = np.lexsort((fleet.agents.rank[:m], free, -scores, *reversed(_distances(tests, m))))
     order = order[listed[order]]
     blocked = []
     for at, test in enumerate(tests):
@@ -311,6 +312,26 @@ def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) ->
         candidates.append(candidate)
     feasible = int((listed & (first < 0)).sum())
     return {"agents": {"known": int(listed.sum()), "feasible": feasible, "blocked": blocked}, "candidates": candidates}
+
+
+def _distances(tests: list[Test], agents: int) -> list[NDArray[np.float64]]:
+    """Returns how far each agent is from running the task, as sort keys with the most important one first.
+
+    An agent for other tasks is furthest away, followed by one that must be changed, and then by one that only has to wait. Within
+    each group, the number of failed conditions decides, and then the missing share of their amounts.
+    """
+    other, changes, changes_gap, waits, waits_gap = keys = [np.zeros(agents) for _ in range(5)]
+    for test in tests:
+        gap = ~test.met if test.amounts is None or not test.needs else np.clip(1 - test.amounts / test.needs, 0, 1)
+        if test.constraint in ("task_type", "tenant"):
+            other += ~test.met
+        elif test.constraint in ("busy", "devices", "failing", "reserved"):
+            waits += ~test.met
+            waits_gap += gap
+        else:
+            changes += ~test.met
+            changes_gap += gap
+    return keys
 
 
 def _queue(policy: Policy, row: int, klass: int, now_us: int, feasible: bool) -> dict[str, Any]:
