@@ -35,6 +35,7 @@ mod txn;
 
 pub use agent::{
     Complete, ConfirmStop, DrainAgent, DrainNode, Fail, KeyRead, LeaveAgent, LogLine, Progress, RegisterAgent, ResetAgent, Start,
+    TypeDefaults,
 };
 pub use audit::Audit;
 pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
@@ -312,6 +313,9 @@ impl Body {
             Self::CallTasks(call) => call.entries.iter().any(|entry| entry.may_repeat),
             Self::BeginStep(begin) => begin.share.is_some(),
             Self::AwaitSteps(wait) => !wait.least_share.is_empty(),
+            Self::PutDocument(put) => put.paused.is_some(),
+            Self::FireSchedule(fire) => fire.is_extra,
+            Self::RegisterAgent(register) => !register.defaults.is_empty(),
             _ => false,
         }
     }

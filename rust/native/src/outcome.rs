@@ -11,7 +11,8 @@ use crate::convert::{bytes, bytes_or_none};
 type OfTransaction<'o> = (bool, u32, Vec<Outcome>, &'o [u8], &'o str);
 /// A step that a retry or fork kept because it has external side effects, as its number and the parts of its id (name, key, n).
 type Kept = (u32, String, String, u32);
-/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count, reserved, is_share).
+/// The outcome of a step command: (calls_ended, held_back, wait_ms, cluster_us, last_number, kept, kept_count, reserved,
+/// is_share).
 type OfStep = (u64, &'static str, u64, u64, u32, Vec<Kept>, u32, Vec<(String, u64)>, bool);
 
 /// The outcome of a command. A field is converted when it is read, because most callers read only two or three of them.

@@ -101,7 +101,8 @@ impl Transfers {
     }
 }
 
-/// Starts a transfer to the voter that is most up to date. Returns false if this node is not the leader, or there is no such voter.
+/// Starts a transfer to the voter that is most up to date. Returns false if this node is not the leader, or there is no such
+/// voter.
 pub(crate) fn hand_over(node: &mut Node) -> bool {
     let target = if node.is_leader() { node.most_caught_up_of(|_| true) } else { None };
     let (Some(to), Some(consensus)) = (target, &mut node.consensus) else { return false };

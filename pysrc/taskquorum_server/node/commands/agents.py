@@ -7,7 +7,13 @@ from collections.abc import Mapping, Sequence
 from msgspec import Raw
 
 from taskquorum_server.node.commands.command import Command, Part
-from taskquorum_server.node.commands.tasks import Expand, Join, Submit, TaskSpec
+from taskquorum_server.node.commands.tasks import Expand, Join, RetryPolicy, Submit, TaskSpec
+
+
+class TypeDefaults(Part):
+    task_type: str
+    retry: RetryPolicy | None = None
+    run_ms: int = 0
 
 
 class RegisterAgent(Command):
@@ -23,6 +29,7 @@ class RegisterAgent(Command):
     prefetch: int = 0
     process: str = ""
     request: str = ""
+    defaults: Sequence[TypeDefaults] = []
 
 
 class LeaveAgent(Command):

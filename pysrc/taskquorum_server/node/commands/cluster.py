@@ -19,6 +19,7 @@ class PutDocument(Command):
     name: str = ""
     next_wall_us: int = 0
     condition: KeyCondition | None = None
+    paused: bool | None = None
 
 
 class DeleteDocument(Command):
@@ -39,6 +40,7 @@ class FireSchedule(Command):
     overlap: str = "skip"
     submit: Submit | None = None
     error: str = ""
+    is_extra: bool = False
 
 
 class DrainNode(Command):

@@ -109,6 +109,7 @@ class TaskSpec(Part):
     predicted_ms: int = 0
     releases_while_waiting: bool = False
     has_priority: bool = False
+    has_retry: bool = False
 
 
 class Submit(Command):

@@ -3,6 +3,7 @@
 use prost::Message;
 use serde::Deserialize;
 
+use super::RetryPolicy;
 use super::need::{Amount, Label};
 use crate::json;
 
@@ -46,6 +47,21 @@ pub struct RegisterAgent {
     #[prost(bytes = "vec", tag = "102")]
     #[serde(deserialize_with = "json::hex")]
     pub request: Vec<u8>,
+    #[prost(message, repeated, tag = "103")]
+    pub defaults: Vec<TypeDefaults>,
+}
+
+/// The settings that an agent gives to the tasks of one type, unless they have their own.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TypeDefaults {
+    #[prost(string, tag = "1")]
+    pub task_type: String,
+    #[prost(message, optional, tag = "2")]
+    pub retry: Option<RetryPolicy>,
+    /// The time limit of one attempt, or 0 for none.
+    #[prost(uint64, tag = "3")]
+    pub run_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

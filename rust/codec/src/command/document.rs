@@ -27,6 +27,9 @@ pub struct PutDocument {
     /// For a schedule, the wall time at which it next fires, or 0 for never.
     #[prost(uint64, tag = "5")]
     pub next_wall_us: u64,
+    /// Pauses or resumes a schedule. `None` leaves it as it is.
+    #[prost(bool, optional, tag = "6")]
+    pub paused: Option<bool>,
     #[prost(oneof = "KeyCondition", tags = "10, 11")]
     pub condition: Option<KeyCondition>,
 }
@@ -72,6 +75,9 @@ pub struct FireSchedule {
     /// The reason that nothing is submitted, if the task could not be built or was rejected. Older releases ignore this field.
     #[prost(string, tag = "8")]
     pub error: String,
+    /// True for a run that an operator has requested. Any `due_wall_us` is accepted, and the schedule's times do not change.
+    #[prost(bool, tag = "9")]
+    pub is_extra: bool,
 }
 
 /// What a schedule does when it is due while its previous task has not ended.

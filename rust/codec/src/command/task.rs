@@ -161,6 +161,10 @@ pub struct TaskSpec {
     /// version 11.
     #[prost(bool, tag = "61")]
     pub has_priority: bool,
+    /// True if the client has set `retry` to the cluster's default policy, so that an agent's default does not replace it.
+    /// Ignored before machine version 12.
+    #[prost(bool, tag = "62")]
+    pub has_retry: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

@@ -25,4 +25,7 @@ pub struct DocumentRow {
     /// For a schedule, the error that prevented its last firing from submitting a task. Empty if there was none.
     #[prost(string, tag = "8")]
     pub last_error: String,
+    /// True if the document is a schedule that has been paused. It then has no next due time.
+    #[prost(bool, tag = "9")]
+    pub paused: bool,
 }

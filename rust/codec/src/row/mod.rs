@@ -7,7 +7,7 @@
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{Enumeration, Message};
 
-use crate::command::{Amount, Label};
+use crate::command::{Amount, Label, TypeDefaults};
 use crate::frame::{DecodeError, VERSION};
 
 mod access;
@@ -212,6 +212,9 @@ pub struct AgentRow {
     /// The cluster time until which the agent's bids come last, because it keeps failing the tasks that it wins.
     #[prost(uint64, tag = "201")]
     pub outranked_until_cluster_us: u64,
+    /// The agent's defaults, sorted by task type.
+    #[prost(message, repeated, tag = "202")]
+    pub defaults: Vec<TypeDefaults>,
 }
 
 /// The label that dedicates an agent to a single tenant.

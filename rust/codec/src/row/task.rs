@@ -375,6 +375,20 @@ pub struct TaskRow {
     /// Present from the first time that the task has a child or forgets its steps at machine version 12 or later.
     #[prost(message, optional, boxed, tag = "211")]
     pub effects: Option<Box<super::UnlistedEffects>>,
+    /// Size of the task's checkpoint. 0 if it was saved before machine version 12.
+    #[prost(uint64, tag = "212")]
+    pub checkpoint_bytes: u64,
+    /// The wall time for which a schedule submitted the task, an ancestor or the original of a fork. 0 for none.
+    #[prost(uint64, tag = "213")]
+    pub due_wall_us: u64,
+    /// See `TaskSpec::has_retry`.
+    #[prost(bool, tag = "214")]
+    pub has_retry: bool,
+    /// True if `retry` is a default of the task's latest agent. The next field says the same of `run_ms`.
+    #[prost(bool, tag = "215")]
+    pub has_agent_retry: bool,
+    #[prost(bool, tag = "216")]
+    pub has_agent_run_ms: bool,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -136,6 +136,7 @@ fn agents() -> Vec<Body> {
             prefetch: 0,
             process: Vec::new(),
             request: Vec::new(),
+            defaults: Vec::new(),
         }),
         Body::LeaveAgent(LeaveAgent { agent_id: text("agent") }),
         Body::ResetAgent(ResetAgent { agent_id: text("agent") }),
@@ -284,6 +285,7 @@ fn documents() -> Vec<Body> {
             name: text("nightly"),
             value: b"{}".to_vec(),
             next_wall_us: 5,
+            paused: None,
             condition: Some(KeyCondition::Revision(6)),
         }),
         Body::DeleteDocument(DeleteDocument {
@@ -301,6 +303,7 @@ fn documents() -> Vec<Body> {
             overlap: Overlap::Queue as i32,
             submit: Some(Submit { tenant: text("default"), tasks: vec![task_spec()], ..Submit::default() }),
             error: String::new(),
+            is_extra: false,
         }),
     ]
 }

@@ -21,7 +21,22 @@ pub fn samples() -> Vec<Sample> {
     let wait = AwaitSteps { least_share: tokens(1), ..AwaitSteps::default() };
     let steps = Steps { least_share: tokens(1), ..Steps::default() };
     let step = codec::outcome::StepOutcome { is_share: true, ..Default::default() };
+    let resume = PutDocument { paused: Some(false), ..PutDocument::default() };
+    let extra = FireSchedule { is_extra: true, ..FireSchedule::default() };
+    let retry = Some(RetryPolicy { max_attempts: 1, ..RetryPolicy::default() });
+    let defaults = vec![TypeDefaults { task_type: text("summarize"), retry, run_ms: 2 }];
+    let register = RegisterAgent { defaults: defaults.clone(), ..RegisterAgent::default() };
+    let submit = Submit { tasks: vec![TaskSpec { has_retry: true, ..TaskSpec::default() }], ..Submit::default() };
+    let defaulted = TaskRow { has_retry: true, has_agent_retry: true, has_agent_run_ms: true, ..TaskRow::default() };
     vec![
+        frame_sample("command_register_defaults", FrameKind::EntryPayload, entry(Body::RegisterAgent(register))),
+        frame_sample("command_submit_has_retry", FrameKind::EntryPayload, entry(Body::Submit(submit))),
+        row_sample("agent_defaults", AgentRow { defaults, ..AgentRow::default() }),
+        row_sample("task_defaults", defaulted),
+        frame_sample("command_put_document_paused", FrameKind::EntryPayload, entry(Body::PutDocument(resume))),
+        frame_sample("command_fire_schedule_extra", FrameKind::EntryPayload, entry(Body::FireSchedule(extra))),
+        row_sample("document_paused", DocumentRow { paused: true, ..DocumentRow::default() }),
+        row_sample("task_due_time", TaskRow { checkpoint_bytes: 1, due_wall_us: 2, ..TaskRow::default() }),
         frame_sample("command_begin_step_share", FrameKind::EntryPayload, entry(Body::BeginStep(begin))),
         frame_sample("command_await_steps_share", FrameKind::EntryPayload, entry(Body::AwaitSteps(wait))),
         row_sample("task_least_share", TaskRow { steps: Some(steps.into()), ..TaskRow::default() }),

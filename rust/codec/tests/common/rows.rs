@@ -145,6 +145,7 @@ fn lock_outcome() -> Outcome {
 fn agent_row() -> AgentRow {
     AgentRow {
         was_draining: false,
+        defaults: Vec::new(),
         outranked_until_cluster_us: 0,
         node_id: text("node-1"),
         agent_epoch: 2,
@@ -374,6 +375,7 @@ fn shared_samples() -> Vec<Sample> {
         last_wall_us: 6,
         last_task_id: id(7),
         last_error: String::new(),
+        paused: false,
     };
     vec![
         row_sample("audit", audit_row()),

@@ -345,7 +345,7 @@ impl ApplyContext<'_> {
     }
 
     /// Updates the index of resource claims to show whether the task now holds its resources, is waiting for them, or neither.
-    pub(super) fn update_claims(&mut self, id: TaskId) -> ApplyResult {
+    pub(crate) fn update_claims(&mut self, id: TaskId) -> ApplyResult {
         let stored = self.machine.tasks.get(&id).and_then(|task| task.claims());
         let before = self.admission.claims.get(id).map_or(stored, Option::as_ref).cloned();
         let row = self.task(id)?;

@@ -1,17 +1,20 @@
-//! Counts the journals of a tenant's live tasks and its keys against its `max_bytes`.
+//! Counts a tenant's keys, and the steps, checkpoints and queued signals of its live tasks, against its `max_bytes`.
 //!
-//! New tasks are refused first. Steps and keys have further room, so that the tasks which hold the bytes can finish.
+//! New tasks are refused first. The rest has further room, so that the tasks which hold the bytes can finish. Results and
+//! checkpoints have been paid for. Results therefore have a reserve beyond that room, and a checkpoint is never refused.
 
 use codec::Refusal;
 
-use crate::core::apply_context::{ApplyResult, refuse};
+use crate::core::apply_context::{ApplyResult, refuse, refuse_for};
+use crate::core::limits::STEP_BYTES_MAX;
 use crate::core::state_context::StateContext;
 
 impl StateContext<'_> {
     /// Rejects a submit or a fork that would add `bytes` beyond the limit.
     pub(crate) fn check_tenant_bytes(&self, tenant: &str, bytes: u64) -> ApplyResult {
         let Some(most) = self.bytes_max(tenant) else { return Ok(()) };
-        let used = self.machine.usage.get(tenant).map_or(0, |used| used.bytes + used.step_bytes) + self.key_bytes(tenant);
+        let data = self.machine.usage.get(tenant).map_or(0, |used| used.bytes);
+        let used = data + self.step_bytes(tenant) + self.kept_bytes(tenant) + self.key_bytes(tenant);
         if used + bytes <= most {
             return Ok(());
         }
@@ -19,15 +22,36 @@ impl StateContext<'_> {
         refuse(Refusal::TenantLimit, "/tenant", detail)
     }
 
-    /// Rejects `added` bytes of steps if the tenant's steps would then exceed twice its limit by more than `reserve`.
-    pub(crate) fn check_tenant_steps(&self, tenant: &str, added: u64, reserve: u64) -> ApplyResult {
-        let Some(most) = self.bytes_max(tenant) else { return Ok(()) };
-        let used = self.machine.usage.get(tenant).map_or(0, |used| used.step_bytes);
-        if (used + added).saturating_sub(reserve) / 2 <= most {
-            return Ok(());
-        }
+    /// Rejects new work if the tenant's steps, checkpoints and queued signals exceed twice its limit with `added` more bytes.
+    pub(crate) fn check_tenant_steps(&self, tenant: &str, added: u64) -> ApplyResult {
+        self.check_step_room(tenant, |state| state.step_bytes(tenant) + state.kept_bytes(tenant) + added)
+    }
+
+    /// Rejects the result of a step if the tenant's steps have used up their reserve. Nothing else can use that reserve.
+    pub(crate) fn check_tenant_result(&self, tenant: &str) -> ApplyResult {
+        self.check_step_room(tenant, |state| state.step_bytes(tenant).saturating_sub(STEP_BYTES_MAX))
+    }
+
+    fn check_step_room(&self, tenant: &str, used: impl FnOnce(&Self) -> u64) -> ApplyResult {
+        let Some(most) = self.bytes_max(tenant).filter(|most| used(self) / 2 > *most) else { return Ok(()) };
         let detail = format!("the tenant's steps exceed twice {most} bytes");
         refuse(Refusal::TooManySteps, "", detail)
+    }
+
+    /// Rejects a signal of `added` bytes that has to be queued, if the checkpoints and signals would then exceed the limit.
+    pub(crate) fn check_tenant_signal(&self, tenant: &str, added: u64) -> ApplyResult {
+        match self.bytes_max(tenant).filter(|most| self.counts_kept_bytes() && self.kept_bytes(tenant) + added > *most) {
+            Some(most) => refuse_for(Refusal::TenantLimit, "/tenant", "tenant_signals", &[&most]),
+            None => Ok(()),
+        }
+    }
+
+    fn step_bytes(&self, tenant: &str) -> u64 {
+        self.machine.usage.get(tenant).map_or(0, |used| used.step_bytes)
+    }
+
+    fn kept_bytes(&self, tenant: &str) -> u64 {
+        self.machine.usage.get(tenant).filter(|_| self.counts_kept_bytes()).map_or(0, |used| used.kept_bytes)
     }
 
     /// Counts a change in the size of a key. It is rejected only if it adds bytes beyond the limit.

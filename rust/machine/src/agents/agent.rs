@@ -179,6 +179,8 @@ impl ApplyContext<'_> {
         row.task_types.clone_from(&command.task_types);
         row.version.clone_from(&command.version);
         row.prefetch = command.prefetch;
+        row.defaults.clone_from(&command.defaults);
+        row.defaults.sort_by(|a, b| a.task_type.cmp(&b.task_type));
         row.process.clone_from(&command.process);
         row.request.clone_from(&command.request);
         row.status = if is_draining { AgentStatus::Draining } else { AgentStatus::Up } as i32;

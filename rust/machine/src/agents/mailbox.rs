@@ -40,7 +40,7 @@ impl ApplyContext<'_> {
         self.queue_signal(id, &command.name, sequence, command.value.clone())?;
         self.emit_event(id, EventKind::TaskProgressed)?;
         self.match_signals(id, &command.name)?;
-        self.check_queue(id, &command.name)?;
+        self.check_queue(id, &tenant, command)?;
         let outcome = self.answer(id)?;
         self.state.save_key(&tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)
@@ -78,13 +78,15 @@ impl ApplyContext<'_> {
         self.queue_signal(id, Replacement::SIGNAL, sequence, value.clone())
     }
 
-    /// Rejects a new signal if the task's signal queue is now over its limit. A signal that the task was already waiting for is
-    /// never queued, so it is accepted even if the queue is full of other signals.
-    fn check_queue(&mut self, id: TaskId, name: &str) -> ApplyResult {
+    /// Rejects a new signal if the task's queue or its tenant is now over its limit. A signal that the task was already waiting
+    /// for is never queued, so it is accepted even if the queue is full of other signals.
+    fn check_queue(&mut self, id: TaskId, tenant: &str, command: &SignalTask) -> ApplyResult {
         let dialogue = self.dialogue_of(id)?;
+        if !dialogue.queues.iter().any(|queue| queue.name == command.name) {
+            return Ok(());
+        }
         let count: usize = dialogue.queues.iter().map(|queue| queue.sequences.len()).sum();
-        let is_full = count > QUEUED_SIGNALS_MAX || dialogue.queued_bytes > QUEUED_SIGNAL_BYTES_MAX;
-        if is_full && dialogue.queues.iter().any(|queue| queue.name == name) {
+        if count > QUEUED_SIGNALS_MAX || dialogue.queued_bytes > QUEUED_SIGNAL_BYTES_MAX {
             let limit = format!("{QUEUED_SIGNALS_MAX} signals and {} MiB", QUEUED_SIGNAL_BYTES_MAX >> 20);
             return refuse(
                 Refusal::TooMany,
@@ -92,7 +94,7 @@ impl ApplyContext<'_> {
                 format!("the task's queue holds at most {limit}: send it again when the task has taken some"),
             );
         }
-        Ok(())
+        self.state.check_tenant_signal(tenant, command.value.len() as u64)
     }
 
     /// Inserts a signal into the task's queue, ordered by sequence number. A signal that is put back after a cancelled wait

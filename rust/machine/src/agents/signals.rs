@@ -108,6 +108,18 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
+    /// Delivers the signals that are still being passed to their waiters in queue order. Call it when a task gets a new priority,
+    /// because the delivery may already have passed its new position.
+    pub(crate) fn catch_up_on_signals(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let is_waking = |signal: &&str| {
+            state.entity::<SignalRow>(&key::tenant_scoped(&row.tenant, signal)).is_some_and(|signal| signal.waking)
+        };
+        let awaited = row.dialogue.iter().flat_map(|dialogue| dialogue.awaited_signals());
+        let signals: BTreeSet<String> = awaited.filter(is_waking).map(str::to_owned).collect();
+        signals.iter().try_for_each(|signal| self.match_signals(id, signal))
+    }
+
     fn waits_for_signal(&mut self, id: TaskId, signal: &str) -> ApplyResult<bool> {
         Ok(self.task(id)?.dialogue.as_ref().is_some_and(|dialogue| dialogue.awaited_signals().any(|awaited| awaited == signal)))
     }

@@ -98,11 +98,14 @@ impl StateContext<'_> {
         // The command's due time counts from now, which would drop the runs that an unchanged schedule has yet to catch up on.
         let is_behind =
             self.keeps_constraints() && before.value == command.value && (1..command.next_wall_us).contains(&before_wall_us);
+        let next_wall_us = if is_behind { before_wall_us } else { command.next_wall_us };
+        let paused = command.paused.unwrap_or(before.paused);
         let row = DocumentRow {
             value: command.value.clone(),
             revision,
             version: before.version + 1,
-            next_wall_us: if is_behind { before_wall_us } else { command.next_wall_us },
+            next_wall_us: if paused { 0 } else { next_wall_us },
+            paused,
             last_error: String::new(),
             ..before
         };
@@ -196,6 +199,8 @@ pub(crate) struct Usage {
     pub(crate) bytes: u64,
     pub(crate) label_bytes: u64,
     pub(crate) step_bytes: u64,
+    /// Total size of the tasks' checkpoints and queued signals.
+    pub(crate) kept_bytes: u64,
 }
 
 impl Usage {

@@ -16,26 +16,23 @@ impl ApplyContext<'_> {
     /// Submits the schedule's task and advances its next due time. If the submission is rejected, the due time does not change.
     pub(crate) fn fire_schedule(&mut self, command: &FireSchedule) -> ApplyResult<Outcome> {
         let (_, row_key, found) = self.state.find_document(DocumentKind::Schedule as i32, &command.tenant, &command.name)?;
-        let due = |row: &DocumentRow| row.revision == command.revision && row.next_wall_us == command.due_wall_us;
-        let Some(row) = found.filter(due) else {
+        let is_due = |row: &DocumentRow| command.is_extra || row.next_wall_us == command.due_wall_us;
+        let Some(mut row) = found.filter(|row| row.revision == command.revision && is_due(row)) else {
             return refuse(Refusal::StaleRead, "", "this due time is not the schedule's next one");
         };
+        let before_wall_us = row.next_wall_us;
+        if !command.is_extra {
+            self.advance_schedule(&mut row, command);
+        } else if let Some(outcome) = self.replay_of_extra_run(command)? {
+            return Ok(outcome);
+        }
         let last = TaskId::from_slice(&row.last_task_id).ok().filter(|id| self.machine.tasks.contains_key(id));
         let overlap = Overlap::try_from(command.overlap).unwrap_or(Overlap::Skip);
         let mut outcome = Outcome::accepted(self.state.revision);
-        let last_wall_us = row.last_wall_us;
-        let mut row = DocumentRow { next_wall_us: command.next_wall_us, last_wall_us: command.due_wall_us, ..row };
-        if self.machine.meta().machine_version >= SCHEDULE_ERROR_VERSION {
-            row.last_error.clone_from(&command.error);
-            if (1..command.due_wall_us).contains(&command.next_wall_us) {
-                // The next due time is earlier than this one, which means that the clock had jumped ahead and has been corrected.
-                // This due time was never really reached, so do not record it as the last run.
-                row.last_wall_us = last_wall_us;
-            }
-        }
         let schedule = &row_key;
         let is_busy = last.is_some() || self.machine.runs_of(schedule).next().is_some();
-        if let Some(submit) = command.submit.as_ref().filter(|_| !(is_busy && overlap == Overlap::Skip)) {
+        let is_skipped = is_busy && overlap == Overlap::Skip && !command.is_extra;
+        if let Some(submit) = command.submit.as_ref().filter(|_| !is_skipped) {
             // A run from before machine version 11 is not in the index of runs, so the next run has to depend on it.
             let unlisted = last.filter(|last| self.tenure(*last).is_none_or(|tenure| tenure.run.is_none()));
             if overlap == Overlap::Cancel {
@@ -43,12 +40,36 @@ impl ApplyContext<'_> {
             }
             let run =
                 self.state.keeps_constraints().then_some(ScheduledRun { schedule: schedule.clone(), turn: self.state.revision });
-            outcome = self.submit_run(unlisted.map(|last| after(submit, last)).as_ref().unwrap_or(submit), run.as_ref())?;
+            let due_wall_us = if self.state.records_due_times() { command.due_wall_us } else { 0 };
+            let ordered = unlisted.map(|last| after(submit, last));
+            outcome = self.submit_run(ordered.as_ref().unwrap_or(submit), run.as_ref(), due_wall_us)?;
             row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
         }
-        self.state.write_document(row_key, command.due_wall_us, &row)?;
+        self.state.write_document(row_key, before_wall_us, &row)?;
         self.state.signals.push(Signal::Schedules);
         Ok(outcome)
+    }
+
+    fn advance_schedule(&self, row: &mut DocumentRow, command: &FireSchedule) {
+        let records_errors = self.machine.meta().machine_version >= SCHEDULE_ERROR_VERSION;
+        if records_errors {
+            row.last_error.clone_from(&command.error);
+        }
+        // If the next due time is earlier than this one, the clock had jumped ahead and has been corrected. This due time was
+        // then never really reached, so do not record it as the last run.
+        if !(records_errors && (1..command.due_wall_us).contains(&command.next_wall_us)) {
+            row.last_wall_us = command.due_wall_us;
+        }
+        row.next_wall_us = command.next_wall_us;
+    }
+
+    /// Recognizes a retried request by its task's id, before the request can cancel the run that it has started itself.
+    fn replay_of_extra_run(&mut self, command: &FireSchedule) -> ApplyResult<Option<Outcome>> {
+        let Some(submit) = &command.submit else { return Ok(None) };
+        match submit.tasks.first().and_then(|task| TaskId::from_slice(&task.id).ok()) {
+            Some(id) => self.replay_of_id(submit, id),
+            None => Ok(None),
+        }
     }
 
     fn cancel_runs(&mut self, schedule: &[u8], unlisted: Option<TaskId>) -> ApplyResult {

@@ -48,6 +48,11 @@ pub(crate) fn refuse<T>(refusal: Refusal, field: impl Into<String>, detail: impl
     Err(Stop::Refused(Box::new(Outcome::refused(refusal, field, detail))))
 }
 
+/// Rejects the command with a code and its arguments. See [`Outcome::refused_for`].
+pub(crate) fn refuse_for<T>(refusal: Refusal, field: &str, code: &str, arguments: &[&dyn std::fmt::Display]) -> ApplyResult<T> {
+    Err(Stop::Refused(Box::new(Outcome::refused_for(refusal, field, code, arguments))))
+}
+
 #[cold]
 fn missing(id: TaskId) -> Stop {
     Stop::Invariant(format!("task {id} is named by the state and missing"))

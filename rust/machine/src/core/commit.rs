@@ -21,7 +21,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::Counters;
 use crate::core::task_edits::TaskEdit;
 use crate::core::version::{GROUPS_VERSION, KEY_HISTORY_VERSION};
-use crate::tasks::task::{LiveTask, dependencies_of, label_bytes, parent_of, status_of, step_bytes};
+use crate::tasks::task::{LiveTask, dependencies_of, kept_bytes, label_bytes, parent_of, status_of, step_bytes};
 
 impl Machine {
     pub(super) fn commit(&mut self, batch: &mut Batch, effects: Effects) {
@@ -103,7 +103,7 @@ impl Machine {
                 Usage::count(&mut self.usage, &row.tenant, before.payload_bytes, 0, false);
             }
             if edit.was_live() {
-                self.count_step_bytes(&row.tenant, before.step_bytes, step_bytes(row));
+                self.count_work_bytes(&row.tenant, (before.step_bytes, before.kept_bytes), (step_bytes(row), kept_bytes(row)));
             }
         }
         if edit.was_live() == status.ended() {
@@ -136,15 +136,18 @@ impl Machine {
             self.writers.set(&writer, live);
         }
         Usage::count(&mut self.usage, &row.tenant, row.payload_bytes, label_bytes(&row.labels), live);
-        let (before, after) = if live { (0, step_bytes(row)) } else { (step_bytes(row), 0) };
-        self.count_step_bytes(&row.tenant, before, after);
+        let bytes = (step_bytes(row), kept_bytes(row));
+        let (before, after) = if live { ((0, 0), bytes) } else { (bytes, (0, 0)) };
+        self.count_work_bytes(&row.tenant, before, after);
     }
 
-    fn count_step_bytes(&mut self, tenant: &str, before: u64, after: u64) {
+    /// Counts a change in a task's `step_bytes` and `kept_bytes`, which each pair holds in that order.
+    fn count_work_bytes(&mut self, tenant: &str, before: (u64, u64), after: (u64, u64)) {
         if before != after
             && let Some(used) = self.usage.get_mut(tenant)
         {
-            used.step_bytes = used.step_bytes + after - before;
+            used.step_bytes = used.step_bytes + after.0 - before.0;
+            used.kept_bytes = used.kept_bytes + after.1 - before.1;
         }
     }
 

@@ -23,6 +23,7 @@ pub(crate) struct Before {
     stored_bytes: i64,
     pub(super) payload_bytes: u64,
     pub(super) step_bytes: u64,
+    pub(super) kept_bytes: u64,
     pub(super) hash: u128,
 }
 
@@ -38,6 +39,7 @@ impl Before {
             stored_bytes: stored_bytes(row),
             payload_bytes: row.payload_bytes,
             step_bytes: crate::tasks::task::step_bytes(row),
+            kept_bytes: crate::tasks::task::kept_bytes(row),
             hash,
         }
     }

@@ -39,7 +39,8 @@ pub const GROUPS_VERSION: u32 = 10;
 /// task, stale reads discard checkpoints and plans, stopping attempts keep their claims, and scheduled runs execute in turn.
 pub const CONSTRAINTS_VERSION: u32 = 11;
 /// First machine version that remembers the effects of discarded work, and repeats the search for an idle agent on which a
-/// suspected task can run alone.
+/// suspected task can run alone. It also changes the priority of any unfinished task, counts checkpoints and queued signals
+/// toward a tenant's limit, gives scheduled tasks their due time, and applies an agent's defaults for a task type.
 const DOUBTS_VERSION: u32 = 12;
 
 impl Machine {
@@ -88,6 +89,22 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn tracks_effects(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn changes_any_priority(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn counts_kept_bytes(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn knows_type_defaults(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn records_due_times(&self) -> bool {
         self.machine.meta().machine_version >= DOUBTS_VERSION
     }
 

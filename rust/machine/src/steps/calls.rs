@@ -22,7 +22,14 @@ use crate::tasks::task::{parent_of, status_of};
 
 /// Hashes a child's spec, ignoring its id and estimates, so that two calls for the same work have the same hash.
 fn hash_of(spec: &TaskSpec) -> Vec<u8> {
-    let asked = TaskSpec { id: Vec::new(), predicted_ms: 0, has_priority: false, cost_estimate: Vec::new(), ..spec.clone() };
+    let asked = TaskSpec {
+        id: Vec::new(),
+        predicted_ms: 0,
+        has_priority: false,
+        has_retry: false,
+        cost_estimate: Vec::new(),
+        ..spec.clone()
+    };
     xxh3_128(&asked.encode_to_vec()).to_be_bytes().to_vec()
 }
 
@@ -90,7 +97,7 @@ impl ApplyContext<'_> {
             // Check the limits on the number and size of live tasks. `check_room` already counts the children created above, so
             // pass 0 for the additional tasks and bytes.
             self.check_room(&tenant, 0, 0)?;
-            self.state.check_tenant_steps(&tenant, 0, 0)?;
+            self.state.check_tenant_steps(&tenant, 0)?;
             self.forget_losses(id)?;
         }
         added.iter().try_for_each(|child| self.place(*child))?;

@@ -1,7 +1,7 @@
-//! Remembers the effects that have no record in a task's journal: those of its descendants, and those that it has forgotten.
+//! Remembers the effects that have no record in a task's journal: those of its descendants, and those before `forget_steps`.
 //!
-//! When that work is discarded and runs again, these effects are in doubt. Every assignment of the task and of its new descendants
-//! lists them, and the agent calls none of them without a decision (invariants.md: effect-needs-decision).
+//! When that work is discarded and runs again, these effects are in doubt. Every assignment of the task and of its new
+//! descendants lists them, and the agent calls none of them without a decision (invariants.md: effect-needs-decision).
 
 use codec::TaskId;
 use codec::row::{EffectName, EffectSet, StepRow, TaskRow, UnlistedEffects};
@@ -65,8 +65,8 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<Unlist
 }
 
 impl ApplyContext<'_> {
-    /// Starts to remember a task's unlisted effects. Call this before it gets a child or forgets its steps. If it has done so under
-    /// an earlier machine version, any effect may have been started.
+    /// Starts to remember a task's unlisted effects. Call this before it gets a child or forgets its steps. If it has done so
+    /// under an earlier machine version, any effect may have been started.
     pub(crate) fn track_effects(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         if state.tracks_effects() && row.effects.is_none() {

@@ -20,6 +20,7 @@ use crate::tasks::task::dependencies_of;
 /// forgotten. A deadline that has passed is dropped, because a fork is the way to continue such a task.
 fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec {
     let start = row.start.as_deref().map(|rules| StartRules { gang: None, ..rules.clone() });
+    let (retry, run_ms) = crate::tasks::type_defaults::own_settings(row);
     TaskSpec {
         task_type: row.task_type.clone(),
         payload,
@@ -28,9 +29,10 @@ fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec {
         dependencies: row.dependencies.clone(),
         on_dependency_failure: row.on_dependency_failure,
         queue_ms: row.queue_ms,
-        run_ms: row.run_ms,
+        run_ms,
         total_ms: row.total_ms,
-        retry: row.retry.clone(),
+        retry,
+        has_retry: row.has_retry,
         idempotent: row.idempotent,
         preemptible: row.preemptible,
         size_hint: row.size_hint,
@@ -111,7 +113,8 @@ impl ApplyContext<'_> {
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
         self.check_own_results(id)?;
-        let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(self.task(id)?);
+        let row = self.task(id)?;
+        let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(row) + row.checkpoint_bytes;
         self.state.check_tenant_bytes(&original.tenant, bytes)?;
         self.queue_replacement(id, command.replacement.as_ref())?;
         self.place(id)?;
@@ -150,6 +153,7 @@ impl ApplyContext<'_> {
     /// numbers, because they refer to each other by number.
     fn copy_journal(&mut self, original_id: TaskId, original: &TaskRow, id: TaskId) -> ApplyResult {
         self.task(id)?.requested_version.clone_from(&original.requested_version);
+        self.task(id)?.due_wall_us = original.due_wall_us;
         let Some(steps) = &original.steps else { return Ok(()) };
         *self.steps_of(id)? = Steps {
             last_number: steps.last_number,
@@ -175,6 +179,7 @@ impl ApplyContext<'_> {
         }
         let row = self.task(id)?;
         (row.has_checkpoint, row.has_forgotten_steps) = (original.has_checkpoint, original.has_forgotten_steps);
+        row.checkpoint_bytes = original.checkpoint_bytes;
         row.checkpoint_reads.clone_from(&original.checkpoint_reads);
         row.dialogue = original.dialogue.as_deref().map(|Dialogue { answers, heard, last_sequence, .. }| {
             Dialogue { answers: *answers, heard: heard.clone(), last_sequence: *last_sequence, ..Dialogue::default() }.into()

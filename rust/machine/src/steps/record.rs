@@ -216,7 +216,7 @@ impl ApplyContext<'_> {
             }
         }
         let (row, state) = self.task_and_state(id)?;
-        let held_back = if state.check_tenant_steps(&row.tenant, 0, 0).is_ok() { HeldBack::Not } else { HeldBack::TenantBytes };
+        let held_back = if state.check_tenant_steps(&row.tenant, 0).is_ok() { HeldBack::Not } else { HeldBack::TenantBytes };
         self.answer_steps(id, replayed, StepOutcome { held_back: held_back.into(), ..StepOutcome::default() })
     }
 
@@ -315,7 +315,7 @@ impl ApplyContext<'_> {
         if has_room(self.steps_of(id)?, u32::from(before.is_none()), bytes) {
             // A result has been paid for, so there is a reserve for it. Agents are told to start no more steps long before.
             let (row, state) = self.task_and_state(id)?;
-            return if bytes == 0 { Ok(()) } else { state.check_tenant_steps(&row.tenant, 0, crate::limits::STEP_BYTES_MAX) };
+            return if bytes == 0 { Ok(()) } else { state.check_tenant_result(&row.tenant) };
         }
         self.refuse_task(id, Refusal::TooManySteps, too_many_steps())
     }

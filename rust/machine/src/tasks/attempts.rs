@@ -173,7 +173,9 @@ impl ApplyContext<'_> {
         self.readmit_losers(id)?;
         self.agents.edit(&agent_id).hold(id);
         let (cluster_us, keeps_past_cost) = (self.state.cluster_us, self.state.knows_cost_limits());
+        let agent = self.agents.row(&agent_id);
         let row = self.task(id)?;
+        crate::tasks::type_defaults::apply_defaults(row, &agent);
         row.epoch += 1;
         row.attempts += 1;
         row.assigned_agent_id = String::from(&*agent_id);

@@ -10,9 +10,10 @@ use crate::steps::record::check_reads;
 
 impl ApplyContext<'_> {
     pub(crate) fn save_checkpoint(&mut self, id: TaskId, checkpoint: &[u8]) -> ApplyResult {
-        let knows_journal = self.state.knows_journal();
-        let row = self.task(id)?;
-        row.has_checkpoint = true;
+        let (row, state) = self.task_and_state(id)?;
+        let knows_journal = state.knows_journal();
+        let bytes = if state.counts_kept_bytes() { checkpoint.len() as u64 } else { 0 };
+        (row.has_checkpoint, row.checkpoint_bytes) = (true, bytes);
         if let Some(steps) = row.steps.as_mut().filter(|_| knows_journal) {
             steps.checkpoint_number = steps.last_number;
         }
@@ -56,7 +57,9 @@ impl ApplyContext<'_> {
 
     fn restore_checkpoint(&mut self, id: TaskId, checkpoint: Option<Vec<u8>>) -> ApplyResult {
         self.forget_checkpoint_reads(id)?;
-        self.task(id)?.has_checkpoint = checkpoint.is_some();
+        let (row, state) = self.task_and_state(id)?;
+        row.has_checkpoint = checkpoint.is_some();
+        row.checkpoint_bytes = checkpoint.as_ref().filter(|_| state.counts_kept_bytes()).map_or(0, |value| value.len() as u64);
         self.state.replace(Cf::Value, key::value(id, ValueKind::Checkpoint, 0), checkpoint)
     }
 

@@ -37,6 +37,7 @@ fn clone_row(task: &TaskRow, id: TaskId) -> TaskRow {
         start: concurrency.map(|concurrency| StartRules { concurrency: Some(concurrency), ..StartRules::default() }.into()),
         clone_of: id.to_vec(),
         run: task.run.clone(),
+        due_wall_us: task.due_wall_us,
         checkpoint_reads: task.checkpoint_reads.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()

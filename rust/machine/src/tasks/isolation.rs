@@ -157,8 +157,8 @@ impl ApplyContext<'_> {
         let row = self.task(id)?.clone();
         let mut able = self.candidates(&row, searches_all);
         able.retain(|agent| self.could_isolate(agent, id, &row));
-        // An agent that has not confirmed the stop of an attempt may be dead. Among the other equally busy agents, prefer one that
-        // has not crashed with this task before. That shows sooner whether the task or the agent is at fault.
+        // An agent that has not confirmed the stop of an attempt may be dead. Among the other equally busy agents, prefer one
+        // that has not crashed with this task before. That shows sooner whether the task or the agent is at fault.
         able.sort_by_cached_key(|agent| {
             let is_stopping = tries_each && self.has_stopping_attempt(agent);
             (self.agents.held_by(agent).len(), is_stopping, row.lost_agents.iter().any(|lost| **lost == **agent))

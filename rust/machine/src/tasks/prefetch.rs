@@ -20,6 +20,7 @@ use codec::row::{EventKind, Status, TaskRow};
 use crate::Signal;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::task::status_of;
+use crate::tasks::type_defaults::apply_defaults;
 
 /// Returns whether an agent may start this task before the cluster has confirmed the assignment. The task must be idempotent and
 /// have no recorded steps, concurrency limit, rate limit or gang.
@@ -54,7 +55,9 @@ impl ApplyContext<'_> {
             self.state.signals.push(Signal::Ready { task: id });
         }
         self.agents.edit(&agent).ahead = Some(id);
+        let holder = self.agents.row(&agent);
         let row = self.task(id)?;
+        apply_defaults(row, &holder);
         row.ahead_agent_id = agent.to_string();
         row.score_terms.clone_from(&item.terms);
         row.instead_of.clone_from(&item.instead_of);

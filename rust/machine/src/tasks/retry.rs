@@ -1,62 +1,16 @@
-//! Manual rescheduling and retrying: requeues a live task with new settings, or revives a failed task with fresh attempts.
+//! Manual retries, which revive a failed or parked task with fresh attempts.
 
-use codec::command::{Reschedule, Retry};
+use codec::command::Retry;
 use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::core::limits::EXCLUDED_AGENTS_MAX;
 use crate::steps::rows::count_new_data;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::reopen::{has_returned, is_graph};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 impl ApplyContext<'_> {
-    /// Requeues a ready, delayed or assigned task with new excluded agents, priority or start time.
-    pub(crate) fn reschedule(&mut self, command: &Reschedule) -> ApplyResult<Outcome> {
-        let keeps_start = self.state.keeps_constraints() && command.not_before_wall_us.is_none();
-        let (id, row) = self.named_task(&command.task_id)?;
-        let status = status_of(row);
-        if !matches!(status, Status::Ready | Status::Delayed | Status::Assigned | Status::Running) {
-            return self.refuse_task(id, Refusal::WrongState, format!("the task is {}", status.name()));
-        }
-        if row.cancel_requested {
-            return self.refuse_task(id, Refusal::WrongState, "the task cannot be rescheduled, because it is being cancelled");
-        }
-        if command.priority.is_some_and(|p| !(-10..=10).contains(&p)) {
-            return refuse(Refusal::Invalid, "/priority", "must be from -10 to 10");
-        }
-        self.reopen_bidding(id)?;
-        let row = self.task(id)?;
-        for agent in &command.exclude_agents {
-            if !row.excluded_agents.contains(agent) {
-                row.excluded_agents.push(agent.clone());
-            }
-        }
-        let surplus = row.excluded_agents.len().saturating_sub(EXCLUDED_AGENTS_MAX);
-        row.excluded_agents.drain(..surplus);
-        if let Some(priority) = command.priority {
-            row.priority = priority;
-        }
-        if !keeps_start {
-            row.not_before_wall_us = command.not_before_wall_us.unwrap_or(0);
-        }
-        // A request that changes no setting has only one possible purpose, which is to cut a backoff short.
-        let keeps_delay =
-            keeps_start && status == Status::Delayed && (command.priority.is_some() || !command.exclude_agents.is_empty());
-        self.state.clear_direct_agents();
-        if status.held() {
-            self.withdraw_award(id)?;
-            self.end_attempt(id, None, None, true)?;
-            self.task(id)?.epoch += 1;
-        }
-        self.record_event(id, EventKind::TaskRescheduled, "")?;
-        if !keeps_delay {
-            self.requeue(id, "rescheduled")?;
-        }
-        self.answer(id)
-    }
-
     /// Retries a parked or failed task with a fresh set of attempts. Retrying an ended graph, or one of its tasks, resumes the
     /// graph.
     pub(crate) fn retry(&mut self, command: &Retry) -> ApplyResult<Outcome> {
@@ -123,7 +77,8 @@ impl ApplyContext<'_> {
             self.check_room(&tenant, 0, 0)?;
             let reopened =
                 self.tasks.iter().map(|(_, edit)| edit).filter(|edit| edit.was_ended() && !status_of(&edit.row).ended());
-            self.state.check_tenant_steps(&tenant, reopened.map(|edit| crate::tasks::task::step_bytes(&edit.row)).sum(), 0)?;
+            let bytes = reopened.map(|edit| crate::tasks::task::step_bytes(&edit.row) + edit.row.checkpoint_bytes).sum();
+            self.state.check_tenant_steps(&tenant, bytes)?;
             self.cascade()?;
             return self.answer(id);
         }

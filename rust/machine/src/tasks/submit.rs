@@ -45,11 +45,11 @@ impl Shape {
 
 impl ApplyContext<'_> {
     pub(crate) fn submit(&mut self, command: &Submit) -> ApplyResult<Outcome> {
-        self.submit_run(command, None)
+        self.submit_run(command, None, 0)
     }
 
-    /// Submits tasks, which form a run of a schedule if `run` is given.
-    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<&ScheduledRun>) -> ApplyResult<Outcome> {
+    /// Submits tasks. If `run` is given, they form a schedule's run for the time `due_wall_us`.
+    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<&ScheduledRun>, due_wall_us: u64) -> ApplyResult<Outcome> {
         if command.tenant.len() > limits::NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
         }
@@ -83,7 +83,7 @@ impl ApplyContext<'_> {
             row.submit_position = u32::try_from(position).unwrap_or(u32::MAX);
             row.body_hash = if position == 0 { command.body_hash.clone() } else { Vec::new() };
             row.tenant = command.tenant.clone();
-            row.run = run.cloned();
+            (row.run, row.due_wall_us) = (run.cloned(), due_wall_us);
             funding.pass_to(&mut row);
             self.insert(*id, row, &spec.payload)?;
             if position == 0 && spec.join.is_some() {
@@ -179,6 +179,7 @@ impl ApplyContext<'_> {
     /// Adds a new task. The caller must then call [`ApplyContext::place`] to give it its initial status.
     pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) -> ApplyResult {
         let row = self.tasks.create(id, row);
+        row.has_retry &= self.state.knows_type_defaults();
         row.created_wall_us = self.state.wall_us;
         (row.created_cluster_us, row.ready_cluster_us) = (self.state.cluster_us, self.state.cluster_us);
         (row.revision, row.submit_revision) = (self.state.revision, self.state.revision);
@@ -195,7 +196,7 @@ impl ApplyContext<'_> {
 
     /// Handles a submission whose task id already exists. Returns the original outcome if the body is the same, and rejects it
     /// otherwise.
-    fn replay_of_id(&mut self, command: &Submit, id: TaskId) -> ApplyResult<Option<Outcome>> {
+    pub(crate) fn replay_of_id(&mut self, command: &Submit, id: TaskId) -> ApplyResult<Option<Outcome>> {
         let Some(edit) = self.find_task(id)? else { return Ok(None) };
         let row = &edit.row;
         let same = row.tenant == command.tenant && row.submit_position == 0 && row.body_hash == command.body_hash;
@@ -372,6 +373,7 @@ pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
         run_ms: ms(spec.run_ms),
         total_ms: ms(spec.total_ms),
         retry: spec.retry.clone(),
+        has_retry: spec.has_retry,
         labels: spec.labels.clone(),
         on_dependency_failure: spec.on_dependency_failure,
         optional: spec.optional,

@@ -159,6 +159,11 @@ pub(crate) fn step_bytes(row: &TaskRow) -> u64 {
     row.steps.as_ref().map_or(0, |steps| steps.bytes)
 }
 
+/// Returns the total size of a task's checkpoint and queued signals.
+pub(crate) fn kept_bytes(row: &TaskRow) -> u64 {
+    row.checkpoint_bytes + row.dialogue.as_ref().map_or(0, |dialogue| dialogue.queued_bytes)
+}
+
 /// Returns the total size of a task's data, result, steps and queued signals. Once the task has ended, this counts toward the
 /// size limit on retained tasks.
 pub(crate) fn stored_bytes(row: &TaskRow) -> i64 {

@@ -220,3 +220,31 @@ fn an_old_log_only_warns_that_effects_may_repeat() {
     assert_eq!(last_output(11, &format!("{before} | upgrade | retry source | doubts user")), "> all\n");
     assert_eq!(last_output(12, &format!("{before} | retry source | doubts user")), "> [pay]\n");
 }
+
+#[test]
+fn an_old_log_rejects_a_new_priority_for_a_waiting_task() {
+    let lines = "submit first | submit second after=first | reschedule second priority=3";
+    assert!(last_output(11, lines).contains("the task is blocked"));
+    assert!(last_output(12, lines).starts_with("> ok"));
+}
+
+#[test]
+fn an_old_log_does_not_count_checkpoints_or_signals() {
+    let before = r#"agent a | document tenant default {"max_bytes":12} | submit t | assign t a"#;
+    for kept in ["progress t checkpoint=12345678901", "send t note 12345678901"] {
+        assert!(last_output(11, &format!("{before} | {kept} | submit u")).starts_with("> ok"));
+        assert!(last_output(12, &format!("{before} | {kept} | submit u")).contains("the tenant stores"));
+    }
+}
+
+#[test]
+fn an_old_log_stores_no_due_time() {
+    let due_time = |machine_version| {
+        let mut scenario = Scenario { cluster: of_version(machine_version).expect("the rows load"), ..Scenario::new() };
+        scenario.step("document schedule s {} next=7");
+        scenario.step(&format!("fire s run revision={} due=7 next=9", scenario.cluster.machine.revision()));
+        let id = scenario.task("run");
+        scenario.cluster.row(id).expect("the schedule has fired").due_wall_us
+    };
+    assert_eq!((due_time(11), due_time(12)), (0, 7));
+}

@@ -70,6 +70,9 @@ pub(super) fn write_assignment(
     if task.dialogue.as_ref().is_some_and(|dialogue| dialogue.answers > 0) {
         object.raw_or_null("answers", task_value(rows, id, ValueKind::Answers)?.as_deref());
     }
+    if task.due_wall_us > 0 {
+        object.time("due_at", task.due_wall_us);
+    }
     object.time("deadline", task.deadline_wall_us);
     object.number("run_ms", task.run_ms);
     object.text_or_null("quota", &task.quota);

@@ -70,6 +70,7 @@ fn write(out: &mut Vec<u8>, kind: DocumentKind, tenant: &str, name: &str, row: &
         object.text("tenant", tenant);
     }
     if kind == DocumentKind::Schedule {
+        object.boolean("paused", row.paused);
         object.time("next_at", row.next_wall_us);
         object.time("last_at", row.last_wall_us);
         object.id("last_task_id", &row.last_task_id);

@@ -108,6 +108,9 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
             object.id(name, other);
         }
     }
+    if task.due_wall_us > 0 {
+        object.time("due_at", task.due_wall_us);
+    }
     if task.cancel_requested {
         object.boolean("cancel_requested", true);
     }

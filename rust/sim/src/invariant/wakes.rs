@@ -48,7 +48,8 @@ impl Wakes {
         for event in &executed.events {
             let goes_on = event.status == Status::Ready as i32;
             let has_ended = Status::try_from(event.status).is_ok_and(Status::ended);
-            if (goes_on || has_ended || event.kind() == EventKind::TaskRescheduled) && event.kind().aggregate() == "task" {
+            let is_requeued = event.kind() == EventKind::TaskRescheduled && event.status != Status::Waiting as i32;
+            if (goes_on || has_ended || is_requeued) && event.kind().aggregate() == "task" {
                 let was_suspended = TaskId::from_slice(&event.id).is_ok_and(|id| self.suspended.remove(&id).is_some());
                 self.woken += u32::from(was_suspended && goes_on);
             }

@@ -11,7 +11,7 @@ impl Scenario {
     pub(crate) fn agent_command(words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
             // Syntax: `agent NAME [node=n1] [slots=1] [prefetch=1] [process=] [request=] [stop_ms=] [old]`. An `old` agent
-            // does not support steps.
+            // does not support steps. `attempts=` and `run_ms=` are its defaults for the type of the scenario's tasks.
             "agent" => {
                 let node = words.options.get("node").copied().unwrap_or("n1");
                 let Body::RegisterAgent(agent) = register(words.at(1), node, words.number("slots").unwrap_or(1)) else {
@@ -24,7 +24,12 @@ impl Scenario {
                 let (process, request) = (drawn("process"), drawn("request"));
                 let stops = words.options.get("stop_ms").map(|ms| Label { key: row::STOP_LABEL.into(), value: (*ms).into() });
                 let labels = agent.labels.iter().filter(|_| !words.flag("old")).cloned().chain(stops).chain(own).collect();
-                Body::RegisterAgent(RegisterAgent { prefetch, labels, process, request, ..agent })
+                let spec = crate::common::spec(codec::TaskId::default());
+                let retry = words.number("attempts").map(|n| RetryPolicy { max_attempts: n as u32, ..RetryPolicy::default() });
+                let run_ms = words.number("run_ms").unwrap_or(0);
+                let has_defaults = retry.is_some() || run_ms > 0;
+                let defaults = Vec::from_iter(has_defaults.then_some(TypeDefaults { task_type: spec.task_type, retry, run_ms }));
+                Body::RegisterAgent(RegisterAgent { prefetch, labels, process, request, defaults, ..agent })
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
             "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),

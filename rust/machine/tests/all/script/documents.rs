@@ -9,7 +9,7 @@ impl Scenario {
     /// Parses commands that write or delete a document, or that fire a schedule.
     pub(crate) fn document_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // Syntax: `document KIND NAME JSON [next=] [if=REVISION | absent]` or `drop KIND NAME`
+            // Syntax: `document KIND NAME JSON [next=] [paused=0|1] [if=REVISION | absent]` or `drop KIND NAME`
             "document" => {
                 let absent = words.flag("absent").then_some(KeyCondition::Absent(true));
                 Body::PutDocument(PutDocument {
@@ -17,6 +17,7 @@ impl Scenario {
                     name: words.at(2).into(),
                     value: words.at(3).into(),
                     next_wall_us: words.number("next").unwrap_or_default(),
+                    paused: words.number("paused").map(|paused| paused > 0),
                     condition: words.number("if").map(KeyCondition::Revision).or(absent),
                     ..PutDocument::default()
                 })
@@ -34,7 +35,7 @@ impl Scenario {
                 error: words.options.get("error").copied().unwrap_or_default().into(),
                 ..FireSchedule::default()
             }),
-            // Syntax: `fire SCHEDULE TASK due= next= revision= [overlap=queue|cancel]`
+            // Syntax: `fire SCHEDULE TASK due= next= revision= [overlap=queue|cancel] [extra]`
             "fire" => {
                 let overlap = match words.options.get("overlap").copied() {
                     Some("queue") => Overlap::Queue,
@@ -48,6 +49,7 @@ impl Scenario {
                     due_wall_us: words.number("due").unwrap_or_default(),
                     next_wall_us: words.number("next").unwrap_or_default(),
                     overlap: overlap as i32,
+                    is_extra: words.flag("extra"),
                     submit: Some(Submit { tenant: "default".into(), body_hash: vec![1; 16], tasks, ..Submit::default() }),
                     ..FireSchedule::default()
                 })

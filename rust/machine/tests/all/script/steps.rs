@@ -77,7 +77,8 @@ impl Scenario {
                 reads,
                 ..RecordSteps::default()
             }),
-            // Syntax: `begin TASK STEP [quota=] [estimate=] [ceiling=] [enclosing=] [least= [siblings=] [spared=]] [round=] [borrows]`
+            // Syntax: `begin TASK STEP [quota=] [estimate=] [ceiling=] [enclosing=] [least= [siblings=] [spared=]] [round=]
+            // [borrows]`
             "begin" => {
                 let StepRecord { id, round, .. } = record(&words);
                 let (quota, estimate) =

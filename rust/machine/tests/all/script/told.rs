@@ -214,6 +214,9 @@ impl Scenario {
             let detail = self.named(outcome.detail.clone());
             let _ = write!(text, ": {detail}");
         }
+        if let Some(reason) = &outcome.reason {
+            let _ = write!(text, ": {}({})", reason.code, reason.arguments.join(", "));
+        }
         text
     }
 
