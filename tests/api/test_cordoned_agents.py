@@ -26,7 +26,7 @@ async def test_a_cordoned_agent_logs_that_it_gets_no_work(
     link = Link(f"http://127.0.0.1:{api.port}")
     for _ in range(2):
         assert not caplog.messages
-        await Registration(AgentConfig(id="a"), ["t"], link).warn_if_cordoned()
+        await Registration(AgentConfig(id="a"), {}, link).warn_if_cordoned()
     await link.close()
     (line,) = caplog.messages
     assert line.startswith(TOLD) and line.endswith("run `taskquorum agents reset a` to give it tasks again immediately.")

@@ -93,9 +93,9 @@ class Call(Caller):
 
     # ---- reading the request ----
 
-    def decode(self, decoder: msgspec.json.Decoder[T]) -> T:
-        """Decodes the body. Raises ProblemError 400 or 422 with the invalid field."""
-        body = strip_bom(self.request.body) or b"{}"
+    def decode(self, decoder: msgspec.json.Decoder[T], instead: bytes | None = None) -> T:
+        """Decodes the body, or the text `instead` of it. Raises ProblemError 400 or 422 with the invalid field."""
+        body = instead or strip_bom(self.request.body) or b"{}"
         check_text(body)
         turns.pause()
         return decode(decoder, body, "", self._hooks.currency)

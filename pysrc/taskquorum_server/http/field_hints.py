@@ -141,6 +141,11 @@ def invalid_value(message: str, field: str, value: str, choices: Sequence[Any] =
         value: The invalid value as JSON, or "" if it is not known.
         choices: The valid values of an enum.
     """
+    if field == "parent_task_id":
+        return (
+            "parent_task_id must be null, because only a running task can give itself children. Call ctx.expand or ctx.call in "
+            "that task (POST /api/v1/tasks/{id}/expand), or submit the tasks as one graph"
+        )
     if _UUID.fullmatch(message):
         rule = "be a UUID of 36 characters, such as 0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
     elif "datetime" in message and ("RFC3339" in message or "timezone" in message or "got `" in message):

@@ -205,6 +205,8 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
                 field=where or "Idempotency-Key",
             )
         case Refusal.WRONG_STATE:
+            if outcome.detail == f"the task is {(status := STATUSES[outcome.status])}":
+                detail = f"{detail} {rejection_text.COMMANDS[status]}."
             return ConflictError(
                 detail or "the task's current status does not allow this request. Read the task to see its status",
                 field=where,

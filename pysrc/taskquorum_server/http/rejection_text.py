@@ -11,7 +11,26 @@ from collections.abc import Sequence
 from itertools import takewhile
 
 # Maps the code of each `codec::Reason` to its message, which refers to the arguments as `{0}`, `{1}` and so on.
-REASONS: dict[str, str] = {}
+REASONS: dict[str, str] = {
+    "tenant_signals": (
+        "the signal was not queued, because the tenant's checkpoints and queued signals would exceed its max_bytes of {0}. "
+        "Raise that limit, or send the signal when the task waits for it."
+    ),
+}
+
+_FROM_A_STEP = "`taskquorum retry ID --from-step N` runs it again from one of its steps, and `taskquorum fork` does so in a copy"
+_WHILE_QUEUED = "`taskquorum reschedule ID` puts it back into the queue, and `taskquorum cancel ID` stops it"
+_WHILE_WAITING = "`taskquorum reschedule ID --priority N` changes its priority, and `taskquorum cancel ID` stops it"
+# The commands that work for a task with each status.
+COMMANDS: dict[str, str] = {
+    **dict.fromkeys(("ready", "delayed", "assigned", "running"), _WHILE_QUEUED),
+    **dict.fromkeys(("blocked", "waiting"), _WHILE_WAITING),
+    **dict.fromkeys(("failed", "parked"), "`taskquorum retry ID` runs it again"),
+    **dict.fromkeys(("completed", "cancelled"), f"{_FROM_A_STEP}. Submit a task without steps again"),
+    "input_required": f"`taskquorum input ID FILE` answers it, {_WHILE_WAITING}",
+    "cancelling": "`taskquorum cancel ID --kill` stops it at once",
+    "skipped": "Run `taskquorum retry` for the dependency that did not complete",
+}
 
 # Maps each stored text to its message. `{}` in a stored text stands for a value. A message refers to those values as `{0}`,
 # `{1}` and so on, and to the name of the rejected field as `{field}`.
@@ -394,7 +413,7 @@ MESSAGES: dict[str, str] = {
     "this attempt does not hold the task any more": (
         "this attempt no longer holds the task, which has ended, been cancelled or been reassigned. Stop working on this attempt."
     ),
-    "the task is {}": "the request is not allowed while the task's status is {0}. Read the task to check its current state.",
+    "the task is {}": "the request is not allowed while the task's status is {0}.",
     "the result of this task is to be a graph": (
         "the task's result is not a graph. This task was submitted to generate a graph, so return a graph definition from it."
     ),
@@ -442,13 +461,14 @@ MESSAGES: dict[str, str] = {
         "task {1} needs the result of task {0}, which was deleted after the retention period. Submit the graph again."
     ),
     "the dependency {} of {} is {}: retry that first": (
-        "task {1} cannot be retried because its dependency {0} has the status {2}. Retry that dependency first."
+        "task {1} cannot be retried because its dependency {0} has the status {2}. Run `taskquorum retry {0}` first."
     ),
     "the task cannot be rescheduled, because it is being cancelled": (
         "the task cannot be rescheduled because it is being cancelled. Submit a new task instead."
     ),
     "the task is {}: cancel it before you retry it from a step, or fork it": (
-        "the task cannot be retried from a step while its status is {0}. Cancel it first, or fork it instead."
+        "the task cannot be retried from a step while its status is {0}. Run `taskquorum cancel ID` first, or use "
+        "`taskquorum fork` instead."
     ),
     "the task's result is an input of a task that has not ended: wait for that task, or fork this one": (
         "the task cannot be retried from a step because an unfinished task depends on its result. Wait for that task, or fork "
@@ -459,7 +479,7 @@ MESSAGES: dict[str, str] = {
     ),
     "the task has no budget": "the task has no budget, so there are no limits to change. Remove budget from the request.",
     "its parent {} awaited it: retry that": (
-        "the task was awaited by its parent {0} and cannot be retried on its own. Retry the parent instead."
+        "the task was awaited by its parent {0} and cannot be retried on its own. Run `taskquorum retry {0}` instead."
     ),
     "retention has forgotten its graph {}: submit it again": (
         "the task cannot be retried because its graph {0} was deleted after the retention period. Submit the graph again."
@@ -474,7 +494,7 @@ MESSAGES: dict[str, str] = {
     ),
     "a graph that has ended is not opened again: submit it again": "a graph that has ended cannot be retried. Submit it again.",
     "its dependency {} is {}: retry that first": (
-        "the task cannot be retried because its dependency {0} has the status {1}. Retry that dependency first."
+        "the task cannot be retried because its dependency {0} has the status {1}. Run `taskquorum retry {0}` first."
     ),
     "no task": "the request must contain at least one task",
     "a child cannot wait for its parent": "a child task cannot depend on its own parent. Remove that dependency.",
@@ -499,7 +519,8 @@ MESSAGES: dict[str, str] = {
         "Retry after some tasks have finished, delete keys, or raise max_bytes."
     ),
     "the tenant's steps exceed twice {} bytes": (
-        "the steps of the tenant's live tasks exceed twice its limit of {0} bytes. Raise max_bytes, and retry the task."
+        "the steps, checkpoints and queued signals of the tenant's live tasks exceed twice its limit of {0} bytes. Raise "
+        "max_bytes, and retry the task."
     ),
     "the tenant's keys may have {} bytes": (
         "the tenant's keys would exceed its limit of {0} bytes. Delete keys, or raise max_bytes."

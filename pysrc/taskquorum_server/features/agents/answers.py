@@ -40,6 +40,8 @@ class Assignment(Struct):
     run_ms: int
     quota: str | None
     """The quota that this attempt counts against."""
+    due_at: datetime | UnsetType = UNSET
+    """The time for which a schedule has submitted the task or its ancestor."""
     traceparent: str | UnsetType = UNSET
     """The W3C Trace Context of the attempt. Present only if the node exports traces."""
     tracestate: str | UnsetType = UNSET

@@ -18,6 +18,7 @@ from taskquorum.common.ids import new_task_id
 from taskquorum.errors import BusyError, NotFoundError, ProblemError, StaleAgentError
 from taskquorum_server.auth import tenancy, work_limits
 from taskquorum_server.features.agents.schema import AgentRegister, Held
+from taskquorum_server.features.tasks.specs import retry_policy
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Heartbeat, Outcome
@@ -127,6 +128,10 @@ def register(call: Call, rate: RegistrationRate) -> None:
         prefetch=body.prefetch,
         process="" if body.process is UNSET else body.process,
         request="" if body.request is UNSET else body.request,
+        defaults=[
+            cmd.TypeDefaults(task_type, None if given.retry is UNSET else retry_policy(given.retry), given.run_ms)
+            for task_type, given in body.defaults.items()
+        ],
     )
 
     def applied(outcome: Outcome) -> None:

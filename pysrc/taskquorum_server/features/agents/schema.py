@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, HELD_MAX
 from taskquorum_server.features.conflicts.schema import ReadRevisions
+from taskquorum_server.features.tasks.schema import RetryPolicy
 from taskquorum_server.http.field_types import (
     INTEGER_MAX,
     TEN_YEARS_MS,
@@ -31,6 +32,13 @@ from taskquorum_server.http.field_types import (
 )
 
 
+class TypeDefaults(Struct, forbid_unknown_fields=True):
+    """The retry policy and the time limit of an attempt, for the tasks of one type that have none of their own."""
+
+    retry: RetryPolicy | UnsetType = UNSET
+    run_ms: Milliseconds = 0
+
+
 class AgentRegister(Struct, forbid_unknown_fields=True):
     """Registers an agent.
 
@@ -50,6 +58,8 @@ class AgentRegister(Struct, forbid_unknown_fields=True):
     """Number of tasks that the agent can hold beyond its capacity and start on its own when a running task finishes."""
     process: Random128 | UnsetType = UNSET
     request: Random128 | UnsetType = UNSET
+    defaults: Annotated[dict[TaskType, TypeDefaults], Meta(max_length=1000)] = {}
+    """The settings that tasks get when they are assigned to this agent, by task type."""
 
 
 class Held(Struct, forbid_unknown_fields=True):

@@ -11,14 +11,15 @@ import msgspec
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.features.budgets.renewals import period_end_us
-from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, QuotaPut, SpendBody
+from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, BudgetShown, QuotaPut, QuotaShown, SpendBody
 from taskquorum_server.features.state.keys import condition, show
 from taskquorum_server.features.tasks import idempotency
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.transitions import show_state
 from taskquorum_server.features.tasks.wait import unknown_task
-from taskquorum_server.http import lists, reads
+from taskquorum_server.http import bodies, lists, reads
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.put_bodies import Fields, decode_put
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
@@ -32,13 +33,15 @@ class SpendingLimits:
 
     kind: str
     decoder: msgspec.json.Decoder[Any]
+    shown: type[msgspec.Struct]
     put_command: type[cmd.PutBudget] | type[cmd.PutQuota]
     delete_command: type[cmd.DeleteBudget] | type[cmd.DeleteQuota]
     scoped: bool = True
 
     def put(self, call: Call) -> None:
         """Creates or replaces a budget or quota, and responds with its limits and current usage."""
-        tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(self.decoder)
+        tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.name("id")
+        body = decode_put(call, self.decoder, self.shown, _restore_limits)
 
         def applied(outcome: Outcome) -> None:
             self.show(call, 201 if outcome.key_version == 1 else 200)
@@ -85,6 +88,20 @@ class SpendingLimits:
         lists.answer(call, call.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
 
 
+class _Limit(msgspec.Struct):
+    limit: msgspec.Raw
+
+
+_units: Final = msgspec.json.Decoder(dict[str, _Limit])
+
+
+def _restore_limits(fields: Fields) -> None:
+    """Takes a budget's limits from its `units`, unless the body has `limits`."""
+    if "units" in fields and "limits" not in fields:
+        units = bodies.decode(_units, bytes(fields["units"]), "/units")
+        fields["limits"] = msgspec.Raw(msgspec.json.encode({name: unit.limit for name, unit in units.items()}))
+
+
 def spend(call: Call) -> None:
     """Increases the budget reservation of a running attempt."""
     task_id, key, text, body = call.task_id(), idempotency.idempotency_key(call), call.request.body, call.decode(_spend)
@@ -117,5 +134,5 @@ def reset(call: Call) -> None:
     call.propose(cmd.ResetBudget(tenant, name), lambda _: BUDGETS.show(call, 200))
 
 
-BUDGETS: Final = SpendingLimits("budget", msgspec.json.Decoder(BudgetPut), cmd.PutBudget, cmd.DeleteBudget)
-QUOTAS: Final = SpendingLimits("quota", msgspec.json.Decoder(QuotaPut), cmd.PutQuota, cmd.DeleteQuota)
+BUDGETS: Final = SpendingLimits("budget", msgspec.json.Decoder(BudgetPut), BudgetShown, cmd.PutBudget, cmd.DeleteBudget)
+QUOTAS: Final = SpendingLimits("quota", msgspec.json.Decoder(QuotaPut), QuotaShown, cmd.PutQuota, cmd.DeleteQuota)

@@ -15,8 +15,9 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.money import DEFAULT_CURRENCY
+from taskquorum.common.protocol import DOUBTS_VERSION
 from taskquorum.errors import InvalidError, NotFoundError, ProblemError
-from taskquorum_server.features.documents import templates
+from taskquorum_server.features.documents import schema, templates
 from taskquorum_server.features.documents.schema import (
     Pause,
     Schedule,
@@ -31,6 +32,7 @@ from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.http import lists
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 from taskquorum_server.node.protocol import Native
@@ -52,6 +54,7 @@ class Documents:
 
     kind: str
     decoder: msgspec.json.Decoder[Any]
+    shown: type[msgspec.Struct]
     check: Check = lambda body, tenant: 0
     scoped: bool = False
     """True if each tenant has its own documents of this kind."""
@@ -67,9 +70,14 @@ class Documents:
 
     def put(self, call: Call, planning: NodeContext) -> None:
         """Creates or replaces a document, and responds with the stored version."""
-        body = call.decode(self.decoder)
+        body = decode_put(call, self.decoder, self.shown)
         tenant, name = self._key(call)
         command = cmd.PutDocument(self.kind, body, tenant, name, self.check(body, tenant), condition(call))
+        if isinstance(body, Schedule):
+            # The state machine keeps `paused` outside the document. Before machine version 12, no schedule is paused.
+            if body.paused is True or (body.paused is False and call.node.has_machine_version(DOUBTS_VERSION)):
+                command.paused = body.paused
+            body.paused = UNSET
 
         def applied(outcome: Outcome) -> None:
             self._show(call, tenant, name, 201 if outcome.key_version == 1 else 200)
@@ -178,10 +186,17 @@ def _check_submit(body: bytes, pointer: str, context: PlanningContext | None = N
         raise
 
 
-SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), check_references=_keep_currency)
-TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant))
-PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), _check_pause)
-TEMPLATES: Final = Documents("template", msgspec.json.Decoder(templates.Template), _check_template, scoped=True)
+SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), schema.SettingsShown, check_references=_keep_currency)
+TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant), schema.TenantShown)
+PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), schema.PauseShown, _check_pause)
+TEMPLATES: Final = Documents(
+    "template", msgspec.json.Decoder(templates.Template), schema.TemplateShown, _check_template, scoped=True
+)
 SCHEDULES: Final = Documents(
-    "schedule", msgspec.json.Decoder(Schedule), _check_schedule, scoped=True, check_references=_check_schedule_references
+    "schedule",
+    msgspec.json.Decoder(Schedule),
+    schema.ScheduleShown,
+    _check_schedule,
+    scoped=True,
+    check_references=_check_schedule_references,
 )

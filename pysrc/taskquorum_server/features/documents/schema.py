@@ -116,8 +116,8 @@ class Tenant(Struct, forbid_unknown_fields=True):
     """A tenant's weight and limits. A limit of null means unlimited.
 
     `weight` sets the tenant's share of the agents relative to other tenants. `max_live` limits its unfinished tasks, `max_bytes`
-    the total size of their data and steps and of its keys, and `max_blob_bytes` that of its blobs. Each field of `shares`
-    overrides the field of the same name in the settings.
+    the total size of their data, steps, checkpoints and queued signals and of its keys, and `max_blob_bytes` that of its blobs.
+    Each field of `shares` overrides the field of the same name in the settings.
     """
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
@@ -145,6 +145,7 @@ class Schedule(Struct, forbid_unknown_fields=True):
 
     Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
     sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+    A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
     """
 
     task: Raw
@@ -153,6 +154,7 @@ class Schedule(Struct, forbid_unknown_fields=True):
     timezone: Annotated[str, Meta(min_length=1, max_length=64)] = "UTC"
     overlap: Literal["skip", "queue", "cancel"] = "skip"
     catch_up_ms: Age = 60_000
+    paused: bool | UnsetType = UNSET
 
 
 # ---- responses ----

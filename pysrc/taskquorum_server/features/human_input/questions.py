@@ -86,7 +86,8 @@ def checked_question(body: QuestionBody, at: str) -> cmd.Ask:
                 "'otherwise'",
                 field=f"{at}/otherwise",
             )
-        if body.schema is not UNSET:
+        # Null stands for no answer, so it need not match the schema.
+        if body.schema is not UNSET and bytes(body.otherwise) != b"null":
             json_schema.check(bytes(body.schema), bytes(body.otherwise), f"{at}/otherwise")
         _bounded(bytes(body.otherwise), f"{at}/otherwise")
         question.otherwise = body.otherwise

@@ -11,10 +11,12 @@ import msgspec
 
 from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.errors import GoneError, InvalidError, NotFoundError, ProblemError
+from taskquorum_server.features.state import answers
 from taskquorum_server.features.state.schema import KeyPut
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import lists, reads
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
@@ -95,7 +97,7 @@ def written(key: str, outcome: Outcome) -> dict[str, Any]:
 
 
 def put(call: Call) -> None:
-    body = call.decode(_put)
+    body = decode_put(call, _put, answers.Key)
     key, lease = _key_name(call), "" if body.lease is msgspec.UNSET else body.lease
     tenant, value = call.query.get("tenant", DEFAULT_TENANT), check_value(body.value, "/value")
 

@@ -101,7 +101,7 @@ def _submit(call: Call, body: Raw, tenant: str, pointer: str, planning: NodeCont
     return Step(
         item.command,
         pointer,
-        lambda outcome: submitted(item, outcome, warnings),
+        lambda outcome: submitted(call.state, item, outcome, warnings),
         lambda field: body_field(item, field),
         Hashed(item.command, item.text),
     )

@@ -45,8 +45,10 @@ class Recorded(NamedTuple):
     def check_retry(self, has_step: bool) -> None:
         """Raises ConflictError if the task's status does not allow a retry."""
         if self.status not in SETTLED_STATUSES or (self.status == "completed" and self.rows and not has_step):
-            advice = "Retry it from a step" if self.status == "completed" else "Cancel it first"
-            detail = f"the task is {self.status}, so it cannot be retried. {advice}, or fork it"
+            advice = (
+                "Retry it from a step (--from-step)" if self.status == "completed" else "Cancel it first (`taskquorum cancel`)"
+            )
+            detail = f"the task is {self.status}, so it cannot be retried. {advice}, or fork it (`taskquorum fork`)"
             raise ConflictError(detail, code="wrong_state", task_status=self.status)
 
     def replaceable(self, number: int, field: str, step_field: str = "/from_step") -> rewind.EntryId:

@@ -12,10 +12,11 @@ from taskquorum_server._native import Refusal
 from taskquorum_server.auth.access import ALL_TENANTS
 from taskquorum_server.features.task_types import agent_rights, catalog
 from taskquorum_server.features.task_types.meta_schema import mistake_in
-from taskquorum_server.features.task_types.schema import Publication, TaskTypeList, TaskTypePublished
+from taskquorum_server.features.task_types.schema import Publication, TaskTypeList, TaskTypePublished, TaskTypeShown
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import problems, reads
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 
@@ -43,7 +44,7 @@ def _propose(call: Call, command: cmd.Command, then: Callable[[Outcome], None]) 
 
 def publish(call: Call) -> None:
     """Publishes a task type. Nothing is written if it is already published with the same content."""
-    (tenant, name), body = _own_type(call), call.decode(_publication)
+    (tenant, name), body = _own_type(call), decode_put(call, _publication, TaskTypeShown)
     _check_size(body)
     if mistake := mistake_in(msgspec.json.encode(body.input_schema)):
         detail = f"input_schema is not a valid JSON Schema: {mistake}. Correct it, because model providers would refuse it"

@@ -23,9 +23,14 @@ class Warned(Struct):
     detail: str
 
 
+SubmittedStatus = TaskStatus | Literal["deleted"]
+
+
 class Submitted(Struct):
+    """An accepted submit. The status is `deleted` if the idempotency key belongs to a task that no longer exists."""
+
     id: str
-    status: TaskStatus
+    status: SubmittedStatus
     revision: int
     warnings: list[Warned] | UnsetType = UNSET
 
@@ -37,7 +42,7 @@ class NamedId(Struct):
 
 class DagSubmitted(Struct):
     id: str
-    status: TaskStatus
+    status: SubmittedStatus
     tasks: list[NamedId]
     revision: int
     warnings: list[Warned] | UnsetType = UNSET
@@ -97,7 +102,7 @@ class SubmittedItem(Struct):
     """The outcome of one submit in a batch. It has either `id` or `error`."""
 
     id: str | UnsetType = UNSET
-    status: TaskStatus | UnsetType = UNSET
+    status: SubmittedStatus | UnsetType = UNSET
     tasks: list[NamedId] | UnsetType = UNSET
     warnings: list[Warned] | UnsetType = UNSET
     error: Problem | UnsetType = UNSET
@@ -195,6 +200,8 @@ class Task(Struct):
     progress_message: str | None
     error: TaskError | None
     cost: dict[str, int]
+    due_at: datetime | UnsetType = UNSET
+    """The time for which a schedule has submitted the task or its ancestor."""
     budget: str | UnsetType | None = UNSET
     max_cost: dict[str, int] | UnsetType = UNSET
     quotas: list[str] | UnsetType = UNSET

@@ -122,7 +122,7 @@ class ArraySubmit:
                 elif (outcome := next(remaining)).refusal:
                     answers.append({"error": problems.document(problems.from_outcome(outcome, body_field(item, outcome.field)))})
                 else:
-                    answers.append(submitted(item, outcome, warnings.get(position, ())))
+                    answers.append(submitted(self._call.state, item, outcome, warnings.get(position, ())))
             self._answers.append(msgspec.json.encode(answers)[1:-1])
         self._answered += len(items)
         self._revision = max([self._revision, *[outcome.revision for outcome in outcomes]])

@@ -52,7 +52,8 @@ async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, disk:
         return
     answer = await tasks.submit(call, body, key=key, strict=params.get("strict"))
     # This node has applied the submit, so its own state is current enough.
-    if params.get("wait_ms") and await tasks.wait(call, answer["id"], params["wait_ms"], local=True):
+    may_wait = params.get("wait_ms") and answer["status"] != "deleted"
+    if may_wait and await tasks.wait(call, answer["id"], params["wait_ms"], local=True):
         call.json(*await tasks.get(call, answer["id"], local=True))
     else:
         call.object(answer, answer["revision"], 202)

@@ -83,7 +83,7 @@ class TaskOperations:
         [outcome] = await until(lambda then: propose_submits(caller, self._tracing, caller.propose_all, (item,), then))
         if outcome.refusal:
             raise problems.from_outcome(outcome, body_field(item, outcome.field))
-        answer = submitted(item, outcome, warnings)
+        answer = submitted(caller.state, item, outcome, warnings)
         answer["revision"] = outcome.revision
         return answer | if_repeated if if_repeated and outcome.replayed else answer
 

@@ -157,6 +157,8 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     labels: Labels | UnsetType = UNSET
     idempotency_key: Name | UnsetType = UNSET
     max_cost: MaxCost | UnsetType = UNSET
+    parent_task_id: None = None
+    """Only null is accepted. A running task adds children with `expand`."""
 
 
 class Join(Struct, forbid_unknown_fields=True):
@@ -187,6 +189,8 @@ class DagSubmit(Struct, forbid_unknown_fields=True):
     consumes: Artefacts = []
     idempotency_key: Name | UnsetType = UNSET
     max_cost: MaxCost | UnsetType = UNSET
+    parent_task_id: None = None
+    """Only null is accepted. A running task adds children with `expand`."""
 
 
 class ExpandBody(Struct, forbid_unknown_fields=True):

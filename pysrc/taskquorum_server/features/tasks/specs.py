@@ -13,7 +13,7 @@ from taskquorum.common.money import MONEY
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.features.conflicts.schema import check_patterns
-from taskquorum_server.features.tasks.schema import CapabilityNeed, Requirements, TaskSubmit
+from taskquorum_server.features.tasks.schema import CapabilityNeed, Requirements, RetryPolicy, TaskSubmit
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import basis_points, wall_us
 
@@ -53,9 +53,12 @@ def task_spec(
             field=f"{base}/task_data",
         )
     copied = {name: getattr(task, name) for name in _COPIED_FIELDS}
-    spec = cmd.TaskSpec(task_id, task.task_type, task.task_data, _retry(task), **{**copied, "dependencies": dependencies})
+    spec = cmd.TaskSpec(
+        task_id, task.task_type, task.task_data, retry_policy(task.retry), **{**copied, "dependencies": dependencies}
+    )
     spec.priority = priority if task.priority is UNSET else task.priority
     spec.has_priority = task.priority == 0
+    spec.has_retry = task.retry is not UNSET and spec.retry == DEFAULT_RETRY
     if task.requirements is not UNSET:
         spec.requirements = requirements(task.requirements)
     spec.start, spec.sharing = _start(task, base), _sharing(task, base)
@@ -147,8 +150,8 @@ def stored_requirements(shown: Mapping[str, Any]) -> dict[str, Any]:
     return {**shown, "capabilities": capabilities}
 
 
-def _retry(task: TaskSubmit) -> cmd.RetryPolicy:
-    policy = task.retry
+def retry_policy(policy: RetryPolicy | UnsetType) -> cmd.RetryPolicy:
+    """Converts a retry policy to its command form."""
     if policy is UNSET:
         return DEFAULT_RETRY
     factor_milli = round(policy.factor * 1000)

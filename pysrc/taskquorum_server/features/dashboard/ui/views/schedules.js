@@ -1,5 +1,5 @@
 // @ts-check
-// Lists the schedules, shows the latest runs of one, and creates, changes and deletes them.
+// Lists the schedules, shows the latest runs of one, and creates, changes, pauses, runs and deletes them.
 
 import { act, ask, choice, field, say } from "../actions.js";
 import { enc, find, get, Problem, request } from "../api.js";
@@ -11,7 +11,7 @@ import { href, reload, tenant } from "../route.js";
 /**
  * @typedef {{id: string, task: {task_type?: string, template?: string}, cron?: string | null, every_ms?: number | null,
  *   timezone: string, overlap: "skip" | "queue" | "cancel", catch_up_ms: number, next_at: string | null, last_at: string | null,
- *   last_task_id: string | null, last_error: string | null, revision: number}} Schedule
+ *   last_task_id: string | null, last_error: string | null, paused?: boolean, revision: number}} Schedule
  */
 /** @typedef {{code: string, message: string}} Failure */
 /** @typedef {{id: string, status: string, created_at: string, completed_at: string | null, error: Failure | null}} Run */
@@ -132,6 +132,22 @@ const remove = (schedule) =>
     () => `The schedule ${schedule.id} was deleted.`,
   );
 
+const ACTIONS = {
+  pause: ["Pause", "The schedule submits no tasks until it is resumed. Its unfinished runs continue.", "is paused"],
+  resume: ["Resume", "The schedule continues at its next due time. The due times in between are skipped.", "is active again"],
+  run: ["Run", "An extra run is submitted now. It starts when the earlier runs have ended.", "has submitted an extra run"],
+};
+
+/** @type {(schedule: Schedule, verb: keyof typeof ACTIONS) => unknown} */
+function change({ id }, verb) {
+  const [name, text, done] = ACTIONS[verb];
+  return act(
+    { title: `${name} the schedule ${id}?`, text: [text], act: name },
+    () => request("POST", `/schedules/${enc(id)}/${verb}`, { query: { tenant: tenant() } }),
+    () => `The schedule ${id} ${done}.`,
+  );
+}
+
 /** @type {(data: Data, place: Place) => unknown[]} */
 export const draw = (data, place) =>
   "schedule" in data ? drawOne(data.schedule, data.runs) : drawList(data, place.query.cursor);
@@ -143,7 +159,7 @@ function drawList({ items, next_cursor: next }, cursor) {
     { name: "Schedule", cell: ({ id }) => h("a.wrapped", { href: href(`schedules/${enc(id)}`), dir: "auto" }, h("b", null, id)) },
     { name: "Task", from: "m", cell: ({ task }) => h("bdi.wrapped", null, task.task_type ?? task.template ?? "graph") },
     { name: "When", from: "s", cell: timing },
-    { name: "Next run", cell: (schedule) => ago(schedule.next_at) },
+    { name: "Next run", cell: (schedule) => (schedule.paused ? state("paused") : ago(schedule.next_at)) },
     { name: "Last due", from: "s", cell: (schedule) => since(schedule.last_at) },
     {
       name: "Last task",
@@ -201,11 +217,14 @@ function drawOne(schedule, runs) {
       h(
         "span.tools",
         null,
+        button("Run now…", () => change(schedule, "run")),
+        schedule.paused ? button("Resume…", () => change(schedule, "resume")) : button("Pause…", () => change(schedule, "pause")),
         button("Edit…", () => edit(schedule)),
         button("Delete…", () => remove(schedule), { class: "danger" }),
       ),
     ),
     schedule.last_error && h("p.bad", { key: "error" }, "The last run submitted no task: ", h("bdi", null, schedule.last_error)),
+    schedule.paused && h("p.muted", { key: "paused" }, "The schedule is paused."),
     facts([
       ["When", timing(schedule)],
       ["Next run", schedule.next_at ? [moment(schedule.next_at), h("br", null), ago(schedule.next_at)] : NONE],
