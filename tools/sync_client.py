@@ -32,6 +32,7 @@ CALLS = {
     "search": "SearchCalls",
     "operations": "OperatorCalls",
     "budgets": "BudgetCalls",
+    "schedules": "ScheduleCalls",
     "reports": "ReportCalls",
     "demand": "DemandCalls",
     "task_types": "TaskTypeCalls",

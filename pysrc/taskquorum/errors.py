@@ -152,6 +152,20 @@ class OutcomeUnknownError(UnavailableError):
     code = "outcome_unknown"
 
 
+class StillBusyError(BusyError, ServerUnreachableError):
+    """A limit has rejected the request until the client's timeout, and the request had no effect (status 429).
+
+    It is also a ServerUnreachableError, which handlers of a client's timeout expect.
+    """
+
+
+class StillUnavailableError(UnavailableError, ServerUnreachableError):
+    """The cluster has rejected the request until the client's timeout, and the request had no effect (status 503).
+
+    It is also a ServerUnreachableError, which handlers of a client's timeout expect.
+    """
+
+
 class StorageFullError(ProblemError):
     """A node's disk is nearly full, so new data is rejected (status 507). Running tasks can still complete."""
 

@@ -40,7 +40,9 @@ JSON pointer into the request body, or the name of a parameter or header. If you
 202, and each rejected item has a problem document as its `error`.
 
 The *Retry* column shows whether the same request may succeed later. Responses with status 429, 503 or 507 have a `Retry-After`
-header, and `Client` retries them automatically until its `timeout_s` has passed.
+header, and `Client` retries them automatically until its `timeout_s` has passed. After a 429 or 503, its error is then a
+`ServerUnreachableError`. If no try can have had an effect, that error is also the `BusyError` or `UnavailableError` with
+the node's code.
 
 Codes by HTTP status:
 {index}
@@ -509,6 +511,17 @@ WARNINGS: Final = {
     "step_changes_input": (
         "A step changed one of its inputs, and a replay loses that change. Return the new value. With `fail_on_warnings`, this "
         "fails the task."
+    ),
+    "client_wait_in_task": (
+        "The task has waited for another task with a client, which keeps its slot and can block both. Use `ctx.call` instead."
+    ),
+    "step_in_other_thread": (
+        "A plain step with `timeout=` ran in another thread than its plain caller, and so outside that caller's database "
+        "transaction. Give the timeout to the library that the step calls."
+    ),
+    "value_changed": (
+        "A stored value has lost the name of a time zone, or the fields of a subclass. Store times in UTC, and name subclasses "
+        "in `returns=`."
     ),
     "timeout_not_durable": (
         "An asyncio timeout was active when the task was suspended, and did not run during the wait. Use `ctx.timeout` instead."

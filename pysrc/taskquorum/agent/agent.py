@@ -23,6 +23,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from taskquorum.agent import mistakes
@@ -37,10 +38,13 @@ from taskquorum.agent.config import (
     switch,
 )
 from taskquorum.agent.isolation import child as child_process
+from taskquorum.agent.steps.retry import Retry
+from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.agent.worker import collector, forks
 from taskquorum.agent.worker.environment import apply_environment, apply_pool_environment
 from taskquorum.agent.worker.publishing import Publication
 from taskquorum.agent.worker.retirement import Retirement
+from taskquorum.common.durations import seconds
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -78,7 +82,7 @@ class Agent:
         resources: Mapping[str, int] | None = None,
         labels: Mapping[str, str] | None = None,
         version: str = "",
-        drain_grace_s: float = 30.0,
+        drain_grace_s: float | timedelta = 30.0,
         token: str | None = None,
         ca: str | None = None,
         isolation: Isolation = "thread",
@@ -86,13 +90,13 @@ class Agent:
         typed: bool = False,
         strict_replay: bool | None = None,
         max_tasks: int | None = None,
-        max_idle_s: float | None = None,
+        max_idle_s: float | timedelta | None = None,
         publish: bool = False,
         record_inputs: bool = False,
         fail_on_warnings: bool | None = None,
         check_replay: bool | None = None,
         pin: bool = False,
-        version_wait_s: float = 86_400.0,
+        version_wait_s: float | timedelta = 86_400.0,
     ) -> None:
         """Creates an agent. It does not connect until `run` or `serve` is called.
 
@@ -145,8 +149,8 @@ class Agent:
             labels=_as_dict("labels", labels, "{'region': 'eu'}"),
             version=version,
             pin=pin,
-            version_wait_s=version_wait_s,
-            drain_grace_s=drain_grace_s,
+            version_wait_s=seconds(version_wait_s),
+            drain_grace_s=seconds(drain_grace_s),
             token=token,
             ca=ca,
             isolation=isolation,
@@ -156,7 +160,7 @@ class Agent:
             fail_on_warnings=switch(fail_on_warnings, "TASKQUORUM_FAIL_ON_WARNINGS"),
             check_replay=switch(check_replay, "TASKQUORUM_CHECK_REPLAY"),
             max_tasks=max_tasks,
-            max_idle_s=max_idle_s,
+            max_idle_s=seconds(max_idle_s),
             publish=publish,
             record_inputs=record_inputs,
         )
@@ -168,6 +172,7 @@ class Agent:
         """The `typed` setting of each task type that overrides the agent's default."""
         self._publications: dict[str, Publication | None] = {}
         """The task types that override the agent's `publish` setting. None means that the type is not published."""
+        self._defaults: dict[str, TypeDefaults] = {}
         self.bidders: dict[str, BidFunction] = {}
         self.counts = Counts()
         self._stop: Callable[[], None] | None = None
@@ -188,6 +193,8 @@ class Agent:
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
         fail_on_warnings: bool | None = None,
+        retry: Retry | int | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Callable[[F], F]: ...
 
     @mistakes.explains_unknown_options
@@ -202,6 +209,8 @@ class Agent:
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
         fail_on_warnings: bool | None = None,
+        retry: Retry | int | None = None,
+        timeout: float | timedelta | None = None,
     ) -> F | Callable[[F], F]:
         """Decorator that registers a function to run the tasks of one type.
 
@@ -220,6 +229,8 @@ class Agent:
             input_schema: Publishes the task type with this JSON Schema instead of the schema of the annotation of `data`.
             record_inputs: Overrides the agent's `record_inputs` for this function.
             fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
+            retry: The maximum number of attempts, or a `Retry` policy, for the tasks that have no `retry` of their own.
+            timeout: How long one attempt may run, in seconds or as a `timedelta`, for the tasks that have no `run_ms`.
 
         Returns:
             The function itself, or a decorator if no function was passed.
@@ -243,6 +254,8 @@ class Agent:
                 input_schema=input_schema,
                 record_inputs=record_inputs,
                 fail_on_warnings=fail_on_warnings,
+                retry=retry,
+                timeout=timeout,
             )
             return function
 
@@ -265,6 +278,8 @@ class Agent:
         input_schema: Mapping[str, Any] | None = None,
         record_inputs: bool | None = None,
         fail_on_warnings: bool | None = None,
+        retry: Retry | int | None = None,
+        timeout: float | timedelta | None = None,
     ) -> None:
         """Registers a function to run the tasks of one type. This is `task` without the decorator syntax.
 
@@ -278,6 +293,8 @@ class Agent:
             input_schema: Publishes the task type with this JSON Schema instead of the schema of the annotation of `data`.
             record_inputs: Overrides the agent's `record_inputs` for this function.
             fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
+            retry: The maximum number of attempts, or a `Retry` policy, for the tasks that have no `retry` of their own.
+            timeout: How long one attempt may run, in seconds or as a `timedelta`, for the tasks that have no `run_ms`.
 
         Raises:
             TypeError: The task type is not a string, or `function` is not callable.
@@ -296,6 +313,8 @@ class Agent:
                 f"a function is already registered for the task type {task_type!r}. Rename one of the functions, or give "
                 "it another type with @agent.task('name')."
             )
+        if retry is not None or timeout is not None:
+            self._defaults[task_type] = TypeDefaults.of(retry, timeout)
         if publish is False:
             self._publications[task_type] = None
         elif publish or description is not None or input_schema is not None:
@@ -482,7 +501,9 @@ class Agent:
         if not self.functions:
             raise ValueError("the agent has no task functions. Register at least one with @agent.task before starting the agent.")
         types = {
-            name: TaskType(function, self.isolation.get(name, self.config.isolation) == "process")
+            name: TaskType(
+                function, self.isolation.get(name, self.config.isolation) == "process", self._defaults.get(name, TypeDefaults())
+            )
             for name, function in self.prepared_functions().items()
         }
         publications = self._publication_bodies()

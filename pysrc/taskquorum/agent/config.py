@@ -103,6 +103,11 @@ class AgentConfig:
             state.version, state.version_wait_s = self.version, self.version_wait_s
         if self.check_replay:
             state.checks_replay = True
+        if self.task_logs:
+            from taskquorum.agent.runner.task_logs import capture
+
+            capture()
+            state.log_level = logging.getLevelNamesMapping()[self.task_logs.upper()]
 
     def records_inputs_of(self, task_type: str) -> bool:
         return self.record_inputs_by_type.get(task_type, self.record_inputs)

@@ -37,6 +37,7 @@ from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
+from taskquorum.common import durations, value_losses
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.lease import Key as AttemptKey
@@ -51,6 +52,10 @@ P = ParamSpec("P")
 Arguments = TypeVarTuple("Arguments")
 Key = str | int | None
 Amounts = Mapping[str, int | str] | None
+Deadline = float | timedelta | datetime | str | None
+
+_DEADLINE_S_MAX = 3_650 * 86_400
+"""A larger number is probably a Unix timestamp, which must not be mistaken for a duration."""
 
 current: ContextVar[Context | None] = ContextVar("taskquorum_context", default=None)
 """The context of the attempt that the current code is running in."""
@@ -146,6 +151,12 @@ class Context:
         return None if deadline is None else str(deadline)
 
     @property
+    def due_at(self) -> datetime | None:
+        """The time in UTC for which a schedule has submitted this task or its ancestor, or None if no schedule has."""
+        due_at = self._state.assignment.get("due_at")
+        return None if due_at is None else datetime.fromisoformat(due_at)
+
+    @property
     def run_ms(self) -> int:
         """The time limit of this attempt in milliseconds, or 0 if there is no limit."""
         return int(self._state.assignment.get("run_ms") or 0)
@@ -212,20 +223,20 @@ class Context:
         """
         self._state.check()
 
-    def wait(self, timeout_s: float) -> None:
+    def wait(self, timeout_s: float | timedelta) -> None:
         """Blocks the current thread like `time.sleep`, but raises as soon as the attempt should stop.
 
         The wait is not recorded and keeps the agent's slot; use `sleep` for a durable wait. In an async function, call it as
         `await asyncio.to_thread(ctx.wait, seconds)`.
 
         Args:
-            timeout_s: The time to wait, in seconds.
+            timeout_s: The time to wait, in seconds or as a `timedelta`.
 
         Raises:
             Cancelled: Cancellation of the task was requested.
             LeaseLost: This agent no longer holds the attempt.
         """
-        until, stopping = lease_clock() + timeout_s, self.stopping
+        until, stopping = lease_clock() + durations.seconds(timeout_s), self.stopping
         while True:
             self.check()
             now = lease_clock()
@@ -240,41 +251,41 @@ class Context:
     def step(
         self, name: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, returns: type[T], key: Key = None,
         quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def step(
         self, name: str, function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments, key: Key = None,
         quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def step(
         self, name: str, function: Callable[[*Arguments], T], *arguments: *Arguments, key: Key = None, quota: str | None = None,
-        estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def step(
         self, name: str, function: Callable[..., Awaitable[T]], *arguments: Any, kwargs: Mapping[str, Any], key: Key = None,
         quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def step(
         self, name: str, function: Callable[..., T], *arguments: Any, kwargs: Mapping[str, Any], key: Key = None,
         quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def step(
         self, name: str, function: Callable[..., Any], *arguments: Any, returns: Any, kwargs: Mapping[str, Any] | None = None,
         key: Key = None, quota: str | None = None, estimate: Amounts = None, match: Any = ..., retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     @overload
@@ -298,7 +309,7 @@ class Context:
         returns: Any = None,
         match: Any = Default.AUTO,
         retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         kwargs: Mapping[str, Any] | None = None,
         **keywords: Any,
     ) -> Any:
@@ -319,7 +330,7 @@ class Context:
             match: A value that identifies the call instead of its arguments. If the value changes, the step runs again. With
                 None, the call is identified only by its position.
             retry: The maximum number of times to call the function before its error is recorded, or a `Retry` policy.
-            timeout: The time in seconds after which one call of the function fails with TimeoutError.
+            timeout: The time, in seconds or as a `timedelta`, after which one call of the function fails with TimeoutError.
             kwargs: Keyword arguments for the function. Use this for names that are also options of `step`, such as `timeout`.
             **keywords: Any other keyword arguments are passed to the function.
 
@@ -340,42 +351,42 @@ class Context:
     def effect(
         self, name: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, returns: type[T],
         verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def effect(
         self, name: str, function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments,
         verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def effect(
         self, name: str, function: Callable[[*Arguments], T], *arguments: *Arguments,
         verify: Callable[[*Arguments], Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def effect(
         self, name: str, function: Callable[..., Awaitable[T]], *arguments: Any, kwargs: Mapping[str, Any],
         verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def effect(
         self, name: str, function: Callable[..., T], *arguments: Any, kwargs: Mapping[str, Any],
         verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
 
     @overload
     def effect(
         self, name: str, function: Callable[..., Any], *arguments: Any, returns: Any, kwargs: Mapping[str, Any] | None = None,
         verify: Callable[..., Any] | None = None, key: Key = None, quota: str | None = None, estimate: Amounts = None,
-        match: Any = ..., retry: Retry | int | None = None, timeout: float | None = None,
+        match: Any = ..., retry: Retry | int | None = None, timeout: float | timedelta | None = None,
     ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     @overload
@@ -400,7 +411,7 @@ class Context:
         returns: Any = None,
         match: Any = Default.AUTO,
         retry: Retry | int | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         kwargs: Mapping[str, Any] | None = None,
         **keywords: Any,
     ) -> Any:
@@ -426,7 +437,7 @@ class Context:
             match: A value that identifies the call instead of its arguments. If it changes after the effect has started, the task
                 fails.
             retry: The maximum number of calls, or a `Retry` policy.
-            timeout: The time in seconds after which one call of the function fails with TimeoutError.
+            timeout: The time, in seconds or as a `timedelta`, after which one call of the function fails with TimeoutError.
             kwargs: Keyword arguments for the function whose names are also options of `effect`.
             **keywords: Any other keyword arguments are passed to the function.
 
@@ -785,8 +796,10 @@ class Context:
                 )
         converters = [entries.converter_for(kind, of_step=False) for kind in kinds]
         # Encode and decode each task to copy it, so that later changes to the caller's data do not affect the child.
-        wires, calls = [decode(encode(task.to_wire(), "task")) for task in tasks], []
-        for task, wire in zip(tasks, wires, strict=True):
+        texts, calls = [encode(task.to_wire(), "task") for task in tasks], []
+        for task, text in zip(tasks, texts, strict=True):
+            wire = decode(text)
+            self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
             call = entries.draw(
                 self._state,
                 "child",
@@ -826,7 +839,7 @@ class Context:
         *,
         name: str | None = None,
         schema: Mapping[str, Any] | None = None,
-        deadline: datetime | str | None = None,
+        deadline: Deadline = None,
         otherwise: Any = Default.FAIL,
         key: Key = None,
         match: Any = Default.AUTO,
@@ -839,7 +852,8 @@ class Context:
             prompt: The question to show.
             name: The name under which the question is recorded. Defaults to the prompt.
             schema: A JSON Schema that the answer must match.
-            deadline: If there is no answer by this time, the task fails with `input_timeout`.
+            deadline: A time, or a duration in seconds or as a `timedelta`. If there is no answer by then, the task fails with
+                `input_timeout`. A duration counts from when the question is first asked.
             otherwise: The answer to use at the deadline instead of failing. It may be None.
             key: Distinguishes questions that have the same name and prompt.
             match: A value that identifies what is being approved, instead of the prompt. If it changes, the person is asked
@@ -854,7 +868,7 @@ class Context:
         return self._question("question", question, deadline, otherwise, key, match, sys._getframe(1))
 
     def wait_for_signal(
-        self, name: str, *, deadline: datetime | str | None = None, otherwise: Any = Default.FAIL, key: Key = None
+        self, name: str, *, deadline: Deadline = None, otherwise: Any = Default.FAIL, key: Key = None
     ) -> Coroutine[Any, Any, Any]:
         """Waits for a signal and returns its value. While the task waits, the agent can use its slot for other tasks.
 
@@ -864,7 +878,8 @@ class Context:
 
         Args:
             name: The name of the signal.
-            deadline: If no signal arrives by this time, the task fails with `input_timeout`.
+            deadline: A time, or a duration in seconds or as a `timedelta`. If no signal arrives by then, the task fails with
+                `input_timeout`.
             otherwise: The value to return at the deadline instead of failing. It may be None.
             key: Distinguishes waits for the same signal.
 
@@ -909,7 +924,7 @@ class Context:
         self,
         kind: Kind,
         question: dict[str, Any],
-        deadline: datetime | str | None,
+        deadline: Deadline,
         otherwise: Any,
         key: Key,
         match: Any,
@@ -917,7 +932,7 @@ class Context:
     ) -> Coroutine[Any, Any, Any]:
         question = {name: value for name, value in question.items() if value is not None}
         if deadline is not None:
-            question["deadline"] = rfc3339(deadline)
+            question["deadline"] = _deadline(deadline)
         if otherwise is not Default.FAIL and (otherwise is not None or deadline is not None):
             question["otherwise"] = otherwise
         # Encode now, so that an invalid question raises at the user's call site.
@@ -972,10 +987,15 @@ class Context:
             TooLargeError: The value is larger than 64 MiB.
         """
         state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", OFFLOADED_BYTES_MAX)
+        self._warn_of_loss(checkpoint, raw, "the checkpoint")
         if not forget_steps:
             state.check_not_ending()
             return Reply(state.save_checkpoint(raw), _same, blocks=False)
         return entries.perform(state, [DurableCall("checkpoint", "forget_steps", "")], lambda: self._forget_steps(raw), _same)
+
+    def _warn_of_loss(self, value: Any, raw: bytes, what: str) -> None:
+        if loss := value_losses.of_json(value, raw, what):
+            self._state.warn(value_losses.CODE, loss)
 
     async def _forget_steps(self, checkpoint: bytes) -> None:
         state, replay = self._state, self._state.ensure_replay()
@@ -1084,7 +1104,9 @@ class Context:
         self._state.has_expanded = True
         return Expansion(self._state.requests.expand(self._state, body), _same)
 
-    def lock(self, name: str, *, timeout_s: float | None = None, mode: str = "exclusive", order: str = "fifo") -> Lock:
+    def lock(
+        self, name: str, *, timeout_s: float | timedelta | None = None, mode: str = "exclusive", order: str = "fifo"
+    ) -> Lock:
         """Returns a cluster-wide lock to use with `async with`, or with `with` in a plain function (see docs/guides/locks.md).
 
         The task keeps the lock while it sleeps, waits for child tasks or waits for an answer. Use `lock.token` as a fencing token
@@ -1106,7 +1128,7 @@ class Context:
         """
         state = self._state
         body = {"task_id": state.key[0], "epoch": state.key[1], "mode": mode, "order": order}
-        return state.requests.lock(state, name, body, state.assignment.get("tenant"), timeout_s)
+        return state.requests.lock(state, name, body, state.assignment.get("tenant"), durations.seconds(timeout_s))
 
     def read(self, key: str) -> Reply[Any]:
         """Reads a key from the cluster and makes the task's result depend on it.
@@ -1239,6 +1261,18 @@ def _sleep_request(duration: float | timedelta | datetime) -> dict[str, Any]:
     if isinstance(cast(object, duration), str):
         warn_once(f"a duration was given as the string {duration!r:.100}. Pass a number of seconds, such as {seconds:g}.")
     return {"sleep_ms": round(max(0.0, seconds) * 1000)}
+
+
+def _deadline(deadline: float | timedelta | datetime | str) -> str:
+    """Returns the time of a deadline. The cluster keeps the one from the first request, so a replay does not extend it."""
+    if isinstance(deadline, datetime | str):
+        return rfc3339(deadline)
+    duration_s = durations.seconds(deadline)
+    if isinstance(duration_s, bool) or not isinstance(duration_s, int | float) or not abs(duration_s) <= _DEADLINE_S_MAX:
+        raise TypeError(
+            f"a deadline must be a datetime, or at most ten years in seconds or as a timedelta, got {deadline!r:.100}"
+        )
+    return rfc3339(datetime.now(UTC) + timedelta(seconds=duration_s))
 
 
 def _short(prompt: str) -> str:

@@ -23,7 +23,7 @@ _CONTEXT_NAMES: Final = ("ctx", "context")
 _CHECKPOINT_CALL: Final = re.compile(r"\b(ctx|context)\.checkpoint\(")
 _DATA_ADVICE: Final = "The task's data is the function's second argument: def task(ctx, data)"
 _CHILD_ADVICE: Final = "Use ctx.call(Task('type', data)) to run a child task"
-_RETRY_ADVICE: Final = "Set a task's retries on the Task that you submit, and a step's retries with ctx.step(..., retry=3)"
+_RETRY_ADVICE: Final = "Set a task's attempts with @agent.task(retry=3), and those of a step with ctx.step(..., retry=3)"
 _SLOTS_ADVICE: Final = "Use Agent(slots=4) to run several tasks at the same time"
 _ADDRESS_ADVICE: Final = "Pass the address as the first argument: Agent('http://127.0.0.1:8080')"
 _CONTEXT_ATTRIBUTES: Final = {
@@ -48,7 +48,7 @@ _OPTIONS: Final = {
     "retries": _RETRY_ADVICE,
     "max_retries": _RETRY_ADVICE,
     "retry": _RETRY_ADVICE,
-    "timeout": "Set a task's timeouts on the Task that you submit, and a step's timeout with ctx.step(..., timeout=seconds)",
+    "timeout": "Set a task's timeout with @agent.task(timeout=seconds), and that of a step with ctx.step(..., timeout=seconds)",
     "concurrency": _SLOTS_ADVICE,
     "workers": _SLOTS_ADVICE,
     "server": _ADDRESS_ADVICE,

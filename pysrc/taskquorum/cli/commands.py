@@ -22,7 +22,7 @@ _SOURCES: Final = {
     "usage": "usage",
     "follow": "follow",
     "graphs": "import",
-    "human_input": "inbox input signal",
+    "human_input": "inbox approve deny input signal",
     "cluster.app": "cluster",
     "agents.app": "agents",
     "kv": "txn kv",

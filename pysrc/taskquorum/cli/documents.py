@@ -154,9 +154,8 @@ tenants = commands(
     "tenants",
     "Manage the weights, limits and shares of tenants.",
     "Fields: weight (its part of the agents relative to other tenants, 1 to 1000, default 1), max_live (unfinished tasks), "
-    "max_bytes (their data and steps, and keys), max_blob_bytes (blobs), and shares (a JSON object "
-    "that overrides the shares in the "
-    "settings).",
+    "max_bytes (their data, steps, checkpoints and queued signals, and keys), max_blob_bytes (blobs), and shares (a JSON object "
+    "that overrides the shares in the settings).",
     ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"),
     cells={"shares": amounts_text},
     terminal_columns=("shares",),
@@ -182,7 +181,37 @@ schedules = commands(
     "cancel, for when the previous task has not finished; default skip), and catch_up_ms (how late a missed run may still "
     "start; default 60000).",
     ("id", "cron", "every_ms", "timezone", "next_at", "last_at"),
+    terminal_columns=("paused",),
 )
+
+
+@schedules.command()
+def pause(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Stop a schedule from submitting tasks. Its unfinished runs continue."""
+    with Client(server) as client:
+        _print(client.pause_schedule(name), json)
+
+
+@schedules.command()
+def resume(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Resume a paused schedule at its next due time."""
+    with Client(server) as client:
+        _print(client.resume_schedule(name), json)
+
+
+@schedules.command()
+def run(
+    name: NameArgument,
+    due_at: Annotated[
+        str | None, typer.Option(metavar="TIME", help="The run's due time, such as 2030-01-31T09:00:00Z. Default: now.")
+    ] = None,
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Submit an extra run now. It starts when the earlier runs have finished."""
+    with Client(server) as client:
+        task = client.run_schedule(name, due_at=due_at)
+    _print({"id": task.id, "status": task.status}, json)
 
 
 @schedules.command()

@@ -1,4 +1,4 @@
-"""The `taskquorum inbox`, `input` and `signal` commands, which list and resume waiting tasks."""
+"""The `taskquorum inbox`, `approve`, `deny`, `input` and `signal` commands, which list and resume waiting tasks."""
 
 from __future__ import annotations
 
@@ -7,22 +7,34 @@ from typing import Annotated
 import typer
 
 from taskquorum.cli.files import read_json
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, amounts_text, print_fields, print_json, print_rows
+from taskquorum.cli.output import (
+    SERVER,
+    JsonOption,
+    ServerOption,
+    TenantOption,
+    amounts_text,
+    print_fields,
+    print_json,
+    print_rows,
+)
 from taskquorum.cli.tasks import TaskArgument, whole_id
 from taskquorum.client.sync_client import Client
+from taskquorum.errors import InvalidError
 
 FileArgument = Annotated[str, typer.Argument(metavar="FILE|-", help="A JSON file with the value, or - for standard input.")]
+ByOption = Annotated[str | None, typer.Option(metavar="NAME", help="Your name, which the run records with the answer.")]
 
 
 def register(app: typer.Typer) -> None:
     """Adds the commands to the application."""
-    app.command()(inbox)
+    for function in (inbox, approve, deny):
+        app.command()(function)
     app.command(name="input")(give_input)
     app.command(name="signal")(send_signal)
 
 
 def inbox(
-    tenant: Annotated[str | None, typer.Option(metavar="NAME", help="The tenant. Default: the token's tenant.")] = None,
+    tenant: TenantOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
@@ -47,6 +59,55 @@ def inbox(
     print_rows(["task or budget", "type", "question", "asked", "prompt", "schema"], rows)
 
 
+def approve(
+    task_id: TaskArgument,
+    by: ByOption = None,
+    tenant: TenantOption = None,
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Answer a task's only question with true."""
+    _decide(task_id, True, by, Client(server, tenant=tenant), json)
+
+
+def deny(
+    task_id: TaskArgument,
+    by: ByOption = None,
+    tenant: TenantOption = None,
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Answer a task's only question with false."""
+    _decide(task_id, False, by, Client(server, tenant=tenant), json)
+
+
+def _decide(task_id: str, value: bool, by: str | None, client: Client, json: bool) -> None:
+    with client:
+        task = client.get(whole_id(client, task_id))
+        questions = [question for question in task.questions if not question.get("signal")]
+        if not questions:
+            raise ValueError(
+                f"the task has no open question; its status is {task.status}. `taskquorum inbox` lists all questions"
+            )
+        other_way = f"taskquorum input {task.id} FILE --question"
+        if len(questions) > 1:
+            listed = "".join(f"\n{question['id']}: {question['prompt']:.200}" for question in questions[:20])
+            raise ValueError(f"the task has {len(questions)} open questions. Answer one with `{other_way} ID`:{listed}")
+        [question] = questions
+        try:
+            answer = client.give_input(task.id, value, question=question.get("id"), by=by)
+        except InvalidError as error:
+            if error.field == "by":
+                raise
+            raise ValueError(
+                f"the question does not take true or false ({error.detail}). Answer it with `{other_way} {question['id']}`"
+            ) from error
+    if json:
+        print_json(answer)
+    else:
+        print_fields({"id": answer["id"], "approved" if value else "denied": question["prompt"], "status": answer["status"]})
+
+
 def give_input(
     task_id: TaskArgument,
     file: FileArgument,
@@ -59,11 +120,11 @@ def give_input(
             help="The id of the question, as `get` lists it. Default: the question that the task is waiting for.",
         ),
     ] = None,
-    by: Annotated[str | None, typer.Option(metavar="NAME", help="Your name, which the run records with the answer.")] = None,
+    by: ByOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Answer a task's question, for example to approve it."""
+    """Answer a task's question with any JSON value."""
     value = read_json(file)
     with Client(server) as client:
         answer = client.give_input(whole_id(client, task_id), value, epoch=epoch, question=question, by=by)

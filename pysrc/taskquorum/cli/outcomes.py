@@ -1,15 +1,16 @@
-"""Shows the results and errors of finished tasks on a terminal, for `submit --wait`."""
+"""Shows the results and errors of finished tasks, for `submit --wait`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
 
-from taskquorum.cli.output import json_text, print_entry, print_line, print_rows, print_text
+from taskquorum.cli.output import json_text, print_entry, print_line, print_rows, print_text, say
 from taskquorum.client.task import TaskState
 
 RESULT_CHARACTERS_MAX: Final = 4_000
 CELL_CHARACTERS_MAX: Final = 120
+TASKS_SAID_MAX: Final = 20
 
 
 def print_outcomes(tasks: Sequence[TaskState]) -> None:
@@ -18,6 +19,21 @@ def print_outcomes(tasks: Sequence[TaskState]) -> None:
         _print_outcome(tasks[0])
     elif tasks:
         print_rows(("id", "status", "result or error"), [(task.id, task.status, _cell(task)) for task in tasks])
+
+
+def say_outcomes(tasks: Sequence[TaskState]) -> None:
+    """Prints the results and errors on standard error, because scripts parse the piped standard output."""
+    if len(tasks) != 1:
+        for task in tasks[:TASKS_SAID_MAX]:
+            say(f"{task.id} {task.status}: {_cell(task)}")
+        if len(tasks) > TASKS_SAID_MAX:
+            say(f"{len(tasks) - TASKS_SAID_MAX:,} more outcomes are not shown. Add --json to get all of them")
+    elif not tasks[0].succeeded:
+        say(f"{tasks[0].status}: {_error_text(tasks[0]) or 'no result'}")
+    elif len(result := json_text(tasks[0].result)) <= RESULT_CHARACTERS_MAX:
+        say(f"result: {result}")
+    else:
+        say(f"result: {result[:RESULT_CHARACTERS_MAX]}… To see all of it, run: taskquorum get {tasks[0].id} --wait --json")
 
 
 def _print_outcome(task: TaskState) -> None:

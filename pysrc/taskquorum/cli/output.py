@@ -32,6 +32,7 @@ ServerOption = Annotated[
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
+TenantOption = Annotated[str | None, typer.Option(metavar="NAME", help="The tenant. Default: the token's tenant.")]
 SERVER = DEFAULT_SERVER
 
 STYLES = {

@@ -19,18 +19,10 @@ from pathlib import Path
 from types import FrameType
 from typing import IO, Any, ClassVar
 
-from taskquorum.common.process import adopt_orphans, end_with_parent
+from taskquorum.common.process import adopt_orphans, end_with_parent, watchdog_command
 
 GRACE_S = 10.0
 """Time between SIGTERM and SIGKILL. Container engines use the same default."""
-_WATCH = """
-read group && ! read ended || exit
-kill -s TERM -- "-$group" && sleep "$1" && kill -s KILL -- "-$group"
-[ -z "$2" ] || rm -rf -- "$2"
-"""
-"""A watchdog shell script that reads the group's id. If its input closes without a second line, it kills the group and removes
-the job's temporary directory.
-"""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
 
 
@@ -55,7 +47,7 @@ class Job:
         adopt_orphans()
         self.has_begun = True
         self._watch = subprocess.Popen(
-            ["/bin/sh", "-c", _WATCH, "sh", f"{min(grace_s, GRACE_S):.3f}", folder],
+            watchdog_command(min(grace_s, GRACE_S), folder),
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

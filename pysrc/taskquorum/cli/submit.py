@@ -17,7 +17,7 @@ from rich.progress import track
 
 from taskquorum.cli.files import read_max_cost, read_text
 from taskquorum.cli.graphs import print_plan
-from taskquorum.cli.outcomes import print_outcomes
+from taskquorum.cli.outcomes import print_outcomes, say_outcomes
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, on_terminal, print_json, print_rows, say
 from taskquorum.cli.tasks import follow, print_tasks
 from taskquorum.client.sync_client import Client
@@ -97,12 +97,15 @@ def submit(
             found = list(zip(items, answer["items"], strict=True))
         failed = _explain(found)
         if wait:
-            ids = [str(one["id"]) for _, one in found if "id" in one]
+            ids = [str(one["id"]) for _, one in found if "id" in one and one.get("status") != "deleted"]
+            failed += sum(one.get("status") == "deleted" for _, one in found)
             ended = [follow(client, ids[0], quiet=json)] if len(ids) == 1 else client.wait_many(ids)
             if on_terminal() and not json:
                 print_outcomes(ended)
             else:
                 print_tasks([state.raw for state in ended], json)
+                if not json:
+                    say_outcomes(ended)
             failed += sum(not state.succeeded for state in ended)
         elif json:
             print_json(answer)
@@ -242,6 +245,8 @@ def _explain(found: Sequence[tuple[Item, Mapping[str, Any]]]) -> int:
         say(f"{item.place} was rejected: {error['code']}{' at /' + at[0] if at else ''}: {error['detail']}")
     if len(refused) > SAID_MAX:
         say(f"{len(refused)} items were rejected in total, of which the first {SAID_MAX} are shown")
+    if deleted := sum(one.get("status") == "deleted" for _, one in found):
+        say(f"not submitted again, because the idempotency key belongs to a deleted task: {deleted:,} of {len(found):,}")
     for line in warned((_types(item.text), one["warnings"]) for item, one in found if one.get("warnings"))[:SAID_MAX]:
         say(line)
     return len(refused)

@@ -27,8 +27,11 @@ def print_task(task: Mapping[str, Any], cost: Mapping[str, Any]) -> None:
     """Prints a task without its children. `cost` is the total of the task and its children, and may be empty."""
     fields = _readable({name: value for name, value in task.items() if name not in _LISTED}, cost)
     if not on_terminal():
+        print_fields({name: fields.pop(name, None) for name in ("id", "status", "error")} | _questions(task))
+        print_fields({"result": fields.pop("result", None)})
         print_fields(fields)
-        print_warnings_and_questions(task)
+        for warning in _warnings(task):
+            print_fields({"warning": warning})
         return
     if error := task.get("error"):
         fields["error_details"] = fields["error"]

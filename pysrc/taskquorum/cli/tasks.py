@@ -16,6 +16,7 @@ from taskquorum.cli.output import (
     SERVER,
     JsonOption,
     ServerOption,
+    TenantOption,
     on_terminal,
     print_entry,
     print_fields,
@@ -71,7 +72,8 @@ def whole_id(client: Client, given: str) -> str:
     found = [task_id for task_id in found if task_id.startswith(part) or task_id.endswith(part)]
     if not found:
         raise NotFoundError(
-            f"{among} has an id that begins or ends with {part}. Pass the full id, as `taskquorum list --json` shows it"
+            f"{among} has an id that begins or ends with {part}. Pass the full id, as `taskquorum list --json` shows it. "
+            "A shortened id finds only the tasks of one tenant, which `list` and `get` select with --tenant"
         )
     if len(found) > 1:
         raise ValueError(
@@ -85,11 +87,12 @@ def get(
     task_id: TaskArgument,
     wait: Annotated[bool, typer.Option(help="Wait for the task to finish. Exit with 1 unless it completed.")] = False,
     children: Annotated[bool, typer.Option(help="Also show the task's children.")] = False,
+    tenant: TenantOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
     """Show a task's status, data and result."""
-    with Client(server) as client:
+    with Client(server, tenant=tenant) as client:
         task_id = whole_id(client, task_id)
         state = client.wait(task_id) if wait else client.get(task_id, include=["children"] if children else [])
         cost = {} if json else cost_of(client, state.raw)
@@ -149,11 +152,12 @@ def list_tasks(
     by_error: Annotated[bool, typer.Option("--by-error", help="Count failed and parked tasks by their errors.")] = False,
     limit: Annotated[int, typer.Option(min=1, max=1000, help="Maximum number of tasks or errors to list.")] = 50,
     cursor: Annotated[str | None, typer.Option(help="Continue from the cursor that the previous page printed.")] = None,
+    tenant: TenantOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
     """List or search tasks, newest first."""
-    with Client(server) as client:
+    with Client(server, tenant=tenant) as client:
         if by_error:
             _print_failures(client.failures(**filters), limit, json)
             return
@@ -326,7 +330,8 @@ def reschedule(
 ) -> None:
     """Put an unfinished task back into the queue.
 
-    If the task is running, its attempt is revoked.
+    If the task is running, its attempt is revoked. A task that is blocked, parked or waiting can only get a new priority, which
+    it passes on to its children.
     """
     with Client(server) as client:
         task_id = whole_id(client, task_id)

@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from contextlib import aclosing
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
@@ -26,11 +26,12 @@ from taskquorum.client.follow import TaskEvent, follow_task
 from taskquorum.client.human_input import HumanInputCalls
 from taskquorum.client.large_graphs import whole_graph, whole_task
 from taskquorum.client.lock_calls import LockCalls
-from taskquorum.client.mistakes import spec_to_wire
+from taskquorum.client.mistakes import spec_to_wire, warn_if_waiting_in_a_task
 from taskquorum.client.operations import OperatorCalls
 from taskquorum.client.outages import Patience
 from taskquorum.client.output import OutputChunk, follow_output
 from taskquorum.client.reports import ReportCalls
+from taskquorum.client.schedules import ScheduleCalls
 from taskquorum.client.search import SearchCalls, filter_params
 from taskquorum.client.state import StateCalls
 from taskquorum.client.steps import StepCalls
@@ -48,11 +49,12 @@ from taskquorum.client.transport import (
     Credentials,
     Link,
 )
+from taskquorum.common.durations import seconds
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode
 from taskquorum.common.protocol import SETTLED_STATUSES
 from taskquorum.common.urls import default_servers, segment
-from taskquorum.errors import ProblemError, ServerUnreachableError
+from taskquorum.errors import NotFoundError, ProblemError, ServerUnreachableError
 
 SUBMIT_WAIT_MS = 50
 """How long the submit request of `submit(wait=True)` itself waits for the task, so that a short task needs only one request.
@@ -71,6 +73,7 @@ class AsyncClient(
     LockCalls,
     HumanInputCalls,
     BudgetCalls,
+    ScheduleCalls,
     DemandCalls,
     TaskTypeCalls,
     OperatorCalls,
@@ -81,14 +84,15 @@ class AsyncClient(
     keep waiting through an outage (docs/guides/tasks.md).
 
     Every method can raise ProblemError or one of its subclasses when the cluster rejects the request, and ServerUnreachableError
-    when no node responds in time.
+    when no node responds in time. A request that is still rejected with 429 or 503 after `timeout_s` raises an error of both
+    kinds.
     """
 
     def __init__(
         self,
         servers: str | list[str] | tuple[str, ...] | None = None,
         *,
-        timeout_s: float = 30.0,
+        timeout_s: float | timedelta = 30.0,
         tenant: str | None = None,
         token: str | None = None,
         ca: str | None = None,
@@ -105,7 +109,10 @@ class AsyncClient(
                 system's CAs.
         """
         self.link = Link(
-            default_servers() if servers is None else servers, timeout_s=timeout_s, credentials=Credentials(token, ca)
+            default_servers() if servers is None else servers,
+            timeout_s=seconds(timeout_s),
+            credentials=Credentials(token, ca),
+            names_refusals=True,
         )
         self.tenant = tenant
 
@@ -135,7 +142,7 @@ class AsyncClient(
         spec: Task | Dag,
         *,
         wait: Literal[False] = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         idempotency_key: str | None = None,
     ) -> Submitted: ...
     @overload
@@ -144,7 +151,7 @@ class AsyncClient(
         spec: Task | Dag,
         *,
         wait: Literal[True],
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         idempotency_key: str | None = None,
     ) -> TaskState: ...
     async def submit(
@@ -152,7 +159,7 @@ class AsyncClient(
         spec: Task | Dag,
         *,
         wait: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         idempotency_key: str | None = None,
     ) -> Submitted | TaskState:
         """Submits a task or a graph.
@@ -171,7 +178,7 @@ class AsyncClient(
         Raises:
             TimeoutError: The task did not finish within `timeout_s`. It is not cancelled.
         """
-        started = time.monotonic()
+        started, timeout_s = time.monotonic(), seconds(timeout_s)
         wire = self._with_tenant(spec_to_wire(spec, "submit"))
         if isinstance(spec, Task) and idempotency_key is None:
             wire.setdefault("id", uuid7())
@@ -180,11 +187,17 @@ class AsyncClient(
         if not wait:
             answer = await request()
             return Submitted.from_wire(answer.body, answer.revision)
+        warn_if_waiting_in_a_task()
         # A graph is submitted without a wait, because only the ordinary response to a submit has its warnings.
         if isinstance(spec, Task) and (timeout_s is None or timeout_s * 1000 >= SUBMIT_WAIT_MS):
             limit_s = self.link.timeout_s + SUBMIT_WAIT_MS / 1000
             request = partial(request, params={"wait_ms": str(SUBMIT_WAIT_MS)}, timeout_s=limit_s)
         answer = await self._outlasting_submit(timeout_s)(request)
+        if answer.body.get("status") == "deleted":
+            raise NotFoundError(
+                f"the idempotency key belongs to the task {answer.body['id']}, which has been deleted, so nothing was submitted. "
+                "To run the task again, use a new key"
+            )
         left_s = None if timeout_s is None else max(0.0, timeout_s - (time.monotonic() - started))
         if answer.status != 200:  # The task has not finished yet.
             log_warnings([(spec, answer.body.get("warnings", ()))])
@@ -250,7 +263,7 @@ class AsyncClient(
         answer = await self.link.call("GET", path, params=params)
         return await self._loaded(answer, answer.body)
 
-    async def wait(self, task_id: str, *, timeout_s: float | None = None, until: str | None = None) -> TaskState:
+    async def wait(self, task_id: str, *, timeout_s: float | timedelta | None = None, until: str | None = None) -> TaskState:
         """Waits until a task has finished or is parked, and returns it with its result.
 
         Args:
@@ -261,6 +274,8 @@ class AsyncClient(
         Raises:
             TimeoutError: The task did not finish within `timeout_s`. It is not cancelled.
         """
+        warn_if_waiting_in_a_task()
+        timeout_s = seconds(timeout_s)
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         path, patience = f"/tasks/distributed/{segment(task_id)}", Patience(self.link, timeout_s)
 
@@ -406,6 +421,9 @@ class AsyncClient(
     ) -> Mapping[str, Any]:
         """Puts an unfinished task back into the queue, and revokes its attempt if it is running.
 
+        A task that is blocked, parked or waiting can only get a new priority, and keeps its status. It passes the priority on to
+        the unfinished children that had its old one.
+
         Args:
             task_id: The task's id.
             exclude_agents: Agents that must not be assigned the task again.
@@ -413,7 +431,7 @@ class AsyncClient(
             not_before: The earliest start time, in RFC 3339 format.
 
         Raises:
-            ConflictError: The task has already finished.
+            ConflictError: The task has finished, or its status allows only a new priority.
         """
         body: dict[str, Any] = {}
         if exclude_agents:

@@ -12,6 +12,7 @@ from typing import Any
 from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.documents import Documents
+from taskquorum.client.mistakes import warn_about_lost_zone
 from taskquorum.client.outages import Patience
 from taskquorum.client.task import Page
 from taskquorum.client.transport import Answer, Link
@@ -64,6 +65,7 @@ class ClientBase:
     async def _submit_body(self, wire: Mapping[str, Any], what: str) -> bytes:
         """Encodes a task or graph as JSON, after moving task data that is too large into blobs."""
         body = encode(wire, what)
+        warn_about_lost_zone(wire, body)
         if len(body) <= BODY_BYTES_MAX:
             return body
         return encode(await offloading.offload_tasks(self._blobs(wire.get("tenant")), wire), what)

@@ -8,6 +8,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
@@ -15,7 +16,7 @@ import orjson
 
 from taskquorum.client.base import ClientBase
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted
-from taskquorum.client.mistakes import check_specs, lowercase_ids, spec_to_wire
+from taskquorum.client.mistakes import check_specs, lowercase_ids, spec_to_wire, warn_about_lost_zone, warn_if_waiting_in_a_task
 from taskquorum.client.outages import Patience
 from taskquorum.client.task import (
     Dag,
@@ -25,6 +26,7 @@ from taskquorum.client.task import (
     warned,
 )
 from taskquorum.client.transport import Answer, parse_problem
+from taskquorum.common.durations import seconds
 from taskquorum.common.ids import uuid7s
 from taskquorum.common.json_values import encode_each
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX
@@ -51,18 +53,18 @@ class BatchCalls(ClientBase):
 
     if TYPE_CHECKING:
 
-        async def wait(self, task_id: str, *, timeout_s: float | None = None) -> TaskState: ...
+        async def wait(self, task_id: str, *, timeout_s: float | timedelta | None = None) -> TaskState: ...
 
     @overload
     async def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: Literal[False] = False, timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: Literal[False] = False, timeout_s: float | timedelta | None = None
     ) -> list[Submitted | ProblemError]: ...
     @overload
     async def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: Literal[True], timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: Literal[True], timeout_s: float | timedelta | None = None
     ) -> list[TaskState | ProblemError]: ...
     async def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: bool = False, timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: bool = False, timeout_s: float | timedelta | None = None
     ) -> list[Submitted | ProblemError] | list[TaskState | ProblemError]:
         """Submits any number of tasks and graphs, up to 1,000 in each request.
 
@@ -76,9 +78,11 @@ class BatchCalls(ClientBase):
             rejected, the item is a ProblemError, which is not raised.
         """
         check_specs(specs)
-        began = time.monotonic()
+        began, timeout_s = time.monotonic(), seconds(timeout_s)
         wires = self._items(specs)
         items = encode_each(wires, "item")
+        if wires:  # The items of a batch are usually alike, and checking all of them would slow it down.
+            warn_about_lost_zone(wires[0], items[0])
         outlast = self._outlasting_submit(timeout_s) if wait else _once
         for at in [at for at, item in enumerate(items) if len(item) > BODY_BYTES_MAX]:
             items[at] = await outlast(partial(self._submit_body, wires[at], f"item {at}"))
@@ -140,7 +144,7 @@ class BatchCalls(ClientBase):
             wires.append(wire)
         return wires
 
-    async def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | None = None) -> list[TaskState]:
+    async def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | timedelta | None = None) -> list[TaskState]:
         """Waits until all of the given tasks have finished or are parked.
 
         Args:
@@ -154,6 +158,8 @@ class BatchCalls(ClientBase):
             TimeoutError: Some tasks did not finish within `timeout_s`. They are not cancelled.
             NotFoundError: One of the tasks does not exist.
         """
+        warn_if_waiting_in_a_task()
+        timeout_s = seconds(timeout_s)
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         patience = Patience(self.link, timeout_s)
         found: dict[str, TaskState] = {}

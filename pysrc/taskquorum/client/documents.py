@@ -8,7 +8,15 @@ from typing import Any
 
 from taskquorum.client.transport import Answer, Link
 from taskquorum.common.urls import segment
-from taskquorum.errors import ForbiddenError, NotFoundError, OutcomeUnknownError, PreconditionFailedError, ServerUnreachableError
+from taskquorum.errors import (
+    ForbiddenError,
+    NotFoundError,
+    OutcomeUnknownError,
+    PreconditionFailedError,
+    ServerUnreachableError,
+    StillBusyError,
+    StillUnavailableError,
+)
 
 _PER_TENANT = frozenset({"templates", "schedules", "budgets", "quotas"})
 
@@ -45,6 +53,8 @@ class Documents:
             except PreconditionFailedError:
                 if time.monotonic() >= deadline:
                     raise
+            except (StillBusyError, StillUnavailableError):
+                raise
             except (ServerUnreachableError, OutcomeUnknownError):
                 if before is None or time.monotonic() >= deadline:
                     raise

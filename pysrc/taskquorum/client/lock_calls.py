@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Literal
 
 from taskquorum.client.base import ClientBase, page
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Page
+from taskquorum.common.durations import seconds
 from taskquorum.common.urls import segment
 from taskquorum.errors import ConflictError
 
@@ -23,8 +25,8 @@ class LockCalls(ClientBase):
         self,
         name: str,
         *,
-        ttl: float = 30.0,
-        timeout_s: float | None = None,
+        ttl: float | timedelta = 30.0,
+        timeout_s: float | timedelta | None = None,
         mode: LockMode = "exclusive",
         priority: int | None = None,
         policy: LockPolicy = "wait",
@@ -52,9 +54,11 @@ class LockCalls(ClientBase):
         body: dict[str, Any] = {"mode": mode, "policy": policy} | ({} if owner is None else {"owner": owner})
         if priority is not None:
             body |= {"order": "priority", "priority": priority}
-        return Lock(Hold(self.link, name, body, tenant=self.tenant, ttl_s=ttl, timeout_s=timeout_s))
+        return Lock(Hold(self.link, name, body, tenant=self.tenant, ttl_s=seconds(ttl), timeout_s=seconds(timeout_s)))
 
-    async def acquire_lock(self, name: str, owner: str, *, ttl: float = 30.0, wait_ms: int = 0, **more: Any) -> Mapping[str, Any]:
+    async def acquire_lock(
+        self, name: str, owner: str, *, ttl: float | timedelta = 30.0, wait_ms: int = 0, **more: Any
+    ) -> Mapping[str, Any]:
         """Acquires a lock that you renew and release yourself.
 
         Args:
@@ -69,7 +73,7 @@ class LockCalls(ClientBase):
         """
         deadline = time.monotonic() + wait_ms / 1000
         while True:
-            body = {"owner": owner, "ttl_ms": round(ttl * 1000), "wait_ms": wait_ms, **more}
+            body = {"owner": owner, "ttl_ms": round(seconds(ttl) * 1000), "wait_ms": wait_ms, **more}
             try:
                 return await self._on_lock(name, "acquire", body, wait_ms)
             except ConflictError as error:

@@ -15,6 +15,8 @@ import weakref
 from collections.abc import Callable, Coroutine, Set
 from typing import Any, TypeVar
 
+from taskquorum.common.greenlets import running_loop, start_loop_thread
+
 T = TypeVar("T")
 END_S = 5.0
 """How long `close` waits for the loop's remaining work, and then for its thread."""
@@ -47,7 +49,7 @@ class LoopThread:
     def _begin(self) -> None:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+        self._ended = threading.Event()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the loop and returns its result. Raises ClosedError after `close`."""
@@ -79,9 +81,8 @@ class LoopThread:
                 )
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=_serve, args=(self._loop,), name="taskquorum-client", daemon=True)
-                self._thread.start()
-            if self._thread is threading.current_thread():
+                self._ended = start_loop_thread(self._loop, "taskquorum-client")
+            if running_loop() is self._loop:
                 raise RuntimeError(
                     "Client was called from its own background thread, which would deadlock. Make the call from another thread"
                 )
@@ -91,11 +92,11 @@ class LoopThread:
         """Cancels the work on the loop and stops the thread. Calling it again has no effect."""
         with self._lock:
             closed, self._closed = self._closed, True
-            loop, thread = self._loop, self._thread
-        if closed or loop is None or thread is None or not thread.is_alive():
+            loop = self._loop
+        if closed or loop is None or self._ended.is_set():
             return
         ended = asyncio.run_coroutine_threadsafe(self._end(), loop)
-        if thread is threading.current_thread():  # The garbage collector can call `close` on the loop's own thread.
+        if running_loop() is loop:  # The garbage collector can call `close` on the loop's own thread.
             ended.add_done_callback(lambda _: loop.stop())
             return
         try:
@@ -104,7 +105,7 @@ class LoopThread:
             pass  # The thread is a daemon, so it cannot keep the program from exiting.
         finally:
             loop.call_soon_threadsafe(loop.stop)
-            thread.join(END_S)
+            self._ended.wait(END_S)
 
     async def _end(self) -> None:
         work = asyncio.all_tasks() - {asyncio.current_task()} - self._kept
@@ -116,11 +117,6 @@ class LoopThread:
 
 
 _ALL: weakref.WeakSet[LoopThread] = weakref.WeakSet()
-
-
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    loop.run_forever()
-    loop.close()
 
 
 def _after_fork() -> None:

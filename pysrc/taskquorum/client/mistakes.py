@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import logging
+import re
 import sys
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from taskquorum.client.task import Dag, Submitted, Task, TaskState
+from taskquorum.common import value_losses
+from taskquorum.common.greenlets import running_loop
 
 log = logging.getLogger("taskquorum.client")
 
@@ -50,12 +52,37 @@ def lowercase_ids(task_ids: Iterable[object]) -> list[str]:
     return found
 
 
-def warn_if_blocking_a_task() -> None:
-    """Logs a warning if the synchronous client is about to block the event loop on which an agent runs its tasks."""
+def _current_context() -> Any:
     # Look the agent module up instead of importing it. If it has not been imported, no task can be running in this process.
     contexts = sys.modules.get("taskquorum.agent.context")
-    if contexts is not None and asyncio._get_running_loop() is not None and (context := contexts.current.get()) is not None:
+    return None if contexts is None else contexts.current.get()
+
+
+def warn_if_blocking_a_task() -> None:
+    """Logs a warning if the synchronous client is about to block the event loop on which an agent runs its tasks."""
+    if running_loop() is not None and (context := _current_context()) is not None:
         _warn_once(context.task_type)
+
+
+def warn_if_waiting_in_a_task() -> None:
+    """Gives the current task a warning, if there is one, because a client is about to wait for other tasks."""
+    if (context := _current_context()) is not None:
+        context._state.warn(
+            "client_wait_in_task",
+            "the task waits for another task with a client. It keeps its slot meanwhile, so both can wait forever, and a retry "
+            "can submit that task again. Use ctx.call(Task(...)) or ctx.gather instead.",
+        )
+
+
+def warn_about_lost_zone(wire: Mapping[str, Any], raw: bytes) -> None:
+    """Logs a warning if the data of a submit has a time zone that its JSON `raw` has lost."""
+    if loss := value_losses.of_json(wire, raw, "the submitted task"):
+        _warn_of_loss(re.sub(r"/\d+\b", "/N", loss))
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_of_loss(message: str) -> None:
+    log.warning("%s (%s)", message, value_losses.CODE)
 
 
 @functools.lru_cache(maxsize=1024)

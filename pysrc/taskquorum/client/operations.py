@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from taskquorum.client.base import ClientBase, page
-from taskquorum.client.task import Page
+from taskquorum.client.task import Dag, Page
 from taskquorum.client.transport import ATTEMPT_S
 from taskquorum.common.protocol import DEFAULT_TENANT
 from taskquorum.common.urls import segment
@@ -44,7 +44,8 @@ class OperatorCalls(ClientBase):
         Args:
             kind: The kind of document, as for `document`.
             name: The document's name.
-            body: All of its fields. Fields that are left out get their defaults.
+            body: All of its fields. Fields that are left out get their defaults. It can be an edited result of `document`, whose
+                read-only fields are ignored.
             if_match: Write only if the document is at this revision. 0 means only if it does not exist.
 
         Raises:
@@ -53,6 +54,19 @@ class OperatorCalls(ClientBase):
             OutcomeUnknownError: The server does not know whether a conditional write was applied.
         """
         return await self._documents().put(kind, name, body, if_match=if_match)
+
+    async def put_template(
+        self, name: str, graph: Dag | Mapping[str, Any], *, parameters: Mapping[str, Mapping[str, Any]] | None = None
+    ) -> Mapping[str, Any]:
+        """Creates or replaces a template, which `Task.from_template` turns into a graph.
+
+        Args:
+            name: The template's name.
+            graph: The graph. In it, `{"$param": "week"}` stands for the value of the parameter `week`.
+            parameters: The `type`, `default` and `description` of each parameter, as in `{"week": {"type": "integer"}}`.
+        """
+        body = {"graph": graph.to_wire() if isinstance(graph, Dag) else graph, "parameters": dict(parameters or {})}
+        return await self._documents().put("templates", name, body)
 
     async def delete_document(self, kind: str, name: str) -> None:
         """Deletes a configuration document. Raises NotFoundError if it does not exist."""

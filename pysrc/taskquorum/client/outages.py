@@ -6,11 +6,11 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from taskquorum.client.connections import describe, is_unconnected
 from taskquorum.client.transport import Link, backoff_s
-from taskquorum.errors import ProblemError, ServerUnreachableError
+from taskquorum.errors import ProblemError, ServerUnreachableError, StillBusyError, StillUnavailableError
 
 T = TypeVar("T")
 
@@ -34,6 +34,7 @@ class Patience:
         self._deadline = math.inf if timeout_s is None else now + timeout_s
         self._contact_deadline = now + link.timeout_s if needs_contact else math.inf
         self._failures = 0
+        self._may_have_applied = False
 
     @property
     def is_closed(self) -> bool:
@@ -46,6 +47,12 @@ class Patience:
     async def pause_after(self, error: Exception) -> None:
         """Sleeps before the next retry. Raises instead if the error is not an outage, or if the call has run out of time."""
         link, now = self._link, time.monotonic()
+        is_refusal = isinstance(error, StillBusyError | StillUnavailableError)
+        if is_refusal and self._may_have_applied:  # The error says that the request had no effect, which is not known.
+            refusal = cast(ProblemError, error.__cause__)
+            error = link.unreachable_error(refusal, str(refusal))
+            error.__cause__ = refusal
+        self._may_have_applied |= not is_refusal
         if not link.is_outage(error) or (not self._waits_for_limits and is_limit(error)):
             raise error
         self._failures += 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Literal, Unpack, overload
 
 from taskquorum.client.async_client import AsyncClient
@@ -75,7 +75,7 @@ class Client(SyncBase):
         self,
         servers: str | list[str] | tuple[str, ...] | None = None,
         *,
-        timeout_s: float = 30.0,
+        timeout_s: float | timedelta = 30.0,
         tenant: str | None = None,
         token: str | None = None,
         ca: str | None = None,
@@ -234,8 +234,8 @@ class Client(SyncBase):
         self,
         name: str,
         *,
-        ttl: float = 30.0,
-        timeout_s: float | None = None,
+        ttl: float | timedelta = 30.0,
+        timeout_s: float | timedelta | None = None,
         mode: LockMode = "exclusive",
         priority: int | None = None,
         policy: LockPolicy = "wait",
@@ -266,7 +266,9 @@ class Client(SyncBase):
             self._run
         )
 
-    def acquire_lock(self, name: str, owner: str, *, ttl: float = 30.0, wait_ms: int = 0, **more: Any) -> Mapping[str, Any]:
+    def acquire_lock(
+        self, name: str, owner: str, *, ttl: float | timedelta = 30.0, wait_ms: int = 0, **more: Any
+    ) -> Mapping[str, Any]:
         """Acquires a lock that you renew and release yourself.
 
         Args:
@@ -470,16 +472,16 @@ class Client(SyncBase):
 
     @overload
     def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: Literal[False] = False, timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: Literal[False] = False, timeout_s: float | timedelta | None = None
     ) -> list[Submitted | ProblemError]: ...
 
     @overload
     def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: Literal[True], timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: Literal[True], timeout_s: float | timedelta | None = None
     ) -> list[TaskState | ProblemError]: ...
 
     def submit_many(
-        self, specs: Sequence[Task | Dag], *, wait: bool = False, timeout_s: float | None = None
+        self, specs: Sequence[Task | Dag], *, wait: bool = False, timeout_s: float | timedelta | None = None
     ) -> list[Submitted | ProblemError] | list[TaskState | ProblemError]:
         """Submits any number of tasks and graphs, up to 1,000 in each request.
 
@@ -497,7 +499,7 @@ class Client(SyncBase):
         )
         return self._run(call(specs, wait=wait, timeout_s=timeout_s))
 
-    def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | None = None) -> list[TaskState]:
+    def wait_many(self, task_ids: Sequence[str], *, timeout_s: float | timedelta | None = None) -> list[TaskState]:
         """Waits until all of the given tasks have finished or are parked.
 
         Args:
@@ -575,7 +577,8 @@ class Client(SyncBase):
         Args:
             kind: The kind of document, as for `document`.
             name: The document's name.
-            body: All of its fields. Fields that are left out get their defaults.
+            body: All of its fields. Fields that are left out get their defaults. It can be an edited result of `document`, whose
+                read-only fields are ignored.
             if_match: Write only if the document is at this revision. 0 means only if it does not exist.
 
         Raises:
@@ -584,6 +587,18 @@ class Client(SyncBase):
             OutcomeUnknownError: The server does not know whether a conditional write was applied.
         """
         return self._run(self.aio.put_document(kind, name, body, if_match=if_match))
+
+    def put_template(
+        self, name: str, graph: Dag | Mapping[str, Any], *, parameters: Mapping[str, Mapping[str, Any]] | None = None
+    ) -> Mapping[str, Any]:
+        """Creates or replaces a template, which `Task.from_template` turns into a graph.
+
+        Args:
+            name: The template's name.
+            graph: The graph. In it, `{"$param": "week"}` stands for the value of the parameter `week`.
+            parameters: The `type`, `default` and `description` of each parameter, as in `{"week": {"type": "integer"}}`.
+        """
+        return self._run(self.aio.put_template(name, graph, parameters=parameters))
 
     def delete_document(self, kind: str, name: str) -> None:
         """Deletes a configuration document. Raises NotFoundError if it does not exist."""
@@ -824,6 +839,65 @@ class Client(SyncBase):
             )
         )
 
+    def put_schedule(
+        self,
+        name: str,
+        spec: Task | Dag,
+        *,
+        cron: str | None = None,
+        every: float | timedelta | None = None,
+        timezone: str = "UTC",
+        overlap: Literal["skip", "queue", "cancel"] = "skip",
+        catch_up: float | timedelta = 60,
+    ) -> Mapping[str, Any]:
+        """Creates or replaces a schedule, and returns it. A paused schedule stays paused.
+
+        Args:
+            name: The schedule's name.
+            spec: The task or graph to submit.
+            cron: A cron expression, such as `30 2 * * *`. Pass either this or `every`.
+            every: The interval, in seconds or as a `timedelta`.
+            timezone: The IANA time zone of `cron`, such as `Europe/Berlin`.
+            overlap: The action to take if the previous run has not finished.
+            catch_up: How late a missed run may still be submitted, in seconds or as a `timedelta`.
+        """
+        return self._run(
+            self.aio.put_schedule(name, spec, cron=cron, every=every, timezone=timezone, overlap=overlap, catch_up=catch_up)
+        )
+
+    def schedule(self, name: str) -> Mapping[str, Any]:
+        """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id` and `last_error`.
+
+        Raises:
+            NotFoundError: The schedule does not exist.
+        """
+        return self._run(self.aio.schedule(name))
+
+    def schedules(self) -> Sequence[Mapping[str, Any]]:
+        """Returns all schedules of the tenant, sorted by name."""
+        return self._run(self.aio.schedules())
+
+    def delete_schedule(self, name: str) -> None:
+        """Deletes a schedule. Its unfinished runs continue. Raises NotFoundError if it does not exist."""
+        self._run(self.aio.delete_schedule(name))
+
+    def pause_schedule(self, name: str) -> Mapping[str, Any]:
+        """Stops a schedule from submitting tasks, and returns it. Its unfinished runs continue."""
+        return self._run(self.aio.pause_schedule(name))
+
+    def resume_schedule(self, name: str) -> Mapping[str, Any]:
+        """Resumes a paused schedule at its next due time, and returns it. The due times in between are skipped."""
+        return self._run(self.aio.resume_schedule(name))
+
+    def run_schedule(self, name: str, *, due_at: datetime | str | None = None) -> Submitted:
+        """Submits an extra run of a schedule, even if it is paused. The run starts when the earlier runs have finished.
+
+        Args:
+            name: The schedule's name.
+            due_at: The time that the run receives as `ctx.due_at`, to make up for a missed run. The default is now.
+        """
+        return self._run(self.aio.run_schedule(name, due_at=due_at))
+
     def usage(self, *, tenant: str | None = None) -> Mapping[str, Any]:
         """Returns a tenant's outcomes, times and costs since midnight UTC (docs/reference/metrics.md).
 
@@ -966,17 +1040,27 @@ class Client(SyncBase):
         spec: Task | Dag,
         *,
         wait: Literal[False] = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         idempotency_key: str | None = None,
     ) -> Submitted: ...
 
     @overload
     def submit(
-        self, spec: Task | Dag, *, wait: Literal[True], timeout_s: float | None = None, idempotency_key: str | None = None
+        self,
+        spec: Task | Dag,
+        *,
+        wait: Literal[True],
+        timeout_s: float | timedelta | None = None,
+        idempotency_key: str | None = None,
     ) -> TaskState: ...
 
     def submit(
-        self, spec: Task | Dag, *, wait: bool = False, timeout_s: float | None = None, idempotency_key: str | None = None
+        self,
+        spec: Task | Dag,
+        *,
+        wait: bool = False,
+        timeout_s: float | timedelta | None = None,
+        idempotency_key: str | None = None,
     ) -> Submitted | TaskState:
         """Submits a task or a graph.
 
@@ -1034,7 +1118,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.get(task_id, include=include, local=local))
 
-    def wait(self, task_id: str, *, timeout_s: float | None = None, until: str | None = None) -> TaskState:
+    def wait(self, task_id: str, *, timeout_s: float | timedelta | None = None, until: str | None = None) -> TaskState:
         """Waits until a task has finished or is parked, and returns it with its result.
 
         Args:
@@ -1143,6 +1227,9 @@ class Client(SyncBase):
     ) -> Mapping[str, Any]:
         """Puts an unfinished task back into the queue, and revokes its attempt if it is running.
 
+        A task that is blocked, parked or waiting can only get a new priority, and keeps its status. It passes the priority on to
+        the unfinished children that had its old one.
+
         Args:
             task_id: The task's id.
             exclude_agents: Agents that must not be assigned the task again.
@@ -1150,7 +1237,7 @@ class Client(SyncBase):
             not_before: The earliest start time, in RFC 3339 format.
 
         Raises:
-            ConflictError: The task has already finished.
+            ConflictError: The task has finished, or its status allows only a new priority.
         """
         return self._run(self.aio.reschedule(task_id, exclude_agents=exclude_agents, priority=priority, not_before=not_before))
 

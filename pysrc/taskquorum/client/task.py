@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
-from datetime import UTC, datetime
+from dataclasses import dataclass, field, fields, replace
+from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
 
 from taskquorum.common.control_characters import one_line
+from taskquorum.common.durations import milliseconds
 from taskquorum.common.protocol import END_STATUSES
 
 T = TypeVar("T")
 MaxCost = int | str | Mapping[str, int | str]
+GraphLimits = Mapping[str, int | Mapping[str, int | str]] | None
 
 _OF_TASK: Final = re.compile(r"(?:/\d+)?(?:/tasks/(\d+))?/(?:task_type|requirements)")
 """Matches the JSON pointer of a task's type or requirements in a submit. Group 1 is the task's position in a graph."""
@@ -75,6 +77,30 @@ def _mapping(owner: Task | Dag, name: str) -> dict[str, Any]:
         return dict(value)
     except (TypeError, ValueError):
         raise TypeError(f"{name} must be a dict, got {value!r:.80}. Example: {name}={_MAPPING_EXAMPLES[name]}") from None
+
+
+class RetryPolicy(Protocol):
+    """A `Retry`. It is described here so that a program that only submits tasks does not load the agent."""
+
+    @property
+    def selects_errors(self) -> bool: ...
+
+    def to_wire(self) -> dict[str, Any]: ...
+
+
+def _retry(task: Task) -> dict[str, Any]:
+    retry: Any = task.retry
+    if type(retry) is int:
+        return {"max_attempts": retry, "backoff_ms": 1_000}  # The same policy as `Retry(attempts)`.
+    if not hasattr(retry, "selects_errors"):
+        return _mapping(task, "retry")
+    if retry.selects_errors:
+        raise TypeError(
+            "the Retry of a Task cannot have on, when or is_repeatable, because only the agent sees the exception. Pass them to "
+            "@agent.task(retry=...) instead."
+        )
+    wire: dict[str, Any] = retry.to_wire()
+    return wire
 
 
 def max_cost_to_wire(max_cost: MaxCost | None) -> dict[str, Any]:
@@ -139,21 +165,23 @@ class Task:
     """The earliest time at which the task may start."""
     deadline: datetime | str | None = None
     """The time by which the task must finish. After that, it fails."""
-    queue_ms: int = 0
+    queue_ms: int | timedelta = 0
     """How long each wait for an agent may take. 0 means no limit."""
-    run_ms: int = 0
+    run_ms: int | timedelta = 0
     """How long one attempt may run. 0 means no limit."""
-    total_ms: int = 0
+    total_ms: int | timedelta = 0
     """How long the task may take in total. 0 means no limit."""
-    retry: Mapping[str, Any] = field(default_factory=dict)
-    """The retry policy, with the fields `max_attempts`, `backoff_ms`, `factor`, `max_backoff_ms` and `non_retryable`."""
+    retry: RetryPolicy | int | Mapping[str, Any] = field(default_factory=dict)
+    """The maximum number of attempts, a `Retry`, or a dict with the API's fields `max_attempts`, `backoff_ms`, `factor`,
+    `max_backoff_ms` and `non_retryable`. It replaces the default from `@agent.task`.
+    """
     idempotent: bool = False
     """Whether it is safe to run the task more than once."""
     preemptible: bool = False
     """Whether the task may be interrupted for one with a higher priority."""
     size_hint: int = 0
     """The size of the task's input, which helps to estimate its duration."""
-    expected_ms: int = 0
+    expected_ms: int | timedelta = 0
     """The expected duration of an attempt. With 0, the cluster estimates it from earlier tasks."""
     consumes: Sequence[str] = ()
     """The artifacts that the task needs. In a graph, it waits for the tasks that produce them."""
@@ -201,6 +229,57 @@ class Task:
     a limit for each unit, such as `{"tokens": 50_000}` (docs/reference/budgets.md).
     """
 
+    def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
+        """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
+
+        Args:
+            template: The name of the template.
+            args: The values of the template's parameters.
+            limits: Limits for the generated graph: `tasks`, `width`, `depth` and `cost`.
+        """
+        return self._decomposed("template", {"template": template, "args": dict(args or {})}, limits)
+
+    def dataflow(
+        self, kinds: Iterable[Task], *, goal: Sequence[str], given: Sequence[str] = (), limits: GraphLimits = None
+    ) -> Self:
+        """Returns a copy of this task that becomes the parent of the tasks that are needed to produce some artifacts.
+
+        Args:
+            kinds: The tasks to choose from, each with `consumes` and `produces`.
+            goal: The artifacts to produce.
+            given: The artifacts that already exist.
+            limits: Limits for the generated graph, as in `from_template`.
+        """
+        args = {"goal": _names(goal), "given": _names(given), "kinds": [_part(kind, "kinds") for kind in kinds]}
+        return self._decomposed("dataflow", args, limits)
+
+    def map_reduce(self, items: Iterable[Any], *, map: Task, reduce: Task, limits: GraphLimits = None) -> Self:
+        """Returns a copy of this task that becomes the parent of tasks that process `items` in parts and combine the results.
+
+        Args:
+            items: The JSON values to split into parts.
+            map: The task to run for each part. The cluster adds `items`, `part` and `parts` to its data.
+            reduce: The task that combines up to eight results, which it receives as inputs.
+            limits: Limits for the generated graph, as in `from_template`.
+        """
+        if isinstance(items, str | Mapping):
+            raise TypeError(f"items must be a list of values, got a {type(items).__name__}. Convert it with list() or split().")
+        args = {"items": list(items), "map": _part(map, "map"), "reduce": _part(reduce, "reduce")}
+        return self._decomposed("map_reduce", args, limits)
+
+    def planned_by(self, planner: Task, *, limits: GraphLimits = None) -> Self:
+        """Returns a copy of this task that becomes the parent of the `Dag` that another task returns.
+
+        Args:
+            planner: The task that creates the graph. The cluster adds `task_type`, `task_data` and `limits` to its data.
+            limits: Limits for the generated graph, as in `from_template`.
+        """
+        return self._decomposed("planner", {"planner": _part(planner, "planner")}, limits)
+
+    def _decomposed(self, strategy: str, args: dict[str, Any], limits: GraphLimits) -> Self:
+        decompose = {"strategy": strategy, "args": args | ({"limits": dict(limits)} if limits else {})}
+        return replace(self, extra={**self.extra, "decompose": decompose})
+
     def to_wire(self) -> dict[str, Any]:
         """Returns the task as a request body for `POST /tasks/distributed`."""
         wire: dict[str, Any] = {"task_type": self.task_type}
@@ -223,7 +302,7 @@ class Task:
             "resources": _mapping(self, "resources"),
             "labels": _mapping(self, "agent_labels"),
         }
-        timeouts = {"queue_ms": self.queue_ms, "run_ms": self.run_ms, "total_ms": self.total_ms}
+        timeouts = {name: milliseconds(getattr(self, name)) for name in ("queue_ms", "run_ms", "total_ms")}
         optional: dict[str, Any] = {
             "name": self.name,
             "priority": self.priority,
@@ -234,11 +313,11 @@ class Task:
             "not_before": None if self.not_before is None else rfc3339(self.not_before),
             "deadline": None if self.deadline is None else rfc3339(self.deadline),
             "timeouts": {key: value for key, value in timeouts.items() if value},
-            "retry": _mapping(self, "retry"),
+            "retry": _retry(self),
             "idempotent": self.idempotent,
             "preemptible": self.preemptible,
             "size_hint": self.size_hint,
-            "expected_ms": self.expected_ms,
+            "expected_ms": milliseconds(self.expected_ms),
             "consumes": _names(self.consumes),
             "produces": _names(self.produces),
             "budget": self.budget,
@@ -261,6 +340,12 @@ class Task:
             | max_cost_to_wire(self.max_cost)
             | dict(self.extra)
         )
+
+
+def _part(task: object, name: str) -> dict[str, Any]:
+    if not isinstance(task, Task):
+        raise TypeError(f'{name} takes a Task, got {task!r:.80}. Write Task("TASK_TYPE").')
+    return task.to_wire()
 
 
 def _check_task_type(task_type: object) -> None:
@@ -439,7 +524,7 @@ class Submitted:
     revision: int
     """The cluster's revision at which the task was stored."""
     status: str | None = None
-    """The task's status right after the submit."""
+    """The task's status right after the submit. It is `deleted` if an idempotency key belongs to a task that no longer exists."""
     tasks: Mapping[str, str] = field(default_factory=dict)
     """The id of every task of a DAG, in order. A task without a name is listed by its position: `#0`, `#1` and so on."""
     warnings: Sequence[Mapping[str, Any]] = ()

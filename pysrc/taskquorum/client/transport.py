@@ -15,7 +15,7 @@ import time
 from collections.abc import AsyncGenerator, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -34,7 +34,15 @@ from taskquorum.common.tls import authorities
 from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 from taskquorum.common.urls import no_server_hint, url_of, without_userinfo
 from taskquorum.common.urls import parse_servers as parse_servers
-from taskquorum.errors import OutcomeUnknownError, ProblemError, ServerUnreachableError, StorageFullError, problem_error
+from taskquorum.errors import (
+    OutcomeUnknownError,
+    ProblemError,
+    ServerUnreachableError,
+    StillBusyError,
+    StillUnavailableError,
+    StorageFullError,
+    problem_error,
+)
 
 CONNECT_S = 2.0
 """Timeout for opening a connection. After that, the next server is tried."""
@@ -164,8 +172,14 @@ class Link:
         *,
         timeout_s: float = 30.0,
         credentials: Credentials = Credentials(),
+        names_refusals: bool = False,
     ) -> None:
-        """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`."""
+        """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`.
+
+        With `names_refusals`, a call that nodes have rejected until then raises an error that is a ProblemError too. An agent
+        leaves it off, because it treats every ProblemError as final.
+        """
+        self._names_refusals = names_refusals
         urls = parse_servers(servers)
         self.servers = [without_userinfo(url) for url in urls]
         self.basic_credentials = {without_userinfo(url): basic_credentials(urlsplit(url), "Authorization") for url in urls}
@@ -417,7 +431,7 @@ class Link:
         deadline = wait_until + (self.timeout_s if timeout_s is None else timeout_s)
         attempt, closings, is_adjustable = 0, self.closings, 0 < wait_ms <= WAIT_MS_MAX
         last: Exception | None = None
-        why = ""
+        why, may_have_applied = "", False
         hopeless: set[str] = set()
         """Servers on which a retry would fail in the same way."""
         while True:
@@ -443,11 +457,13 @@ class Link:
                     raise
                 if not error.is_from_node:
                     self._note_cut(wait_ms, sent_at, is_timeout=error.status in _PROXY_TIMEOUTS)
+                may_have_applied |= method != "GET" and not may_repeat(error, safe=False)
                 pause, why, last = self._pause_after(error, attempt), str(error), error
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 broken = Unanswered(error, server, server in self._answered)
                 if not (safe or broken.nothing_sent):
                     raise _in_doubt(method, path, f"{server} did not respond ({broken})") from error
+                may_have_applied |= method != "GET" and not broken.nothing_sent
                 if broken.is_lasting:
                     hopeless.add(server)
                 if not broken.nothing_sent:
@@ -466,7 +482,8 @@ class Link:
                 ) from last
             self.next_server(server)
             if time.monotonic() + pause >= deadline or hopeless.issuperset(self.servers):
-                raise self.unreachable_error(last, why, f"{method} {path}") from last
+                refused = still_refused(last) if self._names_refusals and not may_have_applied else None
+                raise refused or self.unreachable_error(last, why, f"{method} {path}") from last
             if is_unconnected(last):
                 self.note_unreachable(why)
             if is_adjustable:
@@ -570,6 +587,16 @@ def may_repeat(error: ProblemError, safe: bool) -> bool:
     if not error.is_from_node:
         return error.status == 429 or (safe and (error.status == 408 or (error.status >= 500 and error.status != 501)))
     return error.status in (429, 503, 507) or (safe and error.status in (502, 504))
+
+
+def still_refused(failure: Exception) -> ServerUnreachableError | None:
+    """Returns the error for a call whose last try a node has rejected without effect, or None for any other failure."""
+    if not isinstance(failure, ProblemError) or not failure.is_from_node or isinstance(failure, OutcomeUnknownError):
+        return None
+    kind = {429: StillBusyError, 503: StillUnavailableError}.get(failure.status)
+    detail = f"{failure.detail.rstrip('.')}. The request had no effect, and was retried until the client's timeout"
+    options = {"code": failure.code, "field": failure.field, "retry_after_s": failure.retry_after_s, **failure.extra}
+    return None if kind is None else cast(ServerUnreachableError, kind(detail, **options))
 
 
 def _in_doubt(method: str, path: str, reason: str) -> ServerUnreachableError:

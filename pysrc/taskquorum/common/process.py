@@ -25,6 +25,11 @@ _held: set[int] = set()
 _LASTING_PORTS = range(20_000, 24_000)
 """Ports that the system never assigns by itself, because they are below its ephemeral range."""
 _LASTING_TRIES = 100
+_WATCHDOG = """
+read group && ! read ended || exit
+kill -s TERM -- "-$group" && sleep "$1" && kill -s KILL -- "-$group"
+[ -z "$2" ] || rm -rf -- "$2"
+"""
 
 
 def die_with_parent() -> None:
@@ -54,6 +59,15 @@ def end_with_parent(number: int = signal.SIGTERM) -> None:
     """Asks the kernel to send a signal to this process when the thread that created it exits. Linux only."""
     if _libc is not None:
         _libc.prctl(_PR_SET_PDEATHSIG, number)
+
+
+def watchdog_command(grace_s: float, folder: str = "") -> list[str]:
+    """Returns a command that reads the id of a process group from its input, and then waits for a second line.
+
+    If the input closes first, because its writer has died, the command terminates the group and kills it after `grace_s`. It then
+    removes `folder`.
+    """
+    return ["/bin/sh", "-c", _WATCHDOG, "sh", f"{grace_s:.3f}", folder]
 
 
 def adopt_orphans() -> None:

@@ -179,7 +179,7 @@ class TaskEnvironment:
         for content in history.blobs.values():
             self.blobs.add(content)
         self._task.memory.restore(task, history.journal)
-        self._task.assigned = {name: task[name] for name in ("tenant", "deadline") if name in task}
+        self._task.assigned = {name: task[name] for name in ("tenant", "deadline", "due_at") if name in task}
 
     # ---- what the task has done -------------------------------------------------------------------
 

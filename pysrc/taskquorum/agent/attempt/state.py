@@ -118,6 +118,8 @@ class AttemptState:
     records_inputs = False
     """Whether steps record their arguments, unless a `ctx.record_inputs` block says otherwise."""
     fails_on_warnings = checks_replay = False
+    log_level: int | None = None
+    """The lowest level of the `logging` records that are copied to the task's log, or None to copy none."""
     forgotten_at: bytes | None = None
     """With `checks_replay`, the checkpoint that this run has last saved with `forget_steps`."""
     version, version_wait_s = "", 0.0

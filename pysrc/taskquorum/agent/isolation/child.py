@@ -77,6 +77,21 @@ async def _serve(connection: socket.socket) -> None:
         os._exit(1)  # The agent has exited, so its attempts are over.
 
 
+def _terminate_programs(attempt: Attempt) -> None:
+    """Sends SIGTERM to the programs that the function has started, because the task's next attempt may begin at once.
+
+    The programs are spared while an effect is running, so that it can finish. This process ignores the signal.
+    """
+    import signal
+
+    from taskquorum.agent.replay import effect_threads
+
+    replay = attempt.context._state.replay
+    is_in_effect = replay is not None and any(call.kind == "effect" for call in replay.ledger.running)
+    if not is_in_effect and not effect_threads.names(attempt.key[0]):
+        os.killpg(os.getpgrp(), signal.SIGTERM)
+
+
 class _Child:
     """Runs an agent's task functions in the child process. Each message from the agent calls the method with the same name."""
 
@@ -117,33 +132,32 @@ class _Child:
         self._executor: Executor | None = None
         self._reports: dict[int, Report] = {}
         self._attempt: Attempt | None = None
-        self._log_level, self._task_logs = log_level, config.task_logs
+        self._log_level = log_level
         self._strict_replay: bool = config.strict_replay
         self._apply_settings = config.apply_to
         guard(self._loop)
 
     def _load(self, pickled: bytes) -> Any:
-        """Unpickles the task function, importing the user's program first if necessary."""
+        """Unpickles the task function and its defaults, importing the user's program first if necessary."""
         import logging
         import pickle
         from multiprocessing import spawn
 
-        from taskquorum.agent.runner.task_logs import capture, show_warnings
+        from taskquorum.agent.runner.agent_logs import show_warnings
         from taskquorum.common.logs import TextLines
 
         with importing():
             if self._preparation is not None:
                 spawn.prepare(self._preparation)
                 self._preparation = None
-            function = pickle.loads(pickled)
+            loaded = pickle.loads(pickled)
         if not self._executors:
             # Configure logging only after the import, because the program may configure it itself.
             handler = logging.StreamHandler()
             handler.setFormatter(TextLines())
             logging.basicConfig(level=self._log_level, handlers=[handler])
             show_warnings()
-            capture(self._task_logs)
-        return function
+        return loaded
 
     def run(self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool) -> None:
         from taskquorum.agent.context import Context
@@ -164,7 +178,8 @@ class _Child:
         try:
             kind = (context.task_type, function)
             if kind not in self._executors:
-                types = {context.task_type: TaskType(self._load(function))}
+                loaded, defaults = self._load(function)
+                types = {context.task_type: TaskType(loaded, defaults=defaults)}
                 self._executors[kind] = Executor(types, self._link, self._never, self._on_end, keeps_functions=False)
         except BaseException as error:  # noqa: BLE001 — importing runs the user's code.
             self._on_end(attempt, ended_by(error))
@@ -193,6 +208,7 @@ class _Child:
             return
         if why is not Stop.CANCEL:
             attempt.context._state.lose(why.value)
+            _terminate_programs(attempt)
         if self._executor is not None:
             self._executor.interrupt(attempt, why)
 
@@ -229,6 +245,10 @@ class _Child:
         self._writer.write(FRAME.pack(len(frame)) + frame)
 
     def _on_end(self, attempt: Attempt, ended: Ended) -> None:
+        from taskquorum.agent.runner.outcome import Stop, timed_out
+
+        if attempt.stop is Stop.TIMEOUT:
+            ended = timed_out()  # The function's own result or error may come from a program that was terminated.
         self._send_report()
         self._output.end()
         state, self._attempt = attempt.context._state, None

@@ -4,8 +4,8 @@ With isolation, a crash in C code, running out of memory or holding the GIL affe
 child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
 agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
-No child outlives the agent. The agent kills its children when it exits. If it cannot, they exit when the socket closes, and on
-Linux the kernel also kills them.
+No child outlives the agent, and no program that a child has started outlives the child. Each child leads a process group, and has
+a watchdog that kills the group when the child exits or the agent dies.
 """
 
 from __future__ import annotations
@@ -31,11 +31,13 @@ import orjson
 from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.runner.executor import TaskType
-from taskquorum.agent.runner.outcome import Ended, Stop, failure
+from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
+from taskquorum.agent.runtime.callers import spawn as spawn_task
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.lease import Lease
 from taskquorum.common.output import Event
+from taskquorum.common.process import watchdog_command
 
 KILL_AFTER_S = 5.0
 """Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
@@ -120,9 +122,9 @@ class Processes:
 
 def _pickled(task_type: str, kind: TaskType) -> bytes:
     try:
-        return pickle.dumps(kind.function)
+        return pickle.dumps((kind.function, kind.defaults))
     except Exception as error:
-        why = "a child process must be able to import its function by name"
+        why = "a child process must be able to import its function, and everything in its retry=, by name"
         raise ValueError(
             f"the task type {task_type!r} uses isolation='process', so {why} ({error}). Define the function at the top "
             "level of a module."
@@ -145,6 +147,7 @@ class ChildProcess:
         """The marker with which this child process flags blob references in its JSON. The agent replaces it with its own marker.
         """
         self._killing: asyncio.TimerHandle | None = None
+        self._watching: asyncio.Task[None] | None = None
 
     @property
     def is_running(self) -> bool:
@@ -179,6 +182,7 @@ class ChildProcess:
                 pass_fds=(theirs.fileno(), shared.fileno()),
                 start_new_session=True,  # Ctrl-C must reach only the agent, not its children.
             )
+            await self._start_watchdog(self._process)
             self._reader, self._writer = await asyncio.open_connection(sock=ours)
             preparation = spawn.get_preparation_data("taskquorum-task")
             if not needs_main:
@@ -188,6 +192,22 @@ class ChildProcess:
             self._send("start", config=config, preparation=preparation, clock=shared.fileno(), log_level=log_level)
             # The child sends this marker once it has opened the file descriptors that it inherited.
             self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
+
+    async def _start_watchdog(self, process: asyncio.subprocess.Process) -> None:
+        quiet = asyncio.subprocess.DEVNULL
+        watchdog = await asyncio.create_subprocess_exec(
+            *watchdog_command(0), stdin=asyncio.subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True
+        )
+        assert watchdog.stdin is not None
+        watchdog.stdin.write(b"%d\n" % process.pid)
+
+        async def watch() -> None:
+            await process.wait()
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await watchdog.communicate(b"ended\n")
+
+        self._watching = spawn_task(self._loop, watch())
 
     def _send(self, kind: str, **more: Any) -> None:
         if self._writer is not None and not self._writer.is_closing():
@@ -266,9 +286,7 @@ class ChildProcess:
         assert self._process is not None
         code = await self._process.wait()
         if attempt.stop is Stop.TIMEOUT:
-            return Ended(
-                failure("timeout", "the attempt took longer than run_ms. Raise the task's run_ms timeout if it needs more time.")
-            )
+            return timed_out()
         if code >= 0:
             return Ended(
                 failure(
@@ -298,3 +316,5 @@ class ChildProcess:
             self._writer.close()
         if self._process is not None:
             await self._process.wait()
+        if self._watching is not None:
+            await asyncio.wait([self._watching])

@@ -157,6 +157,8 @@ class DurableCall:
     """True if an adapter made the call for a framework. Adapters mark such calls with `ctx.watching`."""
     state: object = None
     """The `AttemptState` that the call belongs to."""
+    returned: object = None
+    """The value that the step's function has returned in this attempt, until the caller has received its recorded copy."""
 
     # Fields that identify the call in a replay.
     fingerprint: str | None = None

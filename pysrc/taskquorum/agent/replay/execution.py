@@ -40,7 +40,7 @@ from taskquorum.agent.replay.reservations import Reservations
 from taskquorum.agent.replay.spans import step_span
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Branch, running_step
-from taskquorum.agent.runtime.callers import is_async, spawn
+from taskquorum.agent.runtime.callers import ThreadCaller, is_async, spawn
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.agent.step_errors.error_details import CUT, DETAILS_BYTES_MAX, describe_whole
@@ -140,7 +140,7 @@ class Execution:
                 "too_many_steps", f"the task has reached the limit of {STEPS_MAX} recorded steps. {way_out}", retryable=False
             )
         if ledger.journal.is_tenant_full and call.outer is None:
-            reason = "the steps of the tenant's live tasks exceed twice its limit"
+            reason = "the steps, checkpoints and queued signals of the tenant's live tasks exceed twice its limit"
             raise TaskFailed("too_many_steps", f"{reason}. Raise max_bytes, and retry the task.", retryable=False)
         if call.input is not None:
             self._note_input(call, call.input)
@@ -170,7 +170,7 @@ class Execution:
             try:
                 if value is doubts.NOT_DONE:
                     value = await self._call_with_room(call, work, round_)
-                result = values.encode_result(value)
+                result, call.returned = values.encode_result(value), value
             except (LeaseLost, Cancelled):
                 self._abandon(call, work, round_)
                 raise
@@ -301,6 +301,12 @@ class Execution:
     async def _invoke_in_time(self, call: DurableCall, work: Work) -> Any:
         if work.timeout_s is None:
             return await self._invoke(call, work, work.function)
+        if isinstance(call.caller, ThreadCaller) and not is_async(work.function):
+            self._state.warn(
+                "step_in_other_thread",
+                f"{call.title} has a timeout, so it runs in another thread, outside its caller's database transaction and "
+                "thread-local state. Remove timeout= and give the limit to the library that the function calls.",
+            )
         try:
             async with asyncio.timeout(work.timeout_s) as limit:
                 return await self._invoke(call, work, work.function)

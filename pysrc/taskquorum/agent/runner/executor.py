@@ -15,7 +15,7 @@ import contextlib
 import functools
 import logging
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import MethodType
 from typing import Any
 
@@ -24,13 +24,15 @@ from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.runner.invocation import invoke
 from taskquorum.agent.runner.kept_functions import FunctionRun, KeptFunctions
-from taskquorum.agent.runner.outcome import Ended, Stop, ended_by
+from taskquorum.agent.runner.outcome import Ended, Stop, apply_retry, ended_by
 from taskquorum.agent.runner.replay_check import invoke_and_check
 from taskquorum.agent.runner.results import completed
 from taskquorum.agent.runner.running_attempt import Attempt
+from taskquorum.agent.runner.sentry_scope import sentry_scope
 from taskquorum.agent.runner.tracing import running
 from taskquorum.agent.runtime.callers import is_async, unfinished_calls
 from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.client.transport import Link
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key
@@ -53,6 +55,7 @@ class TaskType:
     function: Callable[[Context, Any], Any]
     isolated: bool = False
     """Whether the function runs in a child process."""
+    defaults: TypeDefaults = field(default_factory=TypeDefaults)
 
     @property
     def is_async(self) -> bool:
@@ -76,6 +79,7 @@ class Executor:
         keeps_functions: bool = True,
     ) -> None:
         self._types = {name: (kind.function, kind.is_async, kind.isolated) for name, kind in types.items()}
+        self._retries = {name: kind.defaults.retry for name, kind in types.items()}
         self._link = link
         self._run_isolated = run_isolated
         self._on_end = on_end
@@ -242,14 +246,17 @@ class Executor:
         try:
             if run.attempt.stop is not None and not context._state.is_cancel_pending:
                 raise asyncio.CancelledError  # The attempt was stopped before its function started.
-            if context._state.trace is None:
-                result = await call(context, function, data, is_coroutine)
-            else:
-                with running(context):
+            with sentry_scope():
+                if context._state.trace is None:
                     result = await call(context, function, data, is_coroutine)
+                else:
+                    with running(context):
+                        result = await call(context, function, data, is_coroutine)
             ended = await completed(context._state, result)
         except BaseException as error:  # noqa: BLE001 — whatever the function raises ends this attempt, and no other.
             ended = ended_by(error, run.attempt.stop)
+            if (retry := self._retries.get(context.task_type)) is not None and run.attempt.stop is None:
+                apply_retry(ended, error, retry)
             release_frames([error])
         # A question outside the journal is sent together with the checkpoint.
         context._state.release(keeps_checkpoint=ended.question is not None and "await" not in ended.question)

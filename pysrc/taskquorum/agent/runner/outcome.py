@@ -16,6 +16,7 @@ from taskquorum.agent.exceptions import (
 )
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.steps.retry import Retry
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
 from taskquorum.errors import StaleEpochError
 
@@ -69,6 +70,12 @@ def failure(code: str, message: str, retryable: bool = True, retry_after_ms: int
     return {"status": "failed", "error": error}
 
 
+def timed_out() -> Ended:
+    return Ended(
+        failure("timeout", "the attempt took longer than run_ms. Raise the task's run_ms timeout if it needs more time.")
+    )
+
+
 def ended_by(error: BaseException, stop: Stop | None = None) -> Ended:
     """Returns the outcome of an attempt that raised `error` or was interrupted by it.
 
@@ -84,6 +91,20 @@ def ended_by(error: BaseException, stop: Stop | None = None) -> Ended:
         return Ended(failure(type(error).__name__, text), trace=traceback_of(error))
 
 
+def apply_retry(ended: Ended, error: BaseException, retry: Retry) -> None:
+    """Makes a failure final if the policy's `on`, `when` or `is_repeatable` excludes the function's error."""
+    shown = ended.wire.get("error")
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    if shown is None or not shown["retryable"] or not isinstance(error, Exception) or isinstance(error, LeaseLost):
+        return
+    try:
+        is_selected = isinstance(error, retry.on) and (retry.when is None or retry.when(error))
+        shown["retryable"] = bool(is_selected and (retry.is_repeatable is None or retry.is_repeatable()))
+    except Exception as broken:  # noqa: BLE001 — these functions are the user's code.
+        shown["retryable"], ended.trace = False, traceback_of(broken)
+
+
 def _ended_by(error: BaseException, stop: Stop | None) -> Ended:
     if isinstance(error, BaseExceptionGroup):
         return _ended_by_group(error, stop)
@@ -96,9 +117,7 @@ def _ended_by(error: BaseException, stop: Stop | None) -> Ended:
             failure("cancelled", text_of(error) if isinstance(error, Cancelled) else "the task was cancelled", retryable=False)
         )
     if stop is Stop.TIMEOUT and isinstance(error, asyncio.CancelledError | LeaseLost):
-        return Ended(
-            failure("timeout", "the attempt took longer than run_ms. Raise the task's run_ms timeout if it needs more time.")
-        )
+        return timed_out()
     if isinstance(error, LeaseLost):
         is_lost = isinstance(error, LeaseSuspended) or isinstance(error.__cause__, StaleEpochError)
         return Ended(failure("lease_lost", text_of(error)), is_lost=is_lost)

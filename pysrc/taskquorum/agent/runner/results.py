@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runner.outcome import Ended
 from taskquorum.client.task import Dag
+from taskquorum.common import value_losses
 from taskquorum.common.json_values import encode_bounded
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
 
@@ -32,7 +33,9 @@ async def completed(state: AttemptState, result: Any) -> Ended:
     lost: list[tuple[float, str]] = []
     raw = encode_bounded(value, "result", bytes_max, lambda number, place: lost.append((number, place)))
     if lost:
-        await _warn(state, _describe(lost))
+        await _warn(state, "result_not_finite", _describe(lost))
+    if loss := value_losses.of_json(value, raw, "the result"):
+        await _warn(state, value_losses.CODE, loss)
     return Ended({"status": "completed"}, raw)
 
 
@@ -42,11 +45,11 @@ def _describe(lost: list[tuple[float, str]]) -> str:
     return f"the result has null in place of {named}{more}, because JSON has no NaN or infinity. Return None or a string instead"
 
 
-async def _warn(state: AttemptState, message: str) -> None:
+async def _warn(state: AttemptState, code: str, message: str) -> None:
     """Attaches a warning to the task and waits until it is sent. The cluster accepts warnings only while the attempt runs."""
     replay = state.ensure_replay()
     if replay.ledger.phase is Phase.LOADING:
         with contextlib.suppress(Exception):  # The result is valid even if the warning cannot be stored.
             await replay.journal.load()
-    state.warn("result_not_finite", message)
+    state.warn(code, message)
     await replay.journal.flush()

@@ -1,84 +1,62 @@
-"""Logging setup for an agent: shows the agent's own messages, and copies task functions' `logging` records to task logs."""
+"""Copies the `logging` records of task functions to their tasks' logs.
+
+No logger or handler is changed, so the program's handlers receive exactly the same records as without `task_logs`. A handler on
+the root logger cannot achieve that. It misses loggers that do not propagate, disables `basicConfig` and `logging.lastResort`, and
+sees lower levels only if every other handler sees them too. This module therefore extends two methods of `logging.Logger`.
+"""
 
 from __future__ import annotations
 
+import copy
+import functools
 import logging
-from collections.abc import Callable
-from typing import TextIO
 
 from taskquorum.agent.context import current
-from taskquorum.common.logs import escape_records
 
 
-class TaskLogs(logging.Handler):
-    """Copies records that are logged inside a task function to the task's log, with the same limits as `ctx.log`."""
+class _TaskLog(logging.Handler):
+    """Adds a record to the current task's log, with the same limits as `ctx.log`."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        context = current.get()
-        if context is None or record.name.startswith("taskquorum."):
-            return  # Skip records from outside a task, and the SDK's own records.
         try:
-            context._state.progress.log(self.format(record), record.levelname.lower())
+            if (context := current.get()) is not None:
+                # Formatting stores the message and the traceback in the record, where other formatters would reuse them.
+                context._state.progress.log(self.format(copy.copy(record)), record.levelname.lower())
         except Exception:  # noqa: BLE001 — as every handler of logging does.
             self.handleError(record)
 
 
-class Unconfigured(logging.StreamHandler[TextIO]):
-    """Prints the agent's warnings to stderr with a timestamp, for as long as the program has not configured logging."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.setLevel(logging.WARNING)
-        self.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if not [handler for handler in logging.getLogger().handlers if not isinstance(handler, TaskLogs)]:
-            super().emit(record)
-
-
-def show_warnings() -> None:
-    """Installs a fallback handler, so that a program that has not configured logging still shows why its tasks fail."""
-    agent = logging.getLogger("taskquorum.agent")
-    escape_records(agent)
-    if not agent.handlers:
-        agent.addHandler(Unconfigured())
+def _is_captured(logger: logging.Logger, level: int) -> bool:
+    """Returns whether the current task's log takes such a record. The task's level replaces only that of the root logger."""
+    context = current.get()
+    if context is None or (least := context._state.log_level) is None or level < least:
+        return False
+    if logger.disabled or logger.manager.disable >= level or logger.name.startswith("taskquorum."):
+        return False
+    while logger.parent is not None:
+        if logger.level:
+            return level >= logger.level
+        logger = logger.parent
+    return True
 
 
-def announce(message: str) -> None:
-    """Logs a message at INFO level, and makes sure that it reaches stderr unless the program has configured logging itself."""
-    notices, agent = logging.getLogger("taskquorum.say"), logging.getLogger("taskquorum.agent")
-    if notices.handlers:  # The command line has set up this logger, which is shown even without --verbose.
-        notices.info("%s", message)
-        return
-    agent.info("%s", message)
-    package = logging.getLogger("taskquorum")
-    if len(agent.handlers) == 1 and isinstance(agent.handlers[0], Unconfigured) and not (agent.level or package.level):
-        record = agent.makeRecord(agent.name, logging.INFO, __file__, 0, message, (), None)
-        if not package.handlers and agent.filter(record):
-            agent.handlers[0].handle(record)
+@functools.cache
+def capture() -> None:
+    """Starts copying records for the attempts that have a `log_level`. Logging in all other code is not affected."""
+    is_enabled_for, handle, task_log = logging.Logger.isEnabledFor, logging.Logger.handle, _TaskLog()
+    task_log.setFormatter(logging.Formatter("%(name)s: %(message)s"))
 
+    def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:
+        return is_enabled_for(self, level) or _is_captured(self, level)
 
-def capture(level: str) -> Callable[[], None]:
-    """Starts copying records of at least `level` to task logs, and returns a function that stops it.
+    def copy_and_handle(self: logging.Logger, record: logging.LogRecord) -> None:
+        if not _is_captured(self, record.levelno):
+            handle(self, record)
+        elif filtered := self.filter(record):
+            record = filtered if isinstance(filtered, logging.LogRecord) else record
+            task_log.emit(record)
+            if is_enabled_for(self, record.levelno):
+                self.callHandlers(record)
 
-    Other handlers continue to show the same records as before.
-    """
-    if not level:
-        return lambda: None
-    root, handler = logging.getLogger(), TaskLogs(level.upper())
-    handler.setFormatter(logging.Formatter("%(name)s: %(message)s"))
-    before = root.level
-    levels = [(other, other.level) for other in root.handlers]
-    if handler.level < before:
-        for other in root.handlers:
-            other.setLevel(max(other.level, before))
-        root.setLevel(handler.level)
-    root.addHandler(handler)
-
-    def restore() -> None:
-        root.removeHandler(handler)
-        root.setLevel(before)
-        for other, shown in levels:
-            other.setLevel(shown)
-
-    return restore
+    logging.Logger.isEnabledFor = is_enabled_or_captured  # type: ignore[method-assign]
+    logging.Logger.handle = copy_and_handle  # type: ignore[method-assign]

@@ -9,6 +9,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any, TypeVar, cast, overload
 
 from taskquorum.agent import context
@@ -57,7 +58,7 @@ def step(
     typed: bool = False,
     match: Callable[..., Any] | None = ...,
     retry: Retry | int | None = None,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     record_inputs: bool | None = None,
 ) -> Callable[[F], F]: ...
 
@@ -71,7 +72,7 @@ def step(
     typed: bool = False,
     match: Callable[..., Any] | Default | None = Default.AUTO,
     retry: Retry | int | None = None,
-    timeout: float | None = None,
+    timeout: float | timedelta | None = None,
     record_inputs: bool | None = None,
 ) -> F | Callable[[F], F]:
     """Decorator that turns every call of a function into a durable step (see `Context.step`).
@@ -88,7 +89,7 @@ def step(
         match: A function that takes the same arguments and returns the value that identifies the call. With None, the call is
             identified only by its position.
         retry: The maximum number of times to call the function before its error is recorded, or a `Retry` policy.
-        timeout: The time in seconds after which one call of the function fails with TimeoutError.
+        timeout: The time, in seconds or as a `timedelta`, after which one call of the function fails with TimeoutError.
         record_inputs: Whether to record the arguments for the dashboard. By default, the agent's setting applies.
 
     Returns:

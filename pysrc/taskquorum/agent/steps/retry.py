@@ -1,10 +1,13 @@
-"""The settings for retrying a step. replay/execution.py decides with them whether to call a failed function again."""
+"""The settings for retrying a step or a task. replay/execution.py applies them to steps, and the cluster to tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from datetime import timedelta
+from typing import Any, Final
+
+from taskquorum.common.durations import seconds
 
 
 class _DefaultMaximum(float):
@@ -12,15 +15,20 @@ class _DefaultMaximum(float):
 
 
 _DEFAULT_MAX_BACKOFF_S: Final = _DefaultMaximum(60)
+_DELAY_S_MAX: Final = 3_650 * 86_400
+"""The longest delay that the API accepts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """A policy that retries a failing step with exponential backoff. Pass it as `retry=` to `ctx.step`, `ctx.effect` or `@step`.
+    """A policy that retries a failing step or task with exponential backoff.
+
+    Pass it as `retry=` to `ctx.step`, `ctx.effect`, `@step`, `@agent.task` or `Task`. A `Task` is sent to the cluster, so its
+    policy cannot have `on`, `when` or `is_repeatable`.
 
     Args:
         attempts: The maximum number of times the function is called, including the first call.
-        backoff_s: The delay before the first retry, in seconds. Each further delay is twice as long.
+        backoff_s: The delay before the first retry, in seconds or as a `timedelta`. Each further delay is twice as long.
         max_backoff_s: The maximum delay, in seconds. If it is not given, the maximum is 60 or `backoff_s`, whichever is larger.
         on: The exception classes to retry. `TaskFailed(retryable=False)` is never retried.
         when: A function that takes such an exception and returns whether to retry it. By default, all of them are retried except
@@ -34,8 +42,8 @@ class Retry:
     """
 
     attempts: int = 3
-    backoff_s: float = 1.0
-    max_backoff_s: float = _DEFAULT_MAX_BACKOFF_S
+    backoff_s: float | timedelta = 1.0
+    max_backoff_s: float | timedelta = _DEFAULT_MAX_BACKOFF_S
     on: type[Exception] | tuple[type[Exception], ...] = (Exception,)
     when: Callable[[Exception], bool] | None = None
     is_repeatable: Callable[[], bool] | None = None
@@ -46,16 +54,32 @@ class Retry:
                 f"the number of retry attempts must be an integer of at least 1, got {self.attempts!r}. Use retry=3 or "
                 "retry=Retry(attempts=3)."
             )
-        if not (self.backoff_s >= 0 and self.max_backoff_s >= 0):
+        if not (seconds(self.backoff_s) >= 0 and seconds(self.max_backoff_s) >= 0):
             raise ValueError(
                 f"backoff_s and max_backoff_s must not be negative, got {self.backoff_s!r} and {self.max_backoff_s!r}"
             )
+        for name in ("backoff_s", "max_backoff_s"):
+            object.__setattr__(self, name, seconds(getattr(self, name)))
         kinds = self.on if isinstance(self.on, tuple) else (self.on,)
         if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
             raise TypeError(f"Retry(on=...) must be an exception class or a tuple of them, got {self.on!r}")
 
     def pause_s(self, failures: int) -> float:
         """Returns the delay in seconds before the next retry, given the number of failed calls so far."""
-        if isinstance(self.max_backoff_s, _DefaultMaximum) and self.backoff_s > self.max_backoff_s:
-            return self.backoff_s
-        return min(float(self.max_backoff_s), self.backoff_s * 2.0 ** min(failures - 1, 64))
+        return min(self._longest_s(), seconds(self.backoff_s) * 2.0 ** min(failures - 1, 64))
+
+    def _longest_s(self) -> float:
+        longest_s = float(seconds(self.max_backoff_s))
+        return max(longest_s, seconds(self.backoff_s)) if isinstance(self.max_backoff_s, _DefaultMaximum) else longest_s
+
+    @property
+    def selects_errors(self) -> bool:
+        """Whether the policy has `on`, `when` or `is_repeatable`, which only the agent can apply."""
+        return self.on not in (Exception, (Exception,)) or self.when is not None or self.is_repeatable is not None
+
+    def to_wire(self) -> dict[str, Any]:
+        """Returns the attempts and the delays as the field `retry` of a task."""
+        backoff_ms, max_backoff_ms = (
+            round(min(delay_s, _DELAY_S_MAX) * 1000) for delay_s in (self.pause_s(1), self._longest_s())
+        )
+        return {"max_attempts": self.attempts, "backoff_ms": backoff_ms, "max_backoff_ms": max_backoff_ms}

@@ -9,8 +9,8 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 
 from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.runner.agent_logs import announce
 from taskquorum.agent.runner.running_attempt import Attempt
-from taskquorum.agent.runner.task_logs import announce
 from taskquorum.agent.worker.registration import AGAIN_FIRST_S
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.client.transport import Link

@@ -15,9 +15,9 @@ from typing import Any
 from taskquorum.agent.bidding import BidFunction
 from taskquorum.agent.config import AgentConfig, Counts
 from taskquorum.agent.context import Context
+from taskquorum.agent.runner.agent_logs import announce, show_warnings
 from taskquorum.agent.runner.executor import TaskType
 from taskquorum.agent.runner.task_factory import guard
-from taskquorum.agent.runner.task_logs import announce, capture, show_warnings
 from taskquorum.agent.worker.channel import PollChannel, StreamChannel, StreamFailure
 from taskquorum.agent.worker.departure import CLOSE_S, Departure
 from taskquorum.agent.worker.dispatcher import Dispatcher
@@ -91,7 +91,7 @@ class AgentLoop:
         """
         show_warnings()
         stopping = Tripwire(stop.wait(), self._on_disruption)
-        unguard, uncapture = guard(self._loop), capture(self._config.task_logs)
+        unguard = guard(self._loop)
         try:
             patience_s = self._departure.patience_s
             while not stop.is_set() and not self._retirement.due.is_set():
@@ -116,7 +116,6 @@ class AgentLoop:
                 self._publishing.cancel()
             await self._dispatcher.close()
             unguard()
-            uncapture()
             stopping.cancel()
             await self._link.close()
 

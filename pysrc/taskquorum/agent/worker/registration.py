@@ -7,11 +7,12 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.runner.executor import TaskType
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
@@ -71,7 +72,7 @@ def cordoned(agent_id: str, left_ms: int) -> str:
 class Registration:
     """Registers one agent, and registers it again whenever its registration ends."""
 
-    def __init__(self, config: AgentConfig, task_types: Iterable[str], link: Link) -> None:
+    def __init__(self, config: AgentConfig, task_types: Mapping[str, TaskType], link: Link) -> None:
         self._link = link
         self._id = config.id
         self._body: dict[str, Any] = {
@@ -82,6 +83,8 @@ class Registration:
             "task_types": sorted(task_types),
             "prefetch": 1,
         }
+        if defaults := {name: wire for name, kind in task_types.items() if (wire := kind.defaults.to_wire())}:
+            self._body["defaults"] = defaults
         if config.max_tasks is not None:
             # Offer no more capacity than the agent will use, so that tasks are not assigned only to be handed back.
             self._body["resources"]["slots"] = min(self._body["resources"]["slots"], config.max_tasks)

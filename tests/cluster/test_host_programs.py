@@ -1,0 +1,233 @@
+"""Tests that the SDK leaves a program's logging, Sentry scopes, transactions, subprocesses and greenlets as they are."""
+
+import contextlib
+import io
+import logging
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import psutil
+import pytest
+
+from taskquorum import AsyncClient, Task
+from tests.support.replaying import assert_failed, assert_warned, result_of
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def shop():
+    """A logger of the program, with a handler that records what it receives."""
+    logger, handler = logging.getLogger(f"shop-{os.urandom(4).hex()}"), logging.StreamHandler(io.StringIO())
+    logger.addHandler(handler)
+    logger.received = lambda: handler.stream.getvalue().splitlines()
+    return logger
+
+
+def logged(site, function, **options):
+    site.serve(function, **options)
+    task = site.run(function)
+    return [line["text"] for line in site.client.logs(task.id)]
+
+
+@pytest.mark.parametrize("propagate", [True, False])
+@pytest.mark.parametrize(("level", "received"), [("NOTSET", ["w"]), ("INFO", ["i", "w"]), ("DEBUG", ["d", "i", "w"])])
+def test_handlers_receive_the_same_records_as_without_task_logs(site, shop, propagate, level, received):
+    shop.setLevel(level)
+    shop.propagate, root = propagate, logging.getLogger()
+    before = root.level, [(handler, handler.level) for handler in root.handlers]
+
+    def job(ctx, data):
+        shop.debug("d")
+        shop.info("i")
+        shop.warning("w")
+
+    assert logged(site, job, task_logs="INFO") == [f"{shop.name}: i", f"{shop.name}: w"]
+    shop.debug("d")
+    shop.info("i")
+    shop.warning("w")
+    assert shop.received() == received * 2
+    assert (root.level, [(handler, handler.level) for handler in root.handlers]) == before
+
+
+def test_a_loggers_own_level_and_filters_apply_to_the_task_log(site, shop):
+    shop.setLevel("WARNING")
+    shop.addFilter(lambda record: "secret" not in record.msg)
+
+    async def job(ctx, data):
+        shop.getChild("cart").info("too low")
+        shop.error("secret")
+        shop.error("declined")
+
+    assert logged(site, job, task_logs="DEBUG") == [f"{shop.name}: declined"]
+
+
+def test_task_logs_is_a_setting_of_one_agent(site, shop):
+    def quiet(ctx, data):
+        shop.warning("quiet")
+
+    def loud(ctx, data):
+        shop.warning("loud")
+
+    assert logged(site, loud, task_logs="INFO") == [f"{shop.name}: loud"]
+    assert logged(site, quiet) == []
+
+
+def test_a_timeout_warns_that_the_step_leaves_its_callers_thread(site):
+    def job(ctx, options):
+        return ctx.step("where", threading.get_ident, **options) == threading.get_ident()
+
+    assert result_of(site.run(job, {})) is True
+    assert_warned(site.run(job, {"timeout": 10}), "step_in_other_thread", "'where'", "transaction")
+
+
+@pytest.mark.parametrize("how", ["wait", "submit", "wait_many", "async"])
+def test_a_client_that_waits_inside_a_task_warns(site, how):
+    def inner(ctx, data):
+        return 1
+
+    def outer(ctx, data):
+        task, client = site.task(inner), site.client
+        if how == "submit":
+            return client.submit(task, wait=True).result
+        task_id = client.submit(task).id
+        return (client.wait(task_id) if how == "wait" else client.wait_many([task_id])[0]).result
+
+    async def awaiting(ctx, data):
+        async with AsyncClient(site.cluster.url) as client:
+            return (await client.submit(site.task(inner), wait=True)).result
+
+    def submits_only(ctx, data):
+        return site.client.get(site.client.submit(site.task(inner)).id).ended in (True, False)
+
+    site.serve(inner, outer, awaiting, submits_only)
+    task = site.run(awaiting if how == "async" else outer)
+    assert task.result == 1
+    assert_warned(task, "client_wait_in_task", "ctx.call")
+    assert result_of(site.run(submits_only))
+
+
+def run_program(site, text, *arguments):
+    command = [sys.executable, "-c", text, site.cluster.url, site.prefix + "job", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+SENTRY = """
+import asyncio, sys, threading
+import sentry_sdk
+from taskquorum import Agent, Client, Task
+
+def report(event, hint):
+    sys.stdout.write(f"{event['message']}:{event.get('user', {}).get('id')}:{event['tags']['service']} ")
+
+class Nowhere(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        pass
+
+sentry_sdk.init(before_send=report, default_integrations=False, transport=Nowhere())
+sentry_sdk.set_tag("service", "agent")
+both = threading.Barrier(2)
+
+def plain(ctx, user):
+    sentry_sdk.set_user({"id": user})
+    both.wait(30)
+    ctx.step("report", sentry_sdk.capture_message, user)
+
+async def awaiting(ctx, user):
+    sentry_sdk.set_user({"id": user})
+    await asyncio.to_thread(both.wait, 30)
+    await ctx.step("report", sentry_sdk.capture_message, user)
+
+agent = Agent(sys.argv[1], slots=2, max_tasks=2)
+agent.add(sys.argv[2], globals()[sys.argv[3]])
+Client(sys.argv[1]).submit_many([Task(sys.argv[2], "ann"), Task(sys.argv[2], "bob")])
+agent.run()
+sentry_sdk.capture_message("outside")
+"""
+
+
+@pytest.mark.parametrize("function", ["plain", "awaiting"])
+def test_each_task_has_its_own_sentry_scope(site, function):
+    assert sorted(run_program(site, SENTRY, function)) == ["ann:ann:agent", "bob:bob:agent", "outside:None:agent"]
+
+
+GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import sys, time
+from taskquorum import Agent, Client, Task
+
+first, second = Client(sys.argv[1]), Client(sys.argv[1])
+
+def job(ctx, number):
+    time.sleep(0.01)
+    return ctx.step("double", lambda: 2 * number), second.get(ctx.task_id).id == ctx.task_id
+
+ids = [client.submit(Task(sys.argv[2], number)).id for number, client in enumerate((first, second), 1)]
+agent = Agent(sys.argv[1], slots=2, max_tasks=2, strict_replay=True)
+agent.add(sys.argv[2], job)
+agent.run()
+for task in first.wait_many(ids):
+    print(*task.result)
+first.close()
+"""
+
+
+def test_clients_and_an_agent_run_under_gevent(site):
+    assert run_program(site, GEVENT) == ["2", "True", "4", "True"]
+
+
+def runs_program(ctx, data):
+    file = Path(data["file"])
+    program = subprocess.Popen(["sleep", "100"])
+    file.write_text(str(program.pid))
+    if data.get("crashes"):
+        os._exit(3)
+    program.wait()
+    return "the program's output is incomplete"
+
+
+def has_ended(program):
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return psutil.Process(program).status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+def started_program(file):
+    return int(until(lambda: file.exists() and file.read_text(), "the program's start"))
+
+
+def test_a_program_ends_when_its_isolated_agent_is_killed(site, tmp_path):
+    text = (
+        "import sys; from taskquorum import Agent; from tests.cluster.test_host_programs import runs_program\n"
+        "agent = Agent(sys.argv[1], isolation='process'); agent.add(sys.argv[2], runs_program); agent.run()"
+    )
+    command = [sys.executable, "-c", text, site.cluster.url, site.prefix + "job"]
+    with subprocess.Popen(command, cwd=Path(__file__).parents[2]) as agent:
+        try:
+            site.client.submit(Task(site.prefix + "job", {"file": str(tmp_path / "pid")}))
+            program = started_program(tmp_path / "pid")
+        finally:
+            agent.kill()
+    until(lambda: has_ended(program), "the program's end")
+
+
+def test_a_program_ends_when_its_isolated_function_crashes(site, tmp_path):
+    site.serve(runs_program, isolation="process")
+    assert_failed(site.run(runs_program, {"file": str(tmp_path / "pid"), "crashes": True}, retry=1), "process_died")
+    until(lambda: has_ended(started_program(tmp_path / "pid")), "the program's end")
+
+
+def test_a_timeout_terminates_the_program_without_waiting_for_the_kill(site, tmp_path, monkeypatch):
+    monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 1_000)
+    site.serve(runs_program, isolation="process", slots=1)
+    # The first task starts the child process, so that its start does not count toward the second task's timeout.
+    site.run(runs_program, {}, retry=1)
+    assert_failed(site.run(runs_program, {"file": str(tmp_path / "pid")}, retry=1, run_ms=2_000), "timeout")
+    until(lambda: has_ended(started_program(tmp_path / "pid")), "the program's end")
