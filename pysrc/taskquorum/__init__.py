@@ -64,6 +64,8 @@ if TYPE_CHECKING:
     from taskquorum.errors import ServerUnreachableError as ServerUnreachableError
     from taskquorum.errors import StaleAgentError as StaleAgentError
     from taskquorum.errors import StaleEpochError as StaleEpochError
+    from taskquorum.errors import StillBusyError as StillBusyError
+    from taskquorum.errors import StillUnavailableError as StillUnavailableError
     from taskquorum.errors import StorageFullError as StorageFullError
     from taskquorum.errors import TaskquorumError as TaskquorumError
     from taskquorum.errors import UnauthorizedError as UnauthorizedError
@@ -110,6 +112,8 @@ _HOMES = {
     "StaleToken": "client.fencing_token",
     "StateLog": "agent.steps.state_log",
     "StepFailed": "agent.exceptions",
+    "StillBusyError": "errors",
+    "StillUnavailableError": "errors",
     "StorageFullError": "errors",
     "Submitted": "client.task",
     "Suspended": "agent.exceptions",
@@ -168,6 +172,8 @@ __all__ = [
     "StaleToken",
     "StateLog",
     "StepFailed",
+    "StillBusyError",
+    "StillUnavailableError",
     "StorageFullError",
     "Submitted",
     "Suspended",

@@ -98,7 +98,7 @@ def test_every_entry_has_a_text_in_the_source() -> None:
 
 def test_a_new_rejection_stores_a_code_instead_of_a_text() -> None:
     assert len(MESSAGES) + len(WITHOUT_ENTRY) <= 229, "build the new rejection with Outcome::refused_for"
-    codes = {code for source in sources() for code in re.findall(r'refused_for\([^;]*?"([a-z_]+)",\s*&\[', source)}
+    codes = {code for source in sources() for code in re.findall(r'refused?_for\([^;]*?"([a-z_]+)",\s*&\[', source)}
     assert codes == set(REASONS)
 
 

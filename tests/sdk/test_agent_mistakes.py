@@ -61,7 +61,7 @@ ERRORS = {
     "slots from the environment": ("Agent(slots='4')", "Convert a string with int()"),
     "capabilities as a list": ("Agent(capabilities=['nlp'])", "must be a dictionary such as {'nlp': 0.8}"),
     "task type as name=": ("agent.task(name='f')", "The first argument of @agent.task names the task type"),
-    "retries on the decorator": ("agent.task(retries=3)", "on the Task that you submit"),
+    "retries on the decorator": ("agent.task(retries=3)", "@agent.task(retry=3)"),
     "concurrency instead of slots": ("Agent(concurrency=4)", "Use Agent(slots=4)"),
     "misspelt option": ("Agent(slot=4)", "Use one of: servers, id, node_id, capabilities, slots"),
     "agent.step": ("agent.step", "the decorator @taskquorum.step"),
@@ -98,7 +98,7 @@ ERRORS = {
     # The other methods of ctx.
     "sleep with a unit": (in_task("await ctx.sleep('5m')"), "must be a number of seconds, a timedelta or a datetime"),
     "sleep until a naive time": (in_task("await ctx.sleep(datetime(2100, 1, 1))"), "datetime.now(UTC)"),
-    "deadline in seconds": (in_task("await ctx.ask('Pay?', deadline=60)"), "timedelta"),
+    "deadline as a timestamp": (in_task("await ctx.ask('Pay?', deadline=1.8e9)"), "timedelta"),
     "call with a type and data": (in_task("await ctx.call('child', {})"), "ctx.call(Task('type', data))"),
     "call with a function": (in_task("await ctx.call(fetch)"), "Pass Task('type', data)"),
     "delay from Celery": (in_task("fetch.delay(1)"), "Use ctx.call(Task('type', data)) to run a child task"),

@@ -70,7 +70,7 @@ CLIENT_MISTAKES: dict[str, tuple[Callable[[Any], object], type[Exception], str]]
     "wait_many responses": (lambda c: c.wait_many([SUBMITTED]), TypeError, "[task.id for task in tasks]"),
     "function as task type": (lambda c: c.submit(Task(summarize)), TypeError, 'Write Task("NAME", data)'),
     "data as task type": (lambda c: c.submit(Task({"text": "hi"})), TypeError, 'Write Task("NAME", data)'),
-    "retry as a number": (lambda c: c.submit(Task("echo", retry=3)), TypeError, 'retry={"max_attempts": 3}'),
+    "retry as a switch": (lambda c: c.submit(Task("echo", retry=True)), TypeError, 'retry={"max_attempts": 3}'),
     "capabilities as a list": (lambda c: c.submit(Task("echo", capabilities=["gpu"])), TypeError, 'capabilities={"gpu": 1.0}'),
     "relative start": (lambda c: c.submit(Task("echo", not_before=timedelta(1))), TypeError, "task, write await ctx.now()"),
     "relative deadline": (lambda c: c.submit(Task("echo", deadline=timedelta(1))), TypeError, "datetime.now(UTC) + timedelta"),

@@ -323,3 +323,10 @@ def test_result_as_on_a_failed_task_reports_its_error():
     state = TaskState({"id": "1", "status": "failed", "error": {"code": "c", "message": "m"}})
     with pytest.raises(ValueError, match=r"it is failed \(c: m\)"):
         state.result_as(Line | None)
+
+
+def test_a_task_can_still_be_part_of_a_pydantic_model() -> None:
+    class Plan(pydantic.BaseModel):
+        first: Task
+
+    assert Plan.model_validate({"first": {"task_type": "t", "run_ms": 5, "retry": {"max_attempts": 2}}}).first.run_ms == 5

@@ -178,8 +178,8 @@ schedules = commands(
     "schedules",
     "Submit tasks on a cron schedule or at a fixed interval.",
     "Fields: task (required; the task as JSON), either cron or every_ms, timezone (default UTC), overlap (skip, queue or "
-    "cancel, for when the previous task has not finished; default skip), and catch_up_ms (how late a missed run may still "
-    "start; default 60000).",
+    "cancel, for when the previous task has not finished; default skip), catch_up_ms (how late a missed run may still "
+    "start; default 60000), and paused (by default unchanged).",
     ("id", "cron", "every_ms", "timezone", "next_at", "last_at"),
     terminal_columns=("paused",),
 )

@@ -88,6 +88,14 @@ class RetryPolicy(Protocol):
     def to_wire(self) -> dict[str, Any]: ...
 
 
+if TYPE_CHECKING:
+    Milliseconds = int | timedelta
+    RetryOption = RetryPolicy | int | Mapping[str, Any]
+else:  # `returns=Dag` and Pydantic build a `Task` from its annotations, so these are the types that JSON can hold.
+    Milliseconds = int
+    RetryOption = int | Mapping[str, Any]
+
+
 def _retry(task: Task) -> dict[str, Any]:
     retry: Any = task.retry
     if type(retry) is int:
@@ -137,7 +145,7 @@ def join_to_wire(policy: str | None, count: int | None) -> dict[str, Any]:
 
 @dataclass(slots=True)
 class Task:
-    """A task to submit. Only `task_type` is required."""
+    """A task to submit. Only `task_type` is required. The fields that end in `_ms` take milliseconds or a `timedelta`."""
 
     task_type: str
     """The name of the agent function that runs the task."""
@@ -165,13 +173,13 @@ class Task:
     """The earliest time at which the task may start."""
     deadline: datetime | str | None = None
     """The time by which the task must finish. After that, it fails."""
-    queue_ms: int | timedelta = 0
+    queue_ms: Milliseconds = 0
     """How long each wait for an agent may take. 0 means no limit."""
-    run_ms: int | timedelta = 0
+    run_ms: Milliseconds = 0
     """How long one attempt may run. 0 means no limit."""
-    total_ms: int | timedelta = 0
+    total_ms: Milliseconds = 0
     """How long the task may take in total. 0 means no limit."""
-    retry: RetryPolicy | int | Mapping[str, Any] = field(default_factory=dict)
+    retry: RetryOption = field(default_factory=dict)
     """The maximum number of attempts, a `Retry`, or a dict with the API's fields `max_attempts`, `backoff_ms`, `factor`,
     `max_backoff_ms` and `non_retryable`. It replaces the default from `@agent.task`.
     """
@@ -181,7 +189,7 @@ class Task:
     """Whether the task may be interrupted for one with a higher priority."""
     size_hint: int = 0
     """The size of the task's input, which helps to estimate its duration."""
-    expected_ms: int | timedelta = 0
+    expected_ms: Milliseconds = 0
     """The expected duration of an attempt. With 0, the cluster estimates it from earlier tasks."""
     consumes: Sequence[str] = ()
     """The artifacts that the task needs. In a graph, it waits for the tasks that produce them."""
