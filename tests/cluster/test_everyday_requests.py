@@ -91,6 +91,9 @@ def test_put_applies_an_edited_limit_and_refuses_another_tenant(site):
     budget = site.client.put_budget(site.prefix, {"tokens": 5})
     budget["units"]["tokens"]["limit"] = 9
     assert site.client.put_document("budgets", site.prefix, budget)["units"]["tokens"]["limit"] == 9
+    budget["units"]["tokens"]["limit"] = 11
+    edited = command(site, "budget", "put", site.prefix, "-", "--json", text=json.dumps(budget))
+    assert json.loads(edited.stdout)["units"]["tokens"]["limit"] == 11
     with pytest.raises(InvalidError, match="the tenant 'acme'"):
         site.client.put_document("budgets", site.prefix, {**budget, "tenant": "acme"})
 

@@ -27,8 +27,8 @@ _PERIOD_FIELDS: Final = ("period", "timezone")
 
 
 def _budget(body: Any) -> Any:
-    """Moves the `UNIT=LIMIT` arguments into `limits`. A body that already has `limits` is sent unchanged."""
-    if not isinstance(body, dict) or "limits" in body:
+    """Moves the `UNIT=LIMIT` arguments into `limits`. A body with `limits`, or one from `get`, is sent unchanged."""
+    if not isinstance(body, dict) or "limits" in body or isinstance(body.get("units"), dict):
         return body
     options = [name for name, one in body.items() if name in _NO_UNITS or (name in _PERIOD_FIELDS and isinstance(one, str))]
     limits = {unit: limit for unit, limit in body.items() if unit not in options}
