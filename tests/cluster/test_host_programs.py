@@ -1,5 +1,6 @@
 """Tests that the SDK leaves a program's logging, Sentry scopes, transactions, subprocesses and greenlets as they are."""
 
+import asyncio
 import contextlib
 import io
 import logging
@@ -111,8 +112,9 @@ def test_a_client_that_waits_inside_a_task_warns(site, how):
     assert result_of(site.run(submits_only))
 
 
-def run_program(site, text, *arguments):
-    command = [sys.executable, "-c", text, site.cluster.url, site.prefix + "job", *arguments]
+def run_program(site, folder, text, *arguments):
+    (folder / "program.py").write_text(text)
+    command = [sys.executable, folder / "program.py", site.cluster.url, site.prefix + "job", *arguments]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
@@ -153,34 +155,46 @@ sentry_sdk.capture_message("outside")
 
 
 @pytest.mark.parametrize("function", ["plain", "awaiting"])
-def test_each_task_has_its_own_sentry_scope(site, function):
-    assert sorted(run_program(site, SENTRY, function)) == ["ann:ann:agent", "bob:bob:agent", "outside:None:agent"]
+def test_each_task_has_its_own_sentry_scope(site, tmp_path, function):
+    assert sorted(run_program(site, tmp_path, SENTRY, function)) == ["ann:ann:agent", "bob:bob:agent", "outside:None:agent"]
 
 
 GEVENT = """
 from gevent import monkey
 monkey.patch_all()
-import sys, time
+import asyncio, sys, time
+import gevent
 from taskquorum import Agent, Client, Task
 
-first, second = Client(sys.argv[1]), Client(sys.argv[1])
+url, kind, isolation = sys.argv[1:]
+first, second = Client(url), Client(url)
 
 def job(ctx, number):
     time.sleep(0.01)
-    return ctx.step("double", lambda: 2 * number), second.get(ctx.task_id).id == ctx.task_id
+    doubled = ctx.step("double", lambda: asyncio.run(asyncio.sleep(0.01, 2 * number)))
+    return doubled, second.get(ctx.task_id).id == ctx.task_id
 
-ids = [client.submit(Task(sys.argv[2], number)).id for number, client in enumerate((first, second), 1)]
-agent = Agent(sys.argv[1], slots=2, max_tasks=2, strict_replay=True)
-agent.add(sys.argv[2], job)
-agent.run()
-for task in first.wait_many(ids):
-    print(*task.result)
-first.close()
+async def blocking(ctx, number):
+    task = asyncio.current_task()
+    found = second.get(ctx.task_id).id == ctx.task_id
+    return await ctx.step("double", lambda: 2 * number), found and asyncio.current_task() is task
+
+if __name__ == "__main__":
+    ids = [first.submit(Task(kind, 1)).id, second.submit(Task(kind + "-async", 2)).id]
+    assert len({read.get().id for read in [gevent.spawn(first.get, ids[0]) for _ in range(200)]}) == 1
+    agent = Agent(url, slots=2, max_tasks=2, strict_replay=True, isolation=isolation)
+    agent.add(kind, job)
+    agent.add(kind + "-async", blocking)
+    agent.run()
+    for task in first.wait_many(ids):
+        print(*task.result)
+    first.close()
 """
 
 
-def test_clients_and_an_agent_run_under_gevent(site):
-    assert run_program(site, GEVENT) == ["2", "True", "4", "True"]
+@pytest.mark.parametrize("isolation", ["thread", "process"])
+def test_clients_and_an_agent_run_under_gevent(site, tmp_path, isolation):
+    assert run_program(site, tmp_path, GEVENT, isolation) == ["2", "True", "4", "True"]
 
 
 def runs_program(ctx, data):
@@ -224,10 +238,28 @@ def test_a_program_ends_when_its_isolated_function_crashes(site, tmp_path):
     until(lambda: has_ended(started_program(tmp_path / "pid")), "the program's end")
 
 
-def test_a_timeout_terminates_the_program_without_waiting_for_the_kill(site, tmp_path, monkeypatch):
-    monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 1_000)
-    site.serve(runs_program, isolation="process", slots=1)
+def reads_program(ctx, data):
+    return ctx.step("read", lambda: runs_program(ctx, data) if data and ctx.attempt == 1 else "complete")
+
+
+def test_a_timeout_ends_the_program_and_does_not_record_its_partial_output(site, tmp_path, monkeypatch):
+    monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 0.5)
+    site.serve(reads_program, isolation="process", slots=1)
     # The first task starts the child process, so that its start does not count toward the second task's timeout.
-    site.run(runs_program, {}, retry=1)
-    assert_failed(site.run(runs_program, {"file": str(tmp_path / "pid")}, retry=1, run_ms=2_000), "timeout")
+    site.run(reads_program, {})
+    assert result_of(site.run(reads_program, {"file": str(tmp_path / "pid")}, retry=5, run_ms=3_000)) == "complete"
     until(lambda: has_ended(started_program(tmp_path / "pid")), "the program's end")
+
+
+async def awaits_program(ctx, file):
+    program = await asyncio.create_subprocess_exec("sleep", "100")
+    await asyncio.to_thread(Path(file).write_text, str(program.pid))
+    await program.wait()
+
+
+def test_a_cancel_ends_the_program(site, tmp_path):
+    site.serve(awaits_program, isolation="process")
+    task = site.client.submit(site.task(awaits_program, str(tmp_path / "pid")))
+    program = started_program(tmp_path / "pid")
+    site.client.cancel(task.id)
+    until(lambda: has_ended(program), "the program's end")

@@ -45,6 +45,7 @@ from taskquorum.agent.worker.environment import apply_environment, apply_pool_en
 from taskquorum.agent.worker.publishing import Publication
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.common.durations import seconds
+from taskquorum.common.greenlets import keep_loops_apart
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -416,6 +417,7 @@ class Agent:
         """
         if child_process.is_importing():
             return self.counts  # An isolated child process imports the program only to load its task functions.
+        keep_loops_apart()
         try:
             asyncio.get_running_loop()
         except RuntimeError:
@@ -481,6 +483,7 @@ class Agent:
         """
         stop = stop or asyncio.Event()
         apply_pool_environment(self.config)
+        keep_loops_apart()
         with self._stopped_by(stop, asyncio.get_running_loop()):
             return await self._serve(stop, Retirement(self.config))
 

@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Set
 from typing import Any, TypeVar
 
-from taskquorum.common.greenlets import running_loop, start_loop_thread
+from taskquorum.common.greenlets import keep_loops_apart
 
 T = TypeVar("T")
 END_S = 5.0
@@ -49,7 +49,7 @@ class LoopThread:
     def _begin(self) -> None:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ended = threading.Event()
+        self._thread: threading.Thread | None = None
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the loop and returns its result. Raises ClosedError after `close`."""
@@ -80,9 +80,11 @@ class LoopThread:
                     "this client is closed. Make the call inside the `with Client() as client:` block, or create a new client"
                 )
             if self._loop is None:
+                keep_loops_apart()
                 self._loop = asyncio.new_event_loop()
-                self._ended = start_loop_thread(self._loop, "taskquorum-client")
-            if running_loop() is self._loop:
+                self._thread = threading.Thread(target=_serve, args=(self._loop,), name="taskquorum-client", daemon=True)
+                self._thread.start()
+            if self._thread is threading.current_thread():
                 raise RuntimeError(
                     "Client was called from its own background thread, which would deadlock. Make the call from another thread"
                 )
@@ -92,11 +94,11 @@ class LoopThread:
         """Cancels the work on the loop and stops the thread. Calling it again has no effect."""
         with self._lock:
             closed, self._closed = self._closed, True
-            loop = self._loop
-        if closed or loop is None or self._ended.is_set():
+            loop, thread = self._loop, self._thread
+        if closed or loop is None or thread is None or not thread.is_alive():
             return
         ended = asyncio.run_coroutine_threadsafe(self._end(), loop)
-        if running_loop() is loop:  # The garbage collector can call `close` on the loop's own thread.
+        if thread is threading.current_thread():  # The garbage collector can call `close` on the loop's own thread.
             ended.add_done_callback(lambda _: loop.stop())
             return
         try:
@@ -105,7 +107,7 @@ class LoopThread:
             pass  # The thread is a daemon, so it cannot keep the program from exiting.
         finally:
             loop.call_soon_threadsafe(loop.stop)
-            self._ended.wait(END_S)
+            thread.join(END_S)
 
     async def _end(self) -> None:
         work = asyncio.all_tasks() - {asyncio.current_task()} - self._kept
@@ -117,6 +119,11 @@ class LoopThread:
 
 
 _ALL: weakref.WeakSet[LoopThread] = weakref.WeakSet()
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    loop.run_forever()
+    loop.close()
 
 
 def _after_fork() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import logging
 import re
@@ -11,7 +12,6 @@ from typing import Any
 
 from taskquorum.client.task import Dag, Submitted, Task, TaskState
 from taskquorum.common import value_losses
-from taskquorum.common.greenlets import running_loop
 
 log = logging.getLogger("taskquorum.client")
 
@@ -60,7 +60,7 @@ def _current_context() -> Any:
 
 def warn_if_blocking_a_task() -> None:
     """Logs a warning if the synchronous client is about to block the event loop on which an agent runs its tasks."""
-    if running_loop() is not None and (context := _current_context()) is not None:
+    if asyncio._get_running_loop() is not None and (context := _current_context()) is not None:
         _warn_once(context.task_type)
 
 

@@ -1,44 +1,62 @@
 """Keeps event loops apart in a program that gevent has patched.
 
-gevent turns threads into greenlets, which all share one thread of the operating system. asyncio allows only one running loop in
-such a thread, and reports that loop to all of its greenlets.
+gevent turns threads into greenlets, which all share one thread of the operating system. asyncio remembers one running loop for
+such a thread, so it would refuse a second loop, and report the first to greenlets that have none.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-import threading
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+_TASK_IS_PER_THREAD: Final[bool] = sys.version_info >= (3, 14)
+"""Earlier versions remember the current task for each loop."""
 
 
-def _gevent_monkey() -> Any:
-    """Returns the module `gevent.monkey` if it has turned threads into greenlets, and otherwise None."""
+def is_patched() -> bool:
+    """Returns whether gevent has turned threads into greenlets."""
     monkey = sys.modules.get("gevent.monkey")
-    return monkey if monkey is not None and monkey.is_module_patched("threading") else None
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Returns the event loop on which the calling code runs, or None."""
-    loop = asyncio._get_running_loop()
-    if "gevent.monkey" in sys.modules and getattr(loop, "_thread_id", None) not in (None, threading.get_ident()):
-        return None  # The loop runs in another greenlet.
-    return loop
+def keep_loops_apart() -> None:
+    """Lets each of this thread's greenlets run an event loop of its own. Does nothing without gevent."""
+    if not is_patched():
+        return
+    greenlet, hub = sys.modules["greenlet"], sys.modules["gevent"].get_hub()
+    if not hasattr(hub, "_taskquorum_running"):
+        hub._taskquorum_running = _Running()  # gevent starts its greenlets from the hub, so they inherit this.
+        greenlet.settrace(_on_switch(greenlet.gettrace()))
 
 
-def start_loop_thread(loop: asyncio.AbstractEventLoop, name: str) -> threading.Event:
-    """Runs the loop in a daemon thread of the operating system. The returned event is set when it has stopped and is closed."""
-    ended = threading.Event()
+class _Running(NamedTuple):
+    """What a running event loop stores in its thread."""
 
-    def serve() -> None:
-        try:
-            loop.run_forever()
-            loop.close()
-        finally:
-            ended.set()
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
+    generator_hooks: tuple[Any, ...] = (None, None)
 
-    if (monkey := _gevent_monkey()) is None:
-        threading.Thread(target=serve, name=name, daemon=True).start()
-    else:
-        monkey.get_original("_thread", "start_new_thread")(serve, ())
-    return ended
+
+def _swap_task(loop: asyncio.AbstractEventLoop | None, task: asyncio.Task[Any] | None) -> asyncio.Task[Any] | None:
+    if loop is None or not _TASK_IS_PER_THREAD:
+        return None
+    earlier: asyncio.Task[Any] | None = vars(asyncio.tasks)["_swap_current_task"](loop, task)
+    return earlier
+
+
+def _on_switch(earlier: Callable[[str, Any], object] | None) -> Callable[[str, Any], None]:
+    def trace(event: str, greenlets: Any) -> None:
+        origin, target = greenlets
+        loop = asyncio._get_running_loop()
+        origin._taskquorum_running = left = _Running(loop, _swap_task(loop, None), sys.get_asyncgen_hooks())
+        # A new greenlet continues its creator's loop, which SQLAlchemy's async sessions rely on.
+        entered = getattr(target, "_taskquorum_running", left)
+        asyncio._set_running_loop(entered.loop)
+        _swap_task(entered.loop, entered.task)
+        sys.set_asyncgen_hooks(*entered.generator_hooks)
+        if earlier is not None:
+            earlier(event, greenlets)
+
+    return trace

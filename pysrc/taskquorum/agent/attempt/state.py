@@ -115,6 +115,8 @@ class AttemptState:
 
     It is None if the agent does not keep functions in memory.
     """
+    times_out_at = float("inf")
+    """The monotonic time at which the attempt exceeds its `run_ms`."""
     records_inputs = False
     """Whether steps record their arguments, unless a `ctx.record_inputs` block says otherwise."""
     fails_on_warnings = checks_replay = False

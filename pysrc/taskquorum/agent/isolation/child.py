@@ -45,8 +45,10 @@ def main(descriptor: int) -> None:
     import asyncio
     import signal
 
+    from taskquorum.common.greenlets import keep_loops_apart
     from taskquorum.common.process import end_with_parent
 
+    keep_loops_apart()
     end_with_parent(signal.SIGKILL)
     # systemd and Ray send SIGTERM to all processes of a service, but only the agent knows when the grace period ends. Unlike
     # SIG_IGN, a handler is not passed on to the programs that the function starts.
@@ -75,21 +77,6 @@ async def _serve(connection: socket.socket) -> None:
                 getattr(child, kind)(**more)
     except (asyncio.IncompleteReadError, ConnectionError):
         os._exit(1)  # The agent has exited, so its attempts are over.
-
-
-def _terminate_programs(attempt: Attempt) -> None:
-    """Sends SIGTERM to the programs that the function has started, because the task's next attempt may begin at once.
-
-    The programs are spared while an effect is running, so that it can finish. This process ignores the signal.
-    """
-    import signal
-
-    from taskquorum.agent.replay import effect_threads
-
-    replay = attempt.context._state.replay
-    is_in_effect = replay is not None and any(call.kind == "effect" for call in replay.ledger.running)
-    if not is_in_effect and not effect_threads.names(attempt.key[0]):
-        os.killpg(os.getpgrp(), signal.SIGTERM)
 
 
 class _Child:
@@ -169,7 +156,7 @@ class _Child:
         self._requests.has_free_slot = lambda: has_free_slot
         context = Context(assignment, inputs, self._lease, self._wake, self._requests, self._strict_replay)
         self._apply_settings(context)
-        key = context._state.key
+        key, context._state.times_out_at = context._state.key, assignment["times_out_at"]
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
         attempt = Attempt(key, assignment, context, OutboxItem(key, context._state.progress), self._loop.time())
         self._attempt = attempt
@@ -208,7 +195,6 @@ class _Child:
             return
         if why is not Stop.CANCEL:
             attempt.context._state.lose(why.value)
-            _terminate_programs(attempt)
         if self._executor is not None:
             self._executor.interrupt(attempt, why)
 
@@ -245,10 +231,6 @@ class _Child:
         self._writer.write(FRAME.pack(len(frame)) + frame)
 
     def _on_end(self, attempt: Attempt, ended: Ended) -> None:
-        from taskquorum.agent.runner.outcome import Stop, timed_out
-
-        if attempt.stop is Stop.TIMEOUT:
-            ended = timed_out()  # The function's own result or error may come from a program that was terminated.
         self._send_report()
         self._output.end()
         state, self._attempt = attempt.context._state, None

@@ -34,6 +34,7 @@ from taskquorum.agent.runner.executor import TaskType
 from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runtime.callers import spawn as spawn_task
+from taskquorum.common import greenlets
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.lease import Lease
 from taskquorum.common.output import Event
@@ -46,7 +47,9 @@ UNTIL = struct.Struct("d")
 EFFECTS = struct.Struct("2048s")
 """The labels of a child's effect threads that are still running, one per line. They follow `UNTIL` in the shared memory."""
 EFFECTS_POLL_S = 0.05
-_CHILD = "import sys; sys.path[:] = sys.argv[2:]; from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
+_CHILD = "import sys; sys.path[:] = sys.argv[2:]; {}from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
+_PATCH = "import gevent.monkey; gevent.monkey.patch_all(); "
+"""Importing the program would apply gevent's patches under the child's running event loop, which then hangs."""
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -146,6 +149,8 @@ class ChildProcess:
         self._blob_member = MEMBER_BYTES
         """The marker with which this child process flags blob references in its JSON. The agent replaces it with its own marker.
         """
+        self._was_stopped = False
+        """True once an attempt has been told to stop. The process is not reused, because it may have left programs running."""
         self._killing: asyncio.TimerHandle | None = None
         self._watching: asyncio.Task[None] | None = None
 
@@ -156,7 +161,7 @@ class ChildProcess:
     @property
     def is_alive(self) -> bool:
         """Whether the process can take another attempt."""
-        return self.is_running and self._killing is None
+        return self.is_running and not self._was_stopped
 
     @property
     def effects(self) -> list[str]:
@@ -175,7 +180,7 @@ class ChildProcess:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-c",
-                _CHILD,
+                _CHILD.format(_PATCH if greenlets.is_patched() else ""),
                 str(theirs.fileno()),
                 *(path or os.getcwd() for path in sys.path),
                 stdin=asyncio.subprocess.DEVNULL,
@@ -224,6 +229,7 @@ class ChildProcess:
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
             inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.requests.has_free_slot()
+            assignment["times_out_at"] = attempt.context._state.times_out_at
             self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
             if attempt.stop is not None:
                 self._interrupt(attempt.stop)
@@ -273,6 +279,7 @@ class ChildProcess:
             self._send("note_over_budget")
             return
         self._send("stop", stop=stop.value)
+        self._was_stopped = True
         if stop is not Stop.CANCEL and self._killing is None:
             self._killing = self._loop.call_later(KILL_AFTER_S, self._kill)
 

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from types import MethodType
@@ -106,6 +107,7 @@ class Executor:
 
     def _limit_time(self, attempt: Attempt) -> None:
         if run_ms := attempt.assignment.get("run_ms"):
+            attempt.context._state.times_out_at = time.monotonic() + run_ms / 1000
             attempt.timer = self._loop.call_later(run_ms / 1000, self.interrupt, attempt, Stop.TIMEOUT)
 
     def interrupt(self, attempt: Attempt, stop: Stop) -> None:

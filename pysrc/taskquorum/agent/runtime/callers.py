@@ -21,7 +21,6 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 from taskquorum.agent.exceptions import LeaseLost, Suspended
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.runtime.threads import Threads
-from taskquorum.common.greenlets import running_loop as running_loop
 
 T = TypeVar("T")
 
@@ -39,6 +38,10 @@ The replay engine uses this set to tell these requests apart from I/O that the t
 
 class EngineFuture(asyncio.Future[T]):
     """A future that the SDK completes. It shows the replay engine that a coroutine waits for the SDK, not for other I/O."""
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    return asyncio._get_running_loop()
 
 
 def is_async(function: Callable[..., Any]) -> bool:
