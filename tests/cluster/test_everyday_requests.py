@@ -4,7 +4,9 @@ import asyncio
 import json
 import uuid
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
+import httpx
 import pytest
 from typer.testing import CliRunner
 
@@ -145,6 +147,24 @@ def test_the_key_of_a_deleted_task_submits_nothing_and_says_so(site):
         site.client.submit(site.task(asks), idempotency_key=site.prefix, wait=True)
 
 
+def test_the_key_of_a_deleted_fork_says_so(site):
+    def job(ctx, data):
+        return ctx.step("one", int)
+
+    task = site.run(job)
+    first = site.client.fork(task.id, from_step=1, idempotency_key=site.prefix)
+    site.client.delete_task(site.finish(first["id"]).id)
+    again = site.client.fork(task.id, from_step=1, idempotency_key=site.prefix)
+    assert (again["id"], again["status"]) == (first["id"], "deleted")
+
+
+def test_an_extra_run_honours_its_idempotency_key(site):
+    site.client.put_schedule(site.prefix, site.task(when), cron=YEARLY)
+    url = f"{site.cluster.url}/api/v1/schedules/{site.prefix}/run"
+    first, again, other = (httpx.post(url, json={}, headers={"Idempotency-Key": key}).json()["id"] for key in "aab")
+    assert first == again != other and site.client.get(other).status == "blocked"
+
+
 @pytest.mark.parametrize("shape", [lambda task: task, lambda task: {"tasks": [task], "parent_task_id": None}])
 def test_only_null_is_accepted_as_a_parent(site, shape):
     def submit(parent):
@@ -195,6 +215,39 @@ def test_a_checkpoint_and_a_result_are_stored_above_the_tenants_limit(site):
     site.client.delete_document("tenants", site.prefix)
     site.client.retry(task.id)
     assert site.finish(task.id).succeeded and paid == ["first", "second"]
+
+
+async def returns_much(ctx, file):
+    def pay():
+        with Path(file).open("a") as ledger:
+            ledger.write("x")
+        ctx.add_cost(tokens=7)
+        return "x" * 2_000_000
+
+    return len(await ctx.step("large", pay))
+
+
+def test_a_result_above_the_blob_limit_waits_for_room(site, tmp_path):
+    site.client.put_document("tenants", site.prefix, {"max_blob_bytes": 1_000})
+    task_id = site.submit(returns_much, str(tmp_path / "paid"), tenant=site.prefix)
+    until(lambda: "result_waits_for_room" in str(site.client.get(task_id).warnings), "the warning")
+    site.client.delete_document("tenants", site.prefix)
+    assert (site.finish(task_id).result, (tmp_path / "paid").read_text()) == (2_000_000, "x")
+
+
+@pytest.mark.parametrize("isolation", ["thread", "process"])
+def test_a_result_above_the_blob_limit_is_paid_once_despite_a_timeout(site, tmp_path, isolation):
+    site.client.put_document("tenants", site.prefix, {"max_blob_bytes": 1_000})
+    with Client(site.cluster.url, tenant=site.prefix) as client:
+        client.put_budget("b", {"tokens": 99})
+    site.serve(returns_much, isolation=isolation)
+    task = site.run(returns_much, str(tmp_path / "paid"), tenant=site.prefix, run_ms=6_000, budget="b")
+    assert_failed(task, "step_not_stored", "max_blob_bytes")
+    with Client(site.cluster.url, tenant=site.prefix) as client:
+        assert client.budget("b")["units"]["tokens"]["spent"] == 7 and (tmp_path / "paid").read_text() == "x"
+    site.client.delete_document("tenants", site.prefix)
+    site.client.retry(task.id)
+    assert site.finish(task.id).result == 2_000_000
 
 
 def test_explain_names_the_agent_that_comes_closest(site):

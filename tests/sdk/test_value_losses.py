@@ -1,7 +1,7 @@
 """Tests the warning for a value that does not come back from JSON as it went in."""
 
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -59,6 +59,9 @@ def warnings_of(function):
     [
         (NINE, datetime, "Europe/London"),
         ({"first": [NINE]}, dict[str, list[datetime]], "/first/0"),
+        ({NINE}, set[datetime], "Europe/London"),
+        ({NINE: 1}, dict[datetime, int], "Europe/London"),
+        (NINE.timetz(), time, "without its time zone Europe/London"),
         (Animal(born=NINE), Animal, "/born"),
         (Meeting(NINE), Meeting, "/at"),
         (Reduced(100, 20), Payment, "lacks discount"),

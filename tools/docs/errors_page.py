@@ -420,6 +420,11 @@ TASK_ERRORS: Final = {
         "yes",
         "A step could not be recorded, because the node is too old or the task was deleted. Upgrade the cluster.",
     ),
+    "step_not_stored": (
+        "no",
+        "A step's large result was still waiting for room three seconds before the attempt's timeout. Its cost is charged. Raise "
+        "`max_blob_bytes` or free the disk, and retry the task.",
+    ),
     "timeout": ("yes", "The attempt took longer than `run_ms`. Raise `run_ms` if the task needs more time."),
     "too_many_steps": (
         "no",
@@ -514,6 +519,10 @@ WARNINGS: Final = {
     ),
     "client_wait_in_task": (
         "The task has waited for another task with a client, which keeps its slot and can block both. Use `ctx.call` instead."
+    ),
+    "result_waits_for_room": (
+        "A step's large result cannot be stored because of `max_blob_bytes` or a full disk. The attempt keeps the result and "
+        "waits. Delete blobs or raise the limit."
     ),
     "step_in_other_thread": (
         "A plain step with `timeout=` ran in another thread than its plain caller, and so outside that caller's database "

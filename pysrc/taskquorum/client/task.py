@@ -90,16 +90,22 @@ class RetryPolicy(Protocol):
 
 if TYPE_CHECKING:
     Milliseconds = int | timedelta
-    RetryOption = RetryPolicy | int | Mapping[str, Any]
+    RetryOption = RetryPolicy | int | Mapping[str, Any] | None
 else:  # `returns=Dag` and Pydantic build a `Task` from its annotations, so these are the types that JSON can hold.
     Milliseconds = int
-    RetryOption = int | Mapping[str, Any]
+    RetryOption = int | Mapping[str, Any] | None
 
 
 def _retry(task: Task) -> dict[str, Any]:
     retry: Any = task.retry
     if type(retry) is int:
         return {"max_attempts": retry, "backoff_ms": 1_000}  # The same policy as `Retry(attempts)`.
+    if not retry:
+        return {}
+    if isinstance(retry, str | float | bool):
+        raise TypeError(
+            f'retry must be a number of attempts, a Retry or a dict, got {retry!r:.80}. Example: retry={{"max_attempts": 3}}'
+        )
     if not hasattr(retry, "selects_errors"):
         return _mapping(task, "retry")
     if retry.selects_errors:

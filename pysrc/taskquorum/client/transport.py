@@ -7,12 +7,14 @@ applied. Retries use bounded exponential backoff, and stop at the request's dead
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import contextvars
 import logging
 import os
 import random
 import ssl
 import time
-from collections.abc import AsyncGenerator, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Any, cast
@@ -84,6 +86,7 @@ _EVENTS = "text/event-stream"
 
 log = logging.getLogger("taskquorum.client")
 escape_records(log)
+_RAISES_BUSY = contextvars.ContextVar("raises_busy", default=False)
 
 
 class NotANodeError(ServerUnreachableError):
@@ -453,7 +456,11 @@ class Link:
                     hopeless.add(server)
                 if not may_repeat(error, safe) and not error.is_from_node and may_repeat(error, safe=True):
                     raise _in_doubt(method, path, f"a proxy at {server} responded with status {error.status}") from error
-                if not may_repeat(error, safe) or hopeless.issuperset(self.servers):
+                if (
+                    not may_repeat(error, safe)
+                    or hopeless.issuperset(self.servers)
+                    or (error.status == 429 and _RAISES_BUSY.get())
+                ):
                     raise
                 if not error.is_from_node:
                     self._note_cut(wait_ms, sent_at, is_timeout=error.status in _PROXY_TIMEOUTS)
@@ -589,12 +596,22 @@ def may_repeat(error: ProblemError, safe: bool) -> bool:
     return error.status in (429, 503, 507) or (safe and error.status in (502, 504))
 
 
+@contextlib.contextmanager
+def raising_busy() -> Iterator[None]:
+    """Makes the block's calls raise a 429 at once, for a caller that decides how long to wait."""
+    token = _RAISES_BUSY.set(True)
+    try:
+        yield
+    finally:
+        _RAISES_BUSY.reset(token)
+
+
 def still_refused(failure: Exception) -> ServerUnreachableError | None:
     """Returns the error for a call whose last try a node has rejected without effect, or None for any other failure."""
     if not isinstance(failure, ProblemError) or not failure.is_from_node or isinstance(failure, OutcomeUnknownError):
         return None
     kind = {429: StillBusyError, 503: StillUnavailableError}.get(failure.status)
-    detail = f"{failure.detail.rstrip('.')}. The request had no effect, and was retried until the client's timeout"
+    detail = f"{failure.detail.rstrip('.')}. The request had no effect"
     options = {"code": failure.code, "field": failure.field, "retry_after_s": failure.retry_after_s, **failure.extra}
     return None if kind is None else cast(ServerUnreachableError, kind(detail, **options))
 

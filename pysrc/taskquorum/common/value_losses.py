@@ -6,7 +6,7 @@ import dataclasses
 import re
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
-from datetime import datetime
+from datetime import datetime, time
 from typing import Any, Final
 
 from taskquorum.common.protocol import JSON_DEPTH_MAX
@@ -19,7 +19,7 @@ _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 def between(original: Any, restored: Any, what: str) -> str | None:
     """Describes the first loss in a value that was converted back from JSON, or returns None. `what` names the value."""
     for place, before, after in _pairs(original, restored, "", 0):
-        if _has_named_zone(before) and isinstance(after, datetime) and not _has_named_zone(after):
+        if _has_named_zone(before) and isinstance(after, datetime | time) and not _has_named_zone(after):
             return _lost_zone(what, place, before)
         is_narrowed = type(before) is not type(after) and isinstance(before, type(after)) and _fields(after) is not None
         if is_narrowed and (lost := [name for name in _fields(before) or () if name not in (_fields(after) or ())]):
@@ -41,10 +41,12 @@ def of_json(value: Any, raw: bytes, what: str) -> str | None:
 
 def _has_named_zone(value: Any) -> bool:
     """A zone with rules, unlike a fixed offset, has no offset without a date."""
-    return isinstance(value, datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
+    return isinstance(value, datetime | time) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
 
 
-def _lost_zone(what: str, place: str, moment: datetime) -> str:
+def _lost_zone(what: str, place: str, moment: datetime | time) -> str:
+    if isinstance(moment, time):
+        return f"{_located(what, place)} is stored without its time zone {moment.tzinfo!s:.100}. Store the zone's name beside it."
     return (
         f"{_located(what, place)} is stored with a fixed UTC offset instead of the time zone {moment.tzinfo!s:.100}, so adding "
         "days ignores daylight saving time. Store the time in UTC, and call astimezone(zone) where you use it."
@@ -78,6 +80,9 @@ def _parts(before: Any, after: Any) -> Iterator[tuple[object, Any, Any]]:
     if isinstance(before, list | tuple | deque) and isinstance(after, list | tuple | deque):
         yield from zip(range(len(before)), before, after, strict=False)
         return
+    if isinstance(before, set | frozenset | Mapping) and isinstance(after, set | frozenset | Mapping):
+        restored = {key: key for key in after if type(key) not in _LEAVES}
+        yield from ((key, key, restored[key]) for key in before if restored and key in restored)
     members, others = _members(before), _members(after)
     yield from ((name, part, others[name]) for name, part in members.items() if name in others)
 

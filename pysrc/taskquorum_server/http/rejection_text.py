@@ -26,10 +26,11 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(("ready", "delayed", "assigned", "running"), _WHILE_QUEUED),
     **dict.fromkeys(("blocked", "waiting"), _WHILE_WAITING),
     **dict.fromkeys(("failed", "parked"), "`taskquorum retry ID` runs it again"),
-    **dict.fromkeys(("completed", "cancelled"), f"{_FROM_A_STEP}. Submit a task without steps again"),
+    "completed": f"{_FROM_A_STEP}. Submit a task without steps again",
+    "cancelled": f"{_FROM_A_STEP}. `taskquorum retry ID` resumes a cancelled graph. Submit a task without steps again",
     "input_required": f"`taskquorum input ID FILE` answers it, {_WHILE_WAITING}",
     "cancelling": "`taskquorum cancel ID --kill` stops it at once",
-    "skipped": "Run `taskquorum retry` for the dependency that did not complete",
+    "skipped": "`taskquorum retry GRAPH_ID` runs the unfinished tasks of its graph again. Submit a task outside a graph again",
 }
 
 # Maps each stored text to its message. `{}` in a stored text stands for a value. A message refers to those values as `{0}`,
@@ -461,7 +462,8 @@ MESSAGES: dict[str, str] = {
         "task {1} needs the result of task {0}, which was deleted after the retention period. Submit the graph again."
     ),
     "the dependency {} of {} is {}: retry that first": (
-        "task {1} cannot be retried because its dependency {0} has the status {2}. Run `taskquorum retry {0}` first."
+        "task {1} cannot be retried because its dependency {0} has the status {2}. If it has failed, run `taskquorum retry {0}` "
+        "first. Otherwise, submit both tasks again."
     ),
     "the task cannot be rescheduled, because it is being cancelled": (
         "the task cannot be rescheduled because it is being cancelled. Submit a new task instead."
@@ -479,7 +481,8 @@ MESSAGES: dict[str, str] = {
     ),
     "the task has no budget": "the task has no budget, so there are no limits to change. Remove budget from the request.",
     "its parent {} awaited it: retry that": (
-        "the task was awaited by its parent {0} and cannot be retried on its own. Run `taskquorum retry {0}` instead."
+        "the task was awaited by its parent {0} and cannot be retried on its own. If the parent has failed, run "
+        "`taskquorum retry {0}`. `taskquorum fork ID --from-step N` runs a copy of the task."
     ),
     "retention has forgotten its graph {}: submit it again": (
         "the task cannot be retried because its graph {0} was deleted after the retention period. Submit the graph again."

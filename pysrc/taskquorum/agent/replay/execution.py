@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from hashlib import blake2b
 from typing import Any, Final, Protocol, TypeVar
@@ -41,14 +42,15 @@ from taskquorum.agent.replay.spans import step_span
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import ThreadCaller, is_async, spawn
-from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.runtime.persistence import RETRY_MAX_S, persist
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.agent.step_errors.error_details import CUT, DETAILS_BYTES_MAX, describe_whole
 from taskquorum.agent.step_inputs import recorded_inputs
+from taskquorum.client.transport import raising_busy
 from taskquorum.common.json_values import decode, printable
 from taskquorum.common.offloading import offload
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, STEPS_MAX
-from taskquorum.errors import TaskquorumError
+from taskquorum.errors import ProblemError, TaskquorumError
 
 T = TypeVar("T")
 
@@ -67,6 +69,10 @@ _RELEASED: Final = {False: Work(print), True: Work(print, is_block=True)}
 
 class _Unrecorded(BaseException):
     """Carries an error to the caller of a step without making it the step's outcome."""
+
+
+class _NoRoom(Exception):
+    """A limit keeps a step's result from being stored, and the attempt is about to time out."""
 
 
 class _Engine(Protocol):
@@ -227,7 +233,11 @@ class Execution:
             if call.is_cut_off or call.has_dropped_call:
                 return self._abandon(call, work, round_)
             self._note_changes(call, runs)
-            return await self._record(call, "completed", round_, {}, result)
+            try:
+                return await self._record(call, "completed", round_, {}, result)
+            except _NoRoom as refusal:
+                call.raised = TaskFailed("step_not_stored", str(refusal), retryable=False)
+                return await self._record(call, "failed", round_, {"error": failures.lasting(call.raised)})
 
     def _note_changes(self, call: DurableCall, runs: int) -> None:
         ledger = self._ledger
@@ -479,24 +489,37 @@ class Execution:
                     written = ledger.journal.write(wire, result)
                     self._write_input(call)
                     return await written
-            await self.record_offloaded(wire, result)
+            await self.record_offloaded(wire, result, may_give_up=call.kind == "step")
             self._write_input(call)
         except TaskquorumError as error:
             raise _Unrecorded(for_function(error)) from None
         finally:
             call.activity = Activity.NONE
 
-    async def record_offloaded(self, wire: Mapping[str, Any], result: bytes | None) -> None:
+    async def record_offloaded(self, wire: Mapping[str, Any], result: bytes | None, may_give_up: bool = False) -> None:
         """Stores a step's result as a blob, because it is too large for the Raft log or for a proxy."""
         journal = self._ledger.journal
         for tries_left in (2, 1, 0):
-            reference = result and await persist(self._state, lambda: offload(self._state.blobs, result, "step", 0))
+            reference = result and await persist(self._state, lambda: self._upload(result, may_give_up))
             try:
                 return await journal.write(wire, reference)
             except TaskFailed as error:
                 # An operator may have deleted the blob before any record referred to it.
                 if error.code != "unknown_blob" or not tries_left:
                     raise
+
+    async def _upload(self, result: bytes, may_give_up: bool) -> bytes:
+        """Tries once to upload a result. Gives up shortly before a timeout, after which the step would be paid for again."""
+        try:
+            with raising_busy():
+                return await offload(self._state.blobs, result, "step", 0)
+        except ProblemError as error:
+            if error.code in ("tenant_limit", "disk_full"):
+                reason = f"a step's result of {len(result)} bytes cannot be stored: {error}"
+                if may_give_up and time.monotonic() + RETRY_MAX_S + 1 >= self._state.times_out_at:
+                    raise _NoRoom(reason) from error
+                self._state.warn("result_waits_for_room", reason)
+            raise
 
     def _advances(self, call: DurableCall) -> bool:
         """Returns whether completing this step means that the task has got further than in earlier attempts.

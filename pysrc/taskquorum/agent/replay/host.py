@@ -94,6 +94,7 @@ class Executing(Holding, Stopping, Protocol):
 
     has_expanded: bool
     lost_reason: str
+    times_out_at: float
     trace: str | None
 
     @property

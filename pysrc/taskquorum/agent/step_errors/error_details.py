@@ -140,11 +140,14 @@ class _Writer:
         """The part of the error that is being described, or None if its loss is not reported."""
         self._open: set[int] = set()
         """The ids of the objects that are currently being described, used to detect reference cycles."""
+        self._errors: list[BaseException] = []
+        """The exceptions among them, from the outermost to the innermost."""
 
     def error(self, error: BaseException, depth: int, causes: int, *, is_raised: bool = True) -> dict[str, Any]:
         """Describes one exception. `is_raised` is false for a cause, and for an exception that another one holds as a value."""
         self._part = "one of its arguments" if is_raised else None
         self._open.add(id(error))
+        self._errors.append(error)
         details: dict[str, Any] = {"classes": lineage(type(error))}
         self._spend(sum(map(len, details["classes"])))
         with contextlib.suppress(Exception):
@@ -175,6 +178,7 @@ class _Writer:
         if causes and cause is not None and id(cause) not in self._open and depth < self._limits.depth:
             details[link] = self.error(cause, depth + 1, causes - 1, is_raised=False)
         self._open.discard(id(error))
+        self._errors.pop()
         return details
 
     def _members(self, group: BaseExceptionGroup[Any], depth: int) -> Sequence[BaseException]:
@@ -244,17 +248,21 @@ class _Writer:
             return _tagged("timedelta", [value.days, value.seconds, value.microseconds])
         if isinstance(value, PurePath):
             return _tagged("path", self._text(str(value)))
+        if self._errors and value is self._errors[-1]:
+            return _tagged("self", None)  # Django's ValidationError lists itself in `error_list`.
         if id(value) in self._open:
             return _LOST
         if depth > self._limits.depth:
             return self._lose()
         self._open.add(id(value))
+        errors = len(self._errors)
         try:
             return self._composite(value, depth)
         except Exception:  # noqa: BLE001 — Methods of foreign objects run here. The other attributes are still worth recording.
             return self._lose()
         finally:
             self._open.discard(id(value))
+            del self._errors[errors:]
 
     def _composite(self, value: Any, depth: int) -> Any:
         if isinstance(value, BaseException):

@@ -53,7 +53,7 @@ def rebuild_from_text(name: str, message: str) -> Exception | None:
 def _error(details: Mapping[str, Any]) -> Exception | None:
     names = details["classes"]
     args = tuple(_value(details.get("args", [])))
-    attributes = {name: _value(value) for name, value in details.get("attributes", {}).items()}
+    attributes = details.get("attributes", {})
     if "group" in details:
         message, members = details["group"]
         args = (_value(message), [_error_or_placeholder(member) for member in members])
@@ -103,7 +103,8 @@ def _instance(kind: type[Exception], args: tuple[Any, ...]) -> Exception:
 
 def _fill(error: Exception, attributes: Mapping[str, Any]) -> Exception:
     descriptors = slots(type(error))
-    for name, value in attributes.items():
+    for name, written in attributes.items():
+        value = _value(written, error)
         if name in descriptors:
             with contextlib.suppress(AttributeError, TypeError, OverflowError):
                 descriptors[name].__set__(error, value)
@@ -182,16 +183,19 @@ _READERS: Final[Mapping[str, Callable[[Any], Any]]] = {
 }
 
 
-def _value(value: Any) -> Any:
+def _value(value: Any, owner: Exception | None = None) -> Any:
+    """Reads a recorded value. `owner` is the exception that has it as an attribute, to which it can refer."""
     if isinstance(value, list):
-        return [_value(item) for item in value]
+        return [_value(item, owner) for item in value]
     if not isinstance(value, dict):
         return value
     if "$" not in value:
-        return {name: _value(item) for name, item in value.items()}
+        return {name: _value(item, owner) for name, item in value.items()}
     if value["$"] == "error":
         return rebuild(value["value"])
+    if value["$"] == "self":
+        return owner
     # The value may have been recorded by a later release that supports more types.
     with contextlib.suppress(KeyError, TypeError):
-        return _READERS[value["$"]](_value(value["value"]))
+        return _READERS[value["$"]](_value(value["value"], owner))
     return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -16,6 +17,7 @@ from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.state.keys import show
 from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.tasks.idempotency import idempotency_key
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.submitting import submitted
@@ -34,7 +36,7 @@ _CHANGED: Final = (Refusal.STALE_READ, Refusal.PRECONDITION_FAILED)
 
 class ExtraRun(Struct, forbid_unknown_fields=True):
     """An extra run of a schedule. Its tasks get `due_at` as their due time, by default the current time. A retry with the same
-    task `id` submits nothing more.
+    task `id` or `Idempotency-Key` submits nothing more.
     """
 
     id: Uuid | UnsetType = UNSET
@@ -69,7 +71,7 @@ def run(call: Call, planning: NodeContext, disk: Disk) -> None:
     """Submits an extra run, even if the schedule is paused. With the overlap `skip`, it waits for the unfinished runs."""
     body = call.decode(_extra_run)
     disk.check()
-    task_id = new_task_id() if body.id is UNSET else body.id
+    task_id = _run_id(call) if body.id is UNSET else body.id
     due_us = time.time_ns() // 1000 if body.due_at is UNSET else wall_us(body.due_at)
     if due_us <= 1:
         raise InvalidError(f"due_at must be a time after 1970, got {body.due_at}", field="/due_at")
@@ -85,6 +87,13 @@ def run(call: Call, planning: NodeContext, disk: Disk) -> None:
         call.object(submitted(call.state, item, outcome, ()) | {"revision": outcome.revision}, outcome.revision, 202)
 
     _change(call, command_for, applied)
+
+
+def _run_id(call: Call) -> str:
+    """Returns a new task id, or the one that belongs to the request's idempotency key."""
+    if not (key := idempotency_key(call)):
+        return new_task_id()
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, repr((call.query.get("tenant", DEFAULT_TENANT), call.name("id"), key))))
 
 
 def _change(

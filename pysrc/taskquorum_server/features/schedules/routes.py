@@ -9,7 +9,7 @@ from taskquorum_server.features.documents.schema import ScheduleShown
 from taskquorum_server.features.schedules import actions, runs
 from taskquorum_server.features.tasks.answers import Submitted
 from taskquorum_server.http import query
-from taskquorum_server.http.route_table import OF_TENANT, queries, route
+from taskquorum_server.http.route_table import IDEMPOTENCY, OF_TENANT, queries, route
 
 ROUTES: Final = (
     route(
@@ -26,6 +26,6 @@ ROUTES: Final = (
     ),
     route(
         "run_schedule", "POST", "/schedules/{id}/run", actions.run, "Submit an extra run of a schedule", "operator",
-        {202: Submitted}, query=OF_TENANT, body=actions.ExtraRun, permission=SUBMITS,
+        {202: Submitted}, query=OF_TENANT, headers=IDEMPOTENCY, body=actions.ExtraRun, permission=SUBMITS,
     ),
 )  # fmt: skip

@@ -16,7 +16,7 @@ from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps.preview import Recorded, read_recorded
 from taskquorum_server.features.steps.schema import ForkBody
 from taskquorum_server.features.tasks import idempotency
-from taskquorum_server.features.tasks.answers import KeptEffect, Retried
+from taskquorum_server.features.tasks.answers import KeptEffect, Retried, SubmittedStatus
 from taskquorum_server.features.tasks.schema import RetryBody
 from taskquorum_server.features.tasks.specs import cost_limits
 from taskquorum_server.features.tasks.transitions import change
@@ -158,5 +158,7 @@ def _new_data(task_data: Raw | UnsetType) -> Raw | None:
 def _show(call: Call, task_id: str, outcome: Outcome, status: int) -> None:
     step = StepOutcome.of(outcome)
     kept = [KeptEffect(*effect) for effect in step.kept]
-    shown = Retried(task_id, STATUSES[outcome.status], outcome.epoch, outcome.revision, kept=kept, kept_count=step.kept_count)
+    is_deleted = outcome.replayed and call.state.task_status(uuid_bytes(task_id))[1] < 0  # A key can outlast its fork.
+    task_status: SubmittedStatus = "deleted" if is_deleted else STATUSES[outcome.status]
+    shown = Retried(task_id, task_status, outcome.epoch, outcome.revision, kept=kept, kept_count=step.kept_count)
     call.object(shown, outcome.revision, status)

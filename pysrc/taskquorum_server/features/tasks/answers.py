@@ -303,9 +303,11 @@ class KeptEffect(Struct):
 class Retried(TaskState):
     """A retried or forked task.
 
-    `kept` (the first 256 kept effects) and `kept_count` are present if the request had `from_step`.
+    `kept` (the first 256 kept effects) and `kept_count` are present if the request had `from_step`. The status is `deleted` if
+    the idempotency key belongs to a fork that no longer exists.
     """
 
+    status: SubmittedStatus
     kept: list[KeptEffect] | UnsetType = UNSET
     kept_count: int | UnsetType = UNSET
 
