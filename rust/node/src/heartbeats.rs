@@ -17,6 +17,10 @@ pub(crate) fn unanswered(tokens: impl Iterator<Item = Token>) -> Vec<BeatAnswer>
 }
 
 impl LocalHeartbeats {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn wait(&mut self, beats: &[Beat], deadline_us: Micros) {
         self.0.extend(beats.iter().filter(|b| b.token != 0).map(|b| (b.token, deadline_us)));
     }

@@ -26,8 +26,8 @@ mod snapshot;
 mod telemetry;
 
 pub use host::{
-    AgentNews, BLOB_CHUNK_BYTES_MAX, Busy, ClusterNode, Config, ConfigError, Handle, HostConfig, NodeRole, Notice, ObserverHost,
-    OpenError, Service, TlsFiles,
+    AgentNews, BLOB_CHUNK_BYTES_MAX, Busy, ClusterNode, Config, ConfigError, Handle, NodeRole, Notice, OpenError, Service,
+    TlsFiles,
 };
 pub use snapshot::{Direction, TransferView, Transfers};
 pub use telemetry::{Counters, FailingType, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};

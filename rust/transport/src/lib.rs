@@ -21,7 +21,6 @@ mod dial;
 mod duplex;
 mod event;
 pub mod framing;
-mod group;
 pub mod handshake;
 mod link;
 mod net;
@@ -32,7 +31,6 @@ mod tls;
 mod twins;
 
 pub use event::{NetConfig, NetEvent, PeerAddress, Sink};
-pub use group::NetGroup;
 pub use handshake::{PROTOCOL_VERSION, Refused};
 pub use net::Net;
 pub use outbox::{NetCounters, NetHandle, SendError};

@@ -123,7 +123,7 @@ impl Net {
         Ok(())
     }
 
-    /// Runs one iteration of the loop, for a thread that drives several instances ([`crate::NetGroup`]). Waits for I/O or a timer
+    /// Runs one iteration of the loop, for a thread that has other work too. Waits for I/O, a timer or [`NetHandle::wake`]
     /// for at most `longest`. Returns false once the loop has been stopped.
     ///
     /// # Errors
@@ -166,11 +166,6 @@ impl Net {
         self.write_all(now);
         self.notify(sink);
         Ok(!self.stopping)
-    }
-
-    /// Returns the time until [`Net::turn`] must be called again even if no I/O happens, or `None` if no timer is pending.
-    pub fn due_in(&self) -> Option<Duration> {
-        self.timeout(Instant::now())
     }
 
     fn timeout(&self, now: Instant) -> Option<Duration> {

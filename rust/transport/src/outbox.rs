@@ -201,6 +201,11 @@ impl NetHandle {
         Ok(())
     }
 
+    /// Makes the current or the next call of [`crate::Net::turn`] return without waiting.
+    pub fn wake(&self) {
+        self.shared.wake();
+    }
+
     /// Returns whether the peer is connected, so that messages can be queued for it.
     pub fn is_up(&self, raft_id: u64) -> bool {
         self.shared.peers.lock().contains_key(&raft_id)

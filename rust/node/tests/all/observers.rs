@@ -211,3 +211,14 @@ fn a_removed_observer_stops() {
     c.until(10, "it has stopped", |c| c.hosts[&101].halted.is_some());
     assert!(c.hosts[&101].halted.as_ref().expect("a reason").contains("removed"));
 }
+
+/// The parent's heartbeats are the only reason to wake, until a caller waits for a response.
+#[test]
+fn an_observer_that_only_follows_sleeps_until_its_parent_is_overdue() {
+    let mut c = cluster(3, 1);
+    let sleeps_us = |c: &Cluster| c.hosts[&101].driver.next_wake_us() - c.now_us;
+    c.until(5, "the observer sleeps", |c| sleeps_us(c) > 500_000);
+    c.isolate(101);
+    c.step(101, Event::ReadIndex { token: 7, deadline_us: c.now_us + 100_000 });
+    assert!(sleeps_us(&c) <= 50_000);
+}

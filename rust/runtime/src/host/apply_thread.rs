@@ -80,15 +80,30 @@ pub(super) struct Host {
 impl ApplyThread {
     /// Runs until all senders are dropped, or until the state cannot be read or written.
     pub(super) fn run(mut self) {
+        self.begin();
+        let mut first = None;
+        loop {
+            match self.apply_queued(first).map(|due_in| receive(&self.requests, due_in)) {
+                Ok(Err(RecvTimeoutError::Disconnected)) => break,
+                Ok(received) => first = received.ok(),
+                Err(reason) => break drop(self.host.raft.send(ToRaft::Halt(reason))),
+            }
+        }
+        self.finish();
+    }
+
+    pub(super) fn begin(&mut self) {
         self.host.metrics.usage.restore(self.host.directory.path());
-        self.serve();
+    }
+
+    pub(super) fn finish(mut self) {
         if self.apply.machine().is_some() {
             self.host.save_usage();
         }
     }
 
-    fn serve(&mut self) {
-        let mut first = None;
+    /// Carries out `first` and the queued requests. Returns the time until periodic work is due, or the reason to halt.
+    pub(super) fn apply_queued(&mut self, mut first: Option<ApplyRequest>) -> Result<Option<Duration>, String> {
         loop {
             if let Some(machine) = self.apply.machine().filter(|_| self.host.is_newly_loaded) {
                 (self.host.is_newly_loaded, self.host.are_slots_outdated) = (false, true);
@@ -96,18 +111,10 @@ impl ApplyThread {
                 self.host.metrics.askers.load(machine);
                 self.host.metrics.budget_questions.load(machine);
             }
-            if let Err(error) = self.host.remove_retired() {
-                let _ = self.host.raft.send(ToRaft::Halt(error.to_string()));
-                return;
-            }
+            self.host.remove_retired().map_err(|error| error.to_string())?;
             let count_in = self.apply.machine().and_then(|machine| self.host.count_slots(machine));
             let Some(request) = self.apply.take(|| first.take().or_else(|| self.requests.try_recv().ok())) else {
-                let received = receive(&self.requests, (!self.host.retired.is_empty()).then_some(RETIRED_INTERVAL).or(count_in));
-                if matches!(received, Err(RecvTimeoutError::Disconnected)) {
-                    return;
-                }
-                first = received.ok();
-                continue;
+                return Ok((!self.host.retired.is_empty()).then_some(RETIRED_INTERVAL).or(count_in));
             };
             match &request {
                 ApplyRequest::Input(ApplyInput::Entries { entries, .. }) => {
@@ -118,10 +125,7 @@ impl ApplyThread {
                 ApplyRequest::Install { .. } if self.logged.recv().is_err() => continue,
                 _ => {}
             }
-            if let Err(reason) = self.apply.apply(request, &mut self.host) {
-                let _ = self.host.raft.send(ToRaft::Halt(reason));
-                return;
-            }
+            self.apply.apply(request, &mut self.host)?;
         }
     }
 }
@@ -309,7 +313,7 @@ impl Host {
 }
 
 /// Saves a command that would have broken an invariant to the `quarantine` folder. A failure to save it is only logged.
-pub(super) fn keep_quarantined(data_dir: &Path, revision: u64, reason: &str, command: &[u8]) {
+fn keep_quarantined(data_dir: &Path, revision: u64, reason: &str, command: &[u8]) {
     log::error!(
         "the command at revision {revision} was rejected because it would have broken an invariant: {reason}. This is a \
          bug. Please report it and include the file quarantine/{revision} from the data directory"

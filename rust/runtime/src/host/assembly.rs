@@ -287,7 +287,7 @@ impl Ready {
     }
 }
 
-pub(super) fn identity_of(log: &mut dyn LogStore, node_id: &str) -> Result<Identity, OpenError> {
+fn identity_of(log: &mut dyn LogStore, node_id: &str) -> Result<Identity, OpenError> {
     if let Some(identity) = log.identity() {
         return Ok(identity.clone());
     }

@@ -105,7 +105,7 @@ impl DiskHost for Host {
 }
 
 /// Merges small table files after a flush has been acknowledged. A failure is harmless and only leaves more files.
-pub(super) fn merge_small_tables(state: &RocksState) {
+fn merge_small_tables(state: &RocksState) {
     if let Err(error) = state.merge_small_tables() {
         log::warn!("{error}");
     }

@@ -37,6 +37,8 @@ pub type AgentBeat = (String, u64, Option<[u32; 3]>);
 pub(super) struct Inside {
     pub clock: Clock,
     pub inbox: Sender<Event>,
+    /// An observer's thread waits for its sockets, so it must be woken for each event in `inbox`.
+    pub is_observer: bool,
     pub completions: Arc<CompletionQueue>,
     pub subscriptions: Arc<Subscriptions>,
     pub feed: Arc<Feed>,
@@ -289,12 +291,19 @@ impl Handle {
     pub fn close(&self) {
         // The send fails only if the node has already stopped.
         let _ = self.inside.inbox.send(Event::Close);
+        self.wake();
     }
 
     /// Starts a shutdown: the node transfers leadership, and then its threads exit. [`crate::Service::stop`] waits for them.
     pub(super) fn begin_stop(&self) -> bool {
         // Use a blocking send, so that the stop event is not dropped when the inbox is full.
-        self.inside.inbox.send(Event::Stop).is_ok()
+        self.inside.inbox.send(Event::Stop).inspect(|()| self.wake()).is_ok()
+    }
+
+    fn wake(&self) {
+        if self.inside.is_observer {
+            self.inside.net.wake();
+        }
     }
 
     fn ask(&self, slots: usize, event: impl FnOnce(Token, u64) -> Event, timeout: Duration) -> Result<Token, Busy> {
@@ -315,7 +324,7 @@ impl Handle {
         if self.inside.shared.stopped.load(Ordering::Acquire) {
             return self.busy("the node is stopping. Send the request to another node");
         }
-        match self.inside.inbox.try_send(event) {
+        match self.inside.inbox.try_send(event).inspect(|()| self.wake()) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(_)) => {
                 self.busy("the node is overloaded: the queue of its Raft thread is full (inbox_max). Retry after a short delay")

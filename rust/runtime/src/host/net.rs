@@ -14,8 +14,8 @@ use super::raft_thread::ToRaft;
 /// Dispatches the network thread's events. Snapshot and blob data never pass through the raft thread.
 pub(super) struct Router {
     /// A bounded channel. When it is full, the network thread blocks, which applies backpressure to the peers. This cannot
-    /// deadlock, because the raft thread never waits for the network thread.
-    pub raft: Sender<Event>,
+    /// deadlock, because the raft thread never waits for the network thread. An observer has none, and uses `raft_inner`.
+    pub raft: Option<Sender<Event>>,
     /// An unbounded channel to the raft thread, for connection events.
     pub raft_inner: Sender<ToRaft>,
     pub snapshots_in: Sender<(u64, PeerBody)>,
@@ -53,7 +53,10 @@ impl Sink for Router {
                 PeerBody::SnapshotResume(resume) => drop(self.snapshots_out.send(SnapshotNews::Resume { from, resume })),
                 PeerBody::BlobRead(read) => drop(self.blob_server.try_send((from, read))),
                 PeerBody::BlobChunk(chunk) => self.blob_reads.answered(from, chunk),
-                body => drop(self.raft.send(Event::Received { from, body })),
+                body => match &self.raft {
+                    Some(raft) => drop(raft.send(Event::Received { from, body })),
+                    None => drop(self.raft_inner.send(ToRaft::event(Event::Received { from, body }))),
+                },
             },
         }
         None

@@ -23,8 +23,8 @@ use super::state_cell::StateCell;
 use crate::feed::Feed;
 use crate::telemetry::{Metrics, Trace};
 
-/// Minimum time between updates of the cluster view that other threads read. The raft thread runs at least once per tick, so the
-/// view is at most 15 ms old.
+/// Minimum time between updates of the cluster view that other threads read. A voter's raft thread runs at least once per tick, so
+/// its view is at most 15 ms old. An idle observer's can be as old as its parent's last heartbeat.
 const VIEW_INTERVAL: Duration = Duration::from_millis(5);
 /// Minimum time between updates of the published cluster view when there are more than `MEMBERS_MANY` members. It is longer
 /// because building a view of 100 members takes about 50 µs.
@@ -161,6 +161,11 @@ impl RaftThread {
                 Next::Halt(reason) => break Some(reason),
             }
         };
+        self.finish(end);
+    }
+
+    /// Completes the waiting requests and publishes that the node has stopped. `end` is the reason if it has failed.
+    pub(super) fn finish(mut self, end: Option<String>) {
         failpoint::point!("runtime::raft_thread::stop");
         self.host.shared.stopped.store(true, Release);
         self.finish_waiting();
@@ -172,8 +177,14 @@ impl RaftThread {
         }
     }
 
+    /// Returns how long the thread can sleep if no input arrives.
+    pub(super) fn idle_for(&self) -> Duration {
+        let due_us = if self.inbox.is_empty() { self.raft.driver().next_wake_us() } else { 0 };
+        Duration::from_micros(due_us.saturating_sub(self.clock.now_us()))
+    }
+
     fn turn(&mut self) -> Next {
-        let wait = Duration::from_micros(self.raft.driver().next_wake_us().saturating_sub(self.clock.now_us()));
+        let wait = self.idle_for();
         let mut first = None;
         select_biased! {
             recv(self.host.inner) -> message => match message {
@@ -186,6 +197,11 @@ impl RaftThread {
             },
             default(wait) => {}
         }
+        self.process(first)
+    }
+
+    /// Passes `first` and the queued inputs to the driver, and carries out its effects.
+    pub(super) fn process(&mut self, mut first: Option<Input>) -> Next {
         let started = Instant::now();
         let (host, inbox) = (&mut self.host, &self.inbox);
         let stepped = self.raft.step(self.clock.now_us(), self.clock.wall_us(), || {

@@ -16,6 +16,7 @@ use super::assembly::Parts;
 use super::config::{Config, ConfigError};
 use super::disk_thread::read_entries;
 use super::handle::Handle;
+use super::observer_thread::ObserverThread;
 use super::raft_thread::ToRaft;
 use super::state_cell::StateCell;
 use super::threads::spawn_vital;
@@ -154,13 +155,13 @@ impl Service {
 }
 
 fn spawn(parts: Parts) -> io::Result<Running> {
+    let is_observer = parts.handle.inside.is_observer;
     let Parts { log, apply, disk, reader, sender, receiver, blob_server, router, net, raft, verifier, inner, .. } = parts;
     let (read_in, net_halt) = (inner.clone(), inner);
     let (entries, fetches) = reader;
     let (behind_in, behind_ended) = bounded::<()>(0);
-    let behind = vec![
+    let mut behind = vec![
         spawn_told("log", &behind_in, move || log.run())?,
-        spawn_told("apply", &behind_in, move || apply.run())?,
         spawn_told("disk", &behind_in, move || disk.run())?,
         spawn_told("verify", &behind_in, move || verifier.run())?,
         spawn_told("read", &behind_in, move || read_entries(entries, fetches, read_in))?,
@@ -168,13 +169,20 @@ fn spawn(parts: Parts) -> io::Result<Running> {
         spawn_told("snapshot-in", &behind_in, move || receiver.run())?,
         spawn_told("blobs-out", &behind_in, move || blob_server.run())?,
     ];
+    let (ended_in, ended) = bounded(0);
+    if is_observer {
+        let (observer, relay) = ObserverThread::new(net, router, raft, apply);
+        // The node has already stopped if the network fails after the driver.
+        let net = spawn_vital("observer", move || drop(observer.run(ended_in)))?;
+        return Ok(Running { raft: spawn_vital("relay", move || relay.run())?, net, behind, ended, behind_ended });
+    }
+    behind.push(spawn_told("apply", &behind_in, move || apply.run())?);
     let net = spawn_vital("net", move || {
         if let Err(error) = net.run(router) {
             // Sending fails only if the raft thread has already exited.
             let _ = net_halt.send(ToRaft::Halt(format!("cannot poll the network sockets: {error}. Restart the node")));
         }
     })?;
-    let (ended_in, ended) = bounded(0);
     let raft = spawn_told("raft", &ended_in, move || raft.run())?;
     Ok(Running { raft, net, behind, ended, behind_ended })
 }

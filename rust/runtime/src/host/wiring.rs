@@ -16,7 +16,7 @@ use super::apply_thread::{self, ApplyThread};
 use super::blob_transfer::{BlobReads, BlobServer};
 use super::clock::Clock;
 use super::completion_queue::CompletionQueue;
-use super::config::Config;
+use super::config::{Config, NodeRole};
 use super::disk_thread::{self, DiskThread};
 use super::handle::Inside;
 use super::log_writer::{Answers, LogThread};
@@ -196,7 +196,7 @@ impl Common {
 
     pub(super) fn router(&self) -> Router {
         Router {
-            raft: self.wires.inbox.0.clone(),
+            raft: Some(self.wires.inbox.0.clone()),
             raft_inner: self.wires.inner.0.clone(),
             snapshots_in: self.wires.snapshots_in.0.clone(),
             snapshots_out: self.wires.snapshots_out.0.clone(),
@@ -252,6 +252,7 @@ impl Common {
             rocks: config.rocks(),
             backups: Arc::default(),
             net: self.net.clone(),
+            is_observer: config.role == NodeRole::Observer,
             next_token: AtomicU64::new(1),
             proposals_max: config.proposals_max,
             proposal_bytes_max: config.proposal_bytes_max,

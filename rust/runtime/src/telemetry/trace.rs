@@ -10,10 +10,13 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
-/// A trace file shared by the raft and apply threads of one or more nodes. Lines are buffered, and the rest is written on drop.
+/// A line that comes this long after the last write is written at once, together with the lines before it.
+const FLUSH_US: u64 = 1_000_000;
+
+/// A trace file shared by the raft and apply threads, and the time of its last write. The rest is written on drop.
 #[derive(Default)]
 pub(crate) struct Trace {
-    file: Option<Mutex<Option<BufWriter<File>>>>,
+    file: Option<Mutex<Option<(BufWriter<File>, u64)>>>,
 }
 
 impl Trace {
@@ -23,15 +26,19 @@ impl Trace {
             return Ok(Self::default());
         }
         let file = OpenOptions::new().create(true).append(true).open(path)?;
-        Ok(Self { file: Some(Mutex::new(Some(BufWriter::with_capacity(64 << 10, file)))) })
+        Ok(Self { file: Some(Mutex::new(Some((BufWriter::with_capacity(64 << 10, file), 0)))) })
     }
 
     pub(crate) fn record(&self, what: &str, node_id: &str, first: u64, last: u64) {
         let Some(file) = &self.file else { return };
         let now_us = monotonic_us();
         let mut file = file.lock();
-        let failed = file.as_mut().and_then(|f| writeln!(f, "{what} {node_id} {first} {last} {now_us}").err());
-        if let Some(error) = failed {
+        let Some((writer, flushed_us)) = file.as_mut() else { return };
+        let mut written = writeln!(writer, "{what} {node_id} {first} {last} {now_us}");
+        if now_us >= *flushed_us + FLUSH_US {
+            (*flushed_us, written) = (now_us, written.and_then(|()| writer.flush()));
+        }
+        if let Err(error) = written {
             log::warn!(
                 "cannot write the apply trace, so tracing has stopped: {error}. Check the disk, then restart the node to \
                  resume tracing"

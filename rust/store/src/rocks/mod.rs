@@ -41,4 +41,3 @@ pub use log::RocksLog;
 pub use observer::{ObserverRecord, OpenedObserver};
 pub use options::RocksOptions;
 pub use state::{BlockReads, RocksState};
-pub use threads::make_room_for_nodes;

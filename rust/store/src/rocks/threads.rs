@@ -8,34 +8,20 @@ use parking_lot::Mutex;
 use rocksdb::Env;
 
 /// Number of databases that one node can have open at once: the log, the state, and a state that is about to replace it.
-const OF_NODE: usize = 3;
-/// Maximum number of threads per pool, however many nodes the process hosts.
-const THREADS_MAX: usize = 32;
+const THREADS: i32 = 3;
 
-/// RocksDB's default environment, which owns the pools for the life of the process, and the current number of threads per pool.
-static POOLS: Mutex<Option<(Env, usize)>> = Mutex::new(None);
+/// RocksDB's default environment, which owns the pools for the life of the process.
+static POOLS: Mutex<Option<Env>> = Mutex::new(None);
 
 /// Returns the RocksDB environment that every database is opened with.
 pub(super) fn environment() -> Env {
-    with_threads(OF_NODE)
-}
-
-/// Grows the thread pools for a process that hosts `nodes` nodes. A process with a single node does not need to call this.
-pub fn make_room_for_nodes(nodes: usize) {
-    with_threads(OF_NODE * nodes);
-}
-
-fn with_threads(wanted: usize) -> Env {
-    let mut pools = POOLS.lock();
-    let (env, threads) =
-        pools.get_or_insert_with(|| (Env::new().expect("RocksDB's default environment should always be available"), 0));
-    let wanted = wanted.min(THREADS_MAX);
-    if wanted > *threads {
-        *threads = wanted;
-        env.set_background_threads(wanted as i32);
-        env.set_high_priority_background_threads(wanted as i32);
-    }
-    env.clone()
+    let sized = || {
+        let mut env = Env::new().expect("RocksDB's default environment should always be available");
+        env.set_background_threads(THREADS);
+        env.set_high_priority_background_threads(THREADS);
+        env
+    };
+    POOLS.lock().get_or_insert_with(sized).clone()
 }
 
 #[cfg(test)]

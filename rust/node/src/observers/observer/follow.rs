@@ -259,6 +259,12 @@ impl Follow {
 
     // ---- outputs -----------------------------------------------------------------------------
 
+    /// Returns the time at which the parent counts as silent, or 0 if a tick may have work before then.
+    pub fn quiet_until_us(&self) -> Micros {
+        let is_settled = |parent: &&Parent| parent.taken && !self.behind && self.unacked_bytes < ACK_BYTES;
+        self.parent.as_ref().filter(is_settled).map_or(0, |parent| parent.heard_us.min(parent.pulse_us) + SILENCE_US)
+    }
+
     /// Returns true if the next tick will look for a parent.
     pub fn searches(&self, now_us: Micros) -> bool {
         let silent = |p: &Parent| now_us >= (p.heard_us + SILENCE_US).min(p.pulse_us + STALLED_US);

@@ -54,7 +54,7 @@ type PeerName = (String, String);
 const REPORT_US: Micros = 1_000_000;
 /// How often an observer asks to be registered, until it is a member.
 const REGISTER_US: Micros = 500_000;
-/// Maximum time between ticks.
+/// Time between ticks. An observer that only follows its parent does not wake for them, but ticks when a batch arrives.
 const TICK_US: Micros = 50_000;
 /// How long the connection to the leader stays open after its last use.
 const LEADER_LINK_US: Micros = 30_000_000;
@@ -265,6 +265,9 @@ impl ObserverDriver {
                     self.take_entries(taken.entries);
                 }
                 self.compare();
+                if self.now_us >= self.next_tick_us {
+                    self.tick(self.now_us, self.wall_us);
+                }
             }
             PeerBody::TailEnd(end) if end.reason == TailReason::Left as i32 => {
                 self.tail.left(from, Some(end.subscription));
@@ -439,7 +442,10 @@ impl ObserverDriver {
 
     /// Returns the monotonic time at which the driver needs its next tick.
     pub fn next_wake_us(&self) -> Micros {
-        self.tail.due_us().map_or(self.next_tick_us, |due| due.min(self.next_tick_us)).max(self.now_us)
+        let has_callers = self.sessions.count() > 0 || self.reads.any_waits() || !self.heartbeats.is_empty();
+        let is_following = self.was_member && !has_callers && self.installing.is_none() && self.known_leader.0 != 0;
+        let tick_us = self.next_tick_us.max(if is_following { self.follow.quiet_until_us() } else { 0 });
+        self.tail.due_us().map_or(tick_us, |due| due.min(tick_us)).max(self.now_us)
     }
 
     pub fn identity(&self) -> &Identity {
