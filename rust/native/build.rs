@@ -1,7 +1,7 @@
 //! Compiles `cython_ext/_http.pyx` into OUT_DIR, where maturin finds it (`include` in pyproject.toml).
 //!
 //! This happens only under maturin (feature `extension-module`), so testing or checking the workspace needs neither Cython nor
-//! the Python headers. Cython comes from the build environment's PATH. The C compiler and its flags come from the interpreter
+//! the Python headers. Cython comes from the build environment's PATH. The C compiler is CC, or else that of the interpreter
 //! that the wheel is built for (PYO3_PYTHON, set by maturin).
 
 use std::env;
@@ -37,6 +37,8 @@ fn compile_http() -> Result<(), String> {
     };
     let c_file = out.join("_http.c");
     cython(&python, &sources.join("_http.pyx"), &c_file)?;
+    println!("cargo:rerun-if-env-changed=CC");
+    let compiler = env::var("CC").ok().filter(|given| !given.trim().is_empty()).unwrap_or_else(|| compiler.to_owned());
     let mut words = compiler.split_whitespace();
     let mut cc = Command::new(words.next().unwrap_or("cc"));
     cc.args(words).args(["-O2", "-fPIC", "-fno-strict-aliasing", "-fwrapv"]);

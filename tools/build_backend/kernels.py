@@ -1,12 +1,13 @@
-"""Compiles the placement kernels, and caches them by the fingerprint of their sources and the platform."""
+"""Compiles the placement kernels, and caches them by the fingerprint of their sources, the platform and the linker."""
 
+import hashlib
 import runpy
 import shutil
 import sys
 from pathlib import Path
 
 from tools.build_backend.progress import Progress
-from tools.build_backend.toolchain import CACHE
+from tools.build_backend.toolchain import CACHE, output
 
 _PACKAGE = "pysrc/taskquorum_server/scheduling/kernels"
 
@@ -14,8 +15,13 @@ _PACKAGE = "pysrc/taskquorum_server/scheduling/kernels"
 def install(root: Path, progress: Progress) -> None:
     """Installs the compiled kernels next to their sources below `root`, compiling them first if they are not cached."""
     prebuilt = runpy.run_path(str(root / _PACKAGE / "prebuilt.py"))
-    beside, kept, stem = root / _PACKAGE / "__pycache__", CACHE / "kernels" / prebuilt["fingerprint"](), prebuilt["stem"]()
+    # The compiler that links the kernels decides which glibc they need.
+    linker = hashlib.sha256(repr([output("CC", option) for option in ("-dumpversion", "-dumpmachine")]).encode()).hexdigest()[:8]
+    beside, stem = root / _PACKAGE / "__pycache__", prebuilt["stem"]()
+    kept = CACHE / "kernels" / f"{prebuilt['fingerprint']()}-{linker}"
     if not any(kept.glob(f"{stem}.*")):
+        for other_build in beside.glob(f"{stem}.*"):
+            other_build.unlink()
         progress.say("kernels: compiling. This takes a few minutes on one core, and is needed only after a kernel has changed.")
         environment = {"PYTHONDONTWRITEBYTECODE": "1", "NUMBA_CACHE_DIR": ""}
         progress.run("kernels", [sys.executable, "-m", "taskquorum_server.scheduling.warmup"], root / "pysrc", environment)
