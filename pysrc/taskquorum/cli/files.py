@@ -46,7 +46,7 @@ def _read_file(name: str) -> bytes:
         with Path(name).open("rb") as opened:
             return opened.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        if error.errno not in (errno.ENOENT, errno.ENAMETOOLONG):
+        if error.errno not in (errno.ENOENT, errno.ENAMETOOLONG, errno.EINVAL):  # Windows allows no quotes in a name.
             raise
         example = name if len(name) <= 80 and _LOOKS_LIKE_JSON.match(name) else "JSON"
         raise type(error)(

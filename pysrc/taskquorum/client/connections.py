@@ -107,6 +107,8 @@ def describe(error: BaseException) -> str:
         cause = error.os_error
         if isinstance(cause, socket.gaierror):
             reason = f"the host name {error.host} could not be resolved"
+        elif hasattr(cause, "winerror"):  # Windows reports most network errors with the errno of an invalid argument.
+            reason = "connection refused" if isinstance(cause, ConnectionRefusedError) else cause.strerror or "connection failed"
         else:
             reason = os.strerror(cause.errno).lower() if cause.errno else str(cause) or "connection failed"
         return f"proxy {error.host}:{error.port}: {reason}" if isinstance(error, aiohttp.ClientProxyConnectionError) else reason
