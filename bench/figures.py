@@ -40,7 +40,7 @@ COMMANDS: Final[dict[str, tuple[float, str]]] = {
     **{f"kills_{name}": (3, f"python -m tests.integrations.kills {name}") for name in _FRAMEWORKS},
     "real_model": (3, "python -m tests.integrations.real_model"),
     "blobs": (8, "python -m bench.blobs"),
-    "observers": (6, "make bench-observers"),
+    "observers": (10, "make bench-observers"),
     "simulator": (5, "cargo run --profile sim -p sim -- --seeds 20"),
     "simulator_101": (1, "cargo run --profile sim -p sim -- --seeds 20 --voters 101"),
     "long_tests": (10, "python -m pytest -m long -s"),

@@ -24,7 +24,8 @@ import orjson
 from bench.agent import Attempt, Message, RawAgent
 from bench.cluster import WarmCluster
 from bench.load import TASK, open_loop, submits
-from bench.processes import cpu_seconds
+from bench.processes import ThreadTimes, cpu_seconds
+from bench.sdk.on_taskquorum import metric, metrics_page
 from tests.support.cluster import Cluster, Node
 from tests.support.process import stop_all
 from tests.support.waiting import until
@@ -79,7 +80,7 @@ class InstantAgent(RawAgent):
 
 @contextlib.asynccontextmanager
 async def working(nodes: Sequence[Node]) -> AsyncIterator[RawAgent]:
-    agent = InstantAgent("bench", [node.http_port for node in nodes], 64, "bench")
+    agent = InstantAgent("bench", [node.http_port for node in nodes], 1024, "bench")
     await agent.register()
     running = asyncio.create_task(agent.run())
     try:
@@ -120,16 +121,25 @@ def lags(commits: list[tuple[int, int, str]], applied: list[tuple[int, int]]) ->
     return found
 
 
+def work_done(node: Node) -> tuple[float, float]:
+    """Returns how many rounds the node's Raft thread has run, and how many entries it has applied."""
+    page = metrics_page(f"http://127.0.0.1:{node.http_port}")
+    return metric(page, "raft_round_seconds_count"), metric(page, "apply_batch_entries_sum")
+
+
 async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seconds: float) -> bool:
     """Prints one line for a rate, and returns whether the cluster has kept up with it within the limit on lag."""
     voters, leader = cluster.alive, cluster.leader()
     groups = [[node.pid for node in nodes] for nodes in (voters, observers)]
     async with working([leader]) as agent:
         await submits(cluster, rate, WARM_S)
-        began, completed, before = time.monotonic(), agent.completed, [cpu_seconds(pids) for pids in groups]
+        threads, work = ThreadTimes([leader.pid]), work_done(leader)
+        before = [cpu_seconds(pids) for pids in groups]
+        began, completed = time.monotonic(), agent.completed
         await (submits(cluster, rate, seconds) if rate else asyncio.sleep(seconds))
         ended, completed = time.monotonic(), agent.completed - completed
         cores = [(cpu_seconds(pids) - used) / (ended - began) for pids, used in zip(groups, before, strict=True)]
+        used_s, (rounds, entries) = threads.used(), (now - then for now, then in zip(work_done(leader), work, strict=True))
         await asyncio.sleep(2)
     await asyncio.sleep(1)  # The agent's departure makes every node write the rest of its trace.
     line = f"{completed / (ended - began):5.1f} of {rate:3g} tasks/s; cores: voters {cores[0]:.2f}, observers {cores[1]:.2f}"
@@ -141,7 +151,11 @@ async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seco
     members = [lags(window, applies.get(node.name, [])) for node in (*voters, *observers)]
     worst, everyone = max(percentile(found, 0.99) for found in members), [lag for found in members for lag in found]
     line += f"; lag in ms: p50 {percentile(everyone, 0.5):.0f}, p99 {percentile(everyone, 0.99):.0f}"
-    print(f"{line}, slowest member's p99 {worst:.0f}", flush=True)
+    round_us, entry_us = 1e6 * used_s.get("tq-raft", 0) / rounds, 1e6 * used_s.get("tq-apply", 0) / entries
+    print(
+        f"{line}, slowest member's p99 {worst:.0f}; leader's CPU in µs: {round_us:.0f} a round, {entry_us:.0f} an entry",
+        flush=True,
+    )
     return worst < LAG_P99_MAX_MS and completed >= 0.98 * rate * seconds
 
 
@@ -187,8 +201,10 @@ async def survive(cluster: Cluster, observers: Sequence[Node]) -> bool:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--observers", type=int, default=96)
-    parser.add_argument("--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 50, 100, 167])
-    parser.add_argument("--seconds", type=float, default=20.0)
+    parser.add_argument(
+        "--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 20, 30, 40, 50, 167]
+    )
+    parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
     given = parser.parse_args(arguments)
     if given.observers < 3 or given.seconds <= 0 or min(given.rates) < 0:

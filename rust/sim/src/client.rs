@@ -24,6 +24,7 @@ use crate::invariant::locks::Locks;
 use crate::invariant::rows::Rows;
 use crate::queue::Time;
 use crate::rng::Rng;
+use crate::scale;
 use crate::world::{SimEvent, World};
 
 /// Time that a node has to complete a command.
@@ -56,6 +57,8 @@ pub struct Client {
     waits: bool,
     /// The minimum revision that the current read must see.
     floor: u64,
+    /// When the current operation began.
+    began: Time,
     rng: Rng,
     /// Whether the client has finished and will start no more operations.
     pub done: bool,
@@ -63,7 +66,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(node: usize, rng: Rng) -> Self {
-        Self { node, serial: 0, operation: None, waits: false, floor: 0, rng, done: false }
+        Self { node, serial: 0, operation: None, waits: false, floor: 0, began: 0, rng, done: false }
     }
 
     pub fn busy(&self) -> bool {
@@ -253,6 +256,7 @@ impl World {
                 return Ok(());
             }
             self.report.operations += 1;
+            self.clients[client].began = self.now;
             self.choose(client);
             if self.budget.blobs && self.invariants.replay.begun() {
                 self.add_blobs(client);
@@ -273,6 +277,12 @@ impl World {
     }
 
     fn choose(&mut self, client: usize) {
+        if self.lags.is_some() {
+            let tasks = vec![TaskSpec { task_type: "work".into(), payload: vec![b'7'; 64], ..TaskSpec::default() }];
+            let key = self.report.operations.to_string();
+            self.clients[client].operation = Some(Operation::Submit { key, body_hash: vec![1; 16], tasks, ids: Vec::new() });
+            return;
+        }
         if self.budget.forgets && self.clients[client].rng.chance(800) {
             self.clients[client].operation = Some(Operation::Write { body: short_retention(&mut self.clients[client].rng) });
             return;
@@ -456,7 +466,8 @@ impl World {
         let this = &mut self.clients[client];
         let pause = if over {
             this.operation = None;
-            this.rng.skewed(5_000, 300_000)
+            let on_time = (this.began + scale::PERIOD_US).saturating_sub(self.now);
+            if self.lags.is_some() { on_time } else { this.rng.skewed(5_000, 300_000) }
         } else {
             this.rng.range(5_000, 60_000)
         };

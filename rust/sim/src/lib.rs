@@ -28,6 +28,7 @@ mod raft_side;
 mod raft_turn;
 pub mod rng;
 mod run;
+mod scale;
 pub mod shrink;
 mod start;
 mod storage;

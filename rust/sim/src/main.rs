@@ -172,6 +172,9 @@ fn say(options: &Options, report: &Report) {
         report.simulated_ms,
         report.trace
     );
+    if let Some(lag_us) = report.lag_p99_us {
+        println!("simulated lag of the slowest member: p99 {:.1} ms", lag_us as f64 / 1e3);
+    }
 }
 
 fn fail(options: &Options, report: &Report, arguments: &Arguments) {

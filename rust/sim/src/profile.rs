@@ -4,6 +4,7 @@
 //! progress between them. After the last fault everything is healed, and the cluster must converge.
 
 use crate::rng::Rng;
+use crate::scale;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
@@ -40,6 +41,8 @@ pub enum Profile {
     Retention,
     /// Agents that die for good or crash in a loop, and tasks that crash them. The tasks must finish without an operator's help.
     Liveness,
+    /// No faults, and 10,000 tasks in a minute over links of 1 ms. It measures the members' lag.
+    Scale,
 }
 
 /// One kind of fault.
@@ -310,20 +313,21 @@ impl Profile {
             Profile::Blobs => "blobs",
             Profile::Retention => "retention",
             Profile::Liveness => "liveness",
+            Profile::Scale => "scale",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention, Self::Liveness])
+            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention, Self::Liveness, Self::Scale])
             .find(|p| p.name() == name)
     }
 
     /// Chooses random parameters for one simulation run with this profile.
     pub fn budget(self, rng: &mut Rng) -> Budget {
         let kinds = match self {
-            Profile::Calm => CALM,
+            Profile::Calm | Profile::Scale => CALM,
             Profile::Partition => PARTITION,
             Profile::Bridge => BRIDGE,
             Profile::Crash => CRASH,
@@ -396,6 +400,11 @@ impl Profile {
         if self == Profile::Liveness {
             // The faults last for several leases, so that an agent can die while it holds the tasks of one that was lost.
             (budget.agents, budget.fault_us, budget.fetches_ahead) = (8, 2 * budget.fault_us, rng.chance(3_000));
+        }
+        if self == Profile::Scale {
+            (budget.operations, budget.clients, budget.agents) = (scale::TASKS, scale::CLIENTS, 60);
+            (budget.delay_us, budget.sync_us) = ((1_000, 1_000), (500, 3_000));
+            (budget.keep_entries, budget.flush_dirty_ms, budget.tail_bytes_max) = (100_000, 60_000, 1 << 20);
         }
         budget
     }

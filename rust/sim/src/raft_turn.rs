@@ -2,13 +2,14 @@
 
 use codec::peer::{Lane, PeerBody};
 use loops::{Fetch, Input, Next, SnapshotNews};
-use node::Effect;
+use node::{ApplyInput, Effect};
 
 use crate::disk::Crash;
 use crate::host::{Part, Waiter};
 use crate::invariant::Violation;
 use crate::network::Fate;
 use crate::raft_side::{Asked, Ended};
+use crate::scale;
 use crate::world::{Delivery, SimEvent, World};
 
 /// Minimum delay before a process that stopped because of a disk failure is restarted.
@@ -36,6 +37,9 @@ impl World {
         let effects = raft.ready(&mut side);
         self.trace.fold(now, 1, at as u64, effects.len() as u64);
         for effect in effects {
+            if let (Some(lags), Effect::Apply(ApplyInput::Entries { entries, .. })) = (&mut self.lags, &effect) {
+                lags.committed(entries.last().map_or(0, |entry| entry.index), now);
+            }
             self.invariants.before_effect(&self.hosts, at, &effect).map_err(|v| v.at(now))?;
             self.execute(at, effect)?;
             if self.hosts[at].number != number || !self.hosts[at].up() {
@@ -44,7 +48,10 @@ impl World {
         }
         self.invariants.after_turn(&self.hosts, at).map_err(|v| v.at(now))?;
         let host = &mut self.hosts[at];
-        let Some(process) = &host.process else { return Ok(()) };
+        let Some(process) = &mut host.process else { return Ok(()) };
+        if self.lags.is_some() {
+            process.paused_until = now + scale::ROUND_US;
+        }
         let more = !process.inbox.is_empty();
         let next = host.clock.when(process.raft.driver().next_wake_us(), now + 1);
         self.wake(at, if more { now + 10 } else { next });

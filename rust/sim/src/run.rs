@@ -12,6 +12,7 @@ use crate::network::Network;
 use crate::profile::{Kind, Profile};
 use crate::queue::Queue;
 use crate::rng::Rng;
+use crate::scale::{self, Lags};
 use crate::trace::Trace;
 use crate::world::{Options, Report, SimEvent, World};
 
@@ -42,6 +43,7 @@ pub fn run(options: &Options) -> Report {
     (report.steps, report.wakes) = (world.invariants.steps.recorded() as u32, world.invariants.wakes.woken);
     report.elections = world.invariants.election.elections();
     report.entries = world.invariants.replay.last();
+    report.lag_p99_us = world.lags.as_mut().map(Lags::worst_p99_us);
     report.simulated_ms = world.now / 1_000;
     report
 }
@@ -64,6 +66,8 @@ impl World {
         if let Some(kept) = &options.faults {
             plan.retain(|planned| kept.contains(&planned.number));
         }
+        let lags = (options.profile == Profile::Scale).then(Lags::default);
+        plan.retain(|_| lags.is_none());
         let members = options.voters + options.observers;
         let clients = (0..budget.clients).map(|n| Client::new(n % members, stream(100 + n as u64))).collect();
         let agents = (0..budget.agents).map(|n| Agent::new(n, n % members, stream(200 + n as u64))).collect();
@@ -89,6 +93,7 @@ impl World {
             fault_rng: stream(4),
             lost: None,
             asked_away: BTreeSet::new(),
+            lags,
         }
     }
 
@@ -103,7 +108,9 @@ impl World {
             self.queue.push(fault.at, SimEvent::Fault { planned });
         }
         for client in 0..self.clients.len() {
-            self.queue.push(200_000 + 10_000 * client as u64, SimEvent::Client { client, serial: 0 });
+            let (first, apart) =
+                if self.lags.is_some() { (scale::START_US, scale::PERIOD_US / scale::CLIENTS as u64) } else { (200_000, 10_000) };
+            self.queue.push(first + apart * client as u64, SimEvent::Client { client, serial: 0 });
         }
         for agent in 0..self.agents.len() {
             self.agent_starts(agent);
@@ -117,7 +124,7 @@ impl World {
     fn too_small(&self) -> Option<Violation> {
         let shrunk = self.options.faults.is_some() || self.options.operations.is_some();
         let (events, operations, faults) = (self.trace.events, self.report.operations, self.report.faults);
-        let small = events < EVENTS_MIN || operations < OPERATIONS_MIN || faults < FAULTS_MIN;
+        let small = events < EVENTS_MIN || operations < OPERATIONS_MIN || (faults < FAULTS_MIN && self.lags.is_none());
         (small && !shrunk).then(|| {
             let text = format!("the run had only {events} events, {operations} operations and {faults} faults");
             self.violation("size of a run", text)

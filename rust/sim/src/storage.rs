@@ -7,6 +7,7 @@ use store::LogStore;
 use crate::apply_side::{ApplySide, Told};
 use crate::host::Host;
 use crate::invariant::Violation;
+use crate::scale;
 use crate::world::{SimEvent, World};
 
 /// Collects the log writer's notifications.
@@ -121,7 +122,15 @@ impl World {
             return;
         }
         process.applying = true;
-        let when = now.max(stalled) + self.rng.skewed(20, 2_000);
+        let entries = process.apply_queue.iter().map(|request| match request {
+            ApplyRequest::Input(ApplyInput::Entries { entries, .. }) => entries.len() as u64,
+            _ => 0,
+        });
+        let busy_us = match self.lags {
+            Some(_) => scale::ENTRY_US * entries.sum::<u64>().max(1),
+            None => self.rng.skewed(20, 2_000),
+        };
+        let when = now.max(stalled) + busy_us;
         self.queue.push(when, SimEvent::ApplyDone { at, number });
     }
 
@@ -163,6 +172,9 @@ impl World {
         }
         if let Some(index) = told.applied {
             self.trace.fold(now, 3, at as u64, index);
+            if let Some(lags) = &mut self.lags {
+                lags.applied(at, index, now);
+            }
         }
         for agent in 0..self.agents.len() {
             let news = told.agents.remove(self.agents[agent].id.as_str());

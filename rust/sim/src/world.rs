@@ -17,6 +17,7 @@ use crate::network::Network;
 use crate::profile::{Budget, Profile};
 use crate::queue::{Queue, Time};
 use crate::rng::Rng;
+use crate::scale::Lags;
 use crate::trace::Trace;
 
 /// A scheduled simulator event. In its variants, `at` is an index into `hosts`, and `number` identifies the process on that host,
@@ -145,6 +146,8 @@ pub struct Report {
     pub snapshots: u32,
     pub restarts: u32,
     pub simulated_ms: u64,
+    /// In the profile `scale`, the highest p99 lag of any member.
+    pub lag_p99_us: Option<u64>,
     /// Numbers of the planned faults that were injected.
     pub planned: Vec<u32>,
 }
@@ -172,6 +175,8 @@ pub struct World {
     pub lost: Option<(usize, usize)>,
     /// Node ids of all members whose removal has been requested.
     pub asked_away: BTreeSet<String>,
+    /// Present only in the profile `scale`.
+    pub lags: Option<Lags>,
 }
 
 /// Maximum number of events in a run. A run that exceeds it is reported as a liveness violation.

@@ -66,3 +66,10 @@ fn a_partial_run_is_reproducible() {
     assert_eq!(first, second);
     assert_eq!((first.planned.clone(), first.operations), (vec![1, 4], 40));
 }
+
+/// An observer gets a batch every 28 ms, and a voter does not wait for one.
+#[test]
+fn the_scale_profile_measures_the_lag_of_observers() {
+    let lag_us = |observers| clean(&Options { observers, operations: Some(200), ..options(1, Profile::Scale, 3) }).lag_p99_us;
+    assert!((Some(1_000)..Some(10_000)).contains(&lag_us(0)) && (Some(20_000)..Some(50_000)).contains(&lag_us(2)));
+}
