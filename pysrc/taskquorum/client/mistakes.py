@@ -6,12 +6,12 @@ import asyncio
 import functools
 import logging
 import re
-import sys
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from taskquorum.client.task import Dag, Submitted, Task, TaskState
 from taskquorum.common import value_losses
+from taskquorum.common.imported import imported
 
 log = logging.getLogger("taskquorum.client")
 
@@ -54,7 +54,7 @@ def lowercase_ids(task_ids: Iterable[object]) -> list[str]:
 
 def _current_context() -> Any:
     # Look the agent module up instead of importing it. If it has not been imported, no task can be running in this process.
-    contexts = sys.modules.get("taskquorum.agent.context")
+    contexts = imported("taskquorum.agent.context")
     return None if contexts is None else contexts.current.get()
 
 

@@ -11,13 +11,15 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from taskquorum.common.imported import imported
+
 _TASK_IS_PER_THREAD: Final[bool] = sys.version_info >= (3, 14)
 """Earlier versions remember the current task for each loop."""
 
 
 def is_patched() -> bool:
     """Returns whether gevent has turned threads into greenlets."""
-    monkey = sys.modules.get("gevent.monkey")
+    monkey = imported("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 

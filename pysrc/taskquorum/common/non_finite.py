@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections import deque
 from collections.abc import Iterable
 from enum import Enum
 from math import isfinite
 from typing import Any, Final
+
+from taskquorum.common.imported import imported
 
 _ARRAYS: Final = (list, tuple, set, frozenset, deque)
 
@@ -17,7 +18,7 @@ def has_non_finite(values: Iterable[Any]) -> bool:
 
     Other objects are not searched. The containers must not be circular.
     """
-    numpy = sys.modules.get("numpy")
+    numpy = imported("numpy")
     pending = [values]
     for items in pending:
         for item in items:

@@ -6,10 +6,11 @@ import OpenTelemetry, the only cost is one dictionary lookup.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
+
+from taskquorum.common.imported import imported
 
 if TYPE_CHECKING:
     from taskquorum.agent.context import Context
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 def _tracing(context: Context) -> tuple[Any, Any] | None:
     """Returns the tracer and the task's trace context, or None if there is no trace to continue."""
-    api = sys.modules.get("opentelemetry.trace")
+    api = imported("opentelemetry.trace")
     if api is None or context.trace is None:
         return None
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator

@@ -23,6 +23,7 @@ from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.step_errors.error_classes import exception_class, lineage, live_classes, stand_in
 from taskquorum.agent.step_errors.error_details import slots
 from taskquorum.agent.step_errors.error_http import RecordedHeaders, RecordedRequest, RecordedResponse
+from taskquorum.common.imported import imported
 
 
 def rebuild(details: Any) -> Exception | None:
@@ -110,7 +111,7 @@ def _fill(error: Exception, attributes: Mapping[str, Any]) -> Exception:
                 descriptors[name].__set__(error, value)
         else:
             vars(error)[name] = value
-    response = sys.modules.get("urllib.response")
+    response = imported("urllib.response")
     if response is not None and isinstance(error, response.addinfourl):
         # urllib's HTTPError also acts as a file and forwards unknown attributes to an underlying file, so give it an empty one.
         # The file wrapper is created as a separate object and copied. On Python 3.14, initialising the error itself would call

@@ -7,7 +7,6 @@ import contextlib
 import dataclasses
 import functools
 import itertools
-import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from typing import Any, Final, TypedDict, TypeVar
@@ -17,6 +16,7 @@ from taskquorum.agent.replay.call import Default, ModelWork, Preview
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.steps.model_costs import replay_of
+from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
@@ -481,7 +481,7 @@ def _check_may_block() -> None:
 
 def _describe_span(attributes: Mapping[str, Any], name: str | None = None) -> None:
     """Adds attributes to the step's tracing span. Does nothing unless OpenTelemetry has been imported."""
-    if (trace := sys.modules.get("opentelemetry.trace")) is not None:
+    if (trace := imported("opentelemetry.trace")) is not None:
         span = trace.get_current_span()
         span.set_attributes({attribute: value for attribute, value in attributes.items() if value is not None})
         if name is not None:
