@@ -1,6 +1,7 @@
 """Runs the fault suites and reports their results."""
 
 import argparse
+import os
 import tempfile
 from pathlib import Path
 
@@ -10,6 +11,8 @@ from tests.fault_suites.suite import Skip
 
 EXIT_VIOLATION = 1
 EXIT_ERROR = 2
+OUTSIDE_CI = ("docker",)
+"""Suites that `.ci/run` may skip. `make docker-test` covers the image in the release workflow."""
 
 
 def main() -> int:
@@ -57,6 +60,9 @@ def _run(arguments: argparse.Namespace) -> int:
                 totals = run(suite, count, arguments.first, out, arguments.budget)
             except Skip as skip:
                 print(f"{suite.name}: SKIPPED: {skip}", flush=True)
+                if os.environ.get("TASKQUORUM_TESTS_NEED_TOOLS") and suite.name not in OUTSIDE_CI:
+                    print(f"{suite.name} must not be skipped in CI", flush=True)
+                    worst = max(worst, EXIT_ERROR)
                 continue
         if totals.violations:
             worst = max(worst, EXIT_VIOLATION)

@@ -27,6 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: add
+          # Set this to the nodes' image. The `images` of kustomization.yaml do not apply to this file.
           image: task-coordinator:latest
           args: [cluster, add, taskquorum-3, --address, "taskquorum-3.taskquorum:5000", --wait, "600"]
           env:

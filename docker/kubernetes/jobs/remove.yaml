@@ -29,6 +29,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: remove
+          # Set this to the nodes' image. The `images` of kustomization.yaml do not apply to this file.
           image: task-coordinator:latest
           args: [cluster, remove, taskquorum-3, --wait, "600"]
           env:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.fault_suites import report, results
+from tests.fault_suites import cli, report, results, suites
 from tests.fault_suites.runner import ERRORS_MAX, run
-from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
+from tests.fault_suites.suite import Counts, RunOne, Skip, Suite, Violation
 
 
 def suite_of(run_one: RunOne) -> Suite:
@@ -115,3 +115,14 @@ def test_a_record_names_the_build_that_ran(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr("sys.prefix", str(tmp_path))
     (tmp_path / ".built-from").write_text("0123abcde+\n")
     assert results.commit() == "0123abcde+"
+
+
+@pytest.mark.parametrize(("name", "in_ci", "code"), [("planted", "", 0), ("planted", "1", cli.EXIT_ERROR), ("docker", "1", 0)])
+def test_a_skipped_suite_fails_in_ci(monkeypatch, name, in_ci, code):
+    def skip(seed, workdir):
+        raise Skip("a tool is missing")
+
+    monkeypatch.setenv("TASKQUORUM_TESTS_NEED_TOOLS", in_ci)
+    monkeypatch.setattr(suites, "load", lambda name: Suite(name=name, title=name, full=1, cut=1, run_one=skip))
+    monkeypatch.setattr("sys.argv", ["fault_suites", "run", "--cut", name])
+    assert cli.main() == code
