@@ -13,10 +13,13 @@ use parking_lot::Mutex;
 /// A line that comes this long after the last write is written at once, together with the lines before it.
 const FLUSH_US: u64 = 1_000_000;
 
-/// A trace file shared by the raft and apply threads, and the time of its last write. The rest is written on drop.
+/// A file, and the time of its last write.
+type Timed = (BufWriter<File>, u64);
+
+/// A trace file shared by the raft and apply threads. Lines are buffered, and the rest is written on drop.
 #[derive(Default)]
 pub(crate) struct Trace {
-    file: Option<Mutex<Option<(BufWriter<File>, u64)>>>,
+    file: Option<Mutex<Option<Timed>>>,
 }
 
 impl Trace {
