@@ -254,14 +254,17 @@ NEWEST_TARGET := $(CACHE)/target-python-$(NEWEST)
 NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/test_%.py,replay_* steps step_costs step_output \
 	open_steps unawaited_calls unchanged_values endpoints))
 
-# The nodes of these tests interpret the scheduler's kernels, which would take minutes to compile again for this Python.
-##: test-newest-python	Run the tests of the SDK and of replay on Python 3.14 (from conda-forge) [NEWEST_PYTHON=path]
-.PHONY: test-newest-python
-test-newest-python: build
+.PHONY: newest-python
+newest-python:
 	@test -x $(NEWEST_PYTHON) || micromamba create --yes --quiet --prefix $(CACHE)/python-$(NEWEST) --channel conda-forge python=$(NEWEST)
 	@test -x $(NEWEST_BIN)/python || $(NEWEST_PYTHON) -m venv build/python-$(NEWEST)
 	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-compile --constraint tools/requirements/dev.txt \
 		$(addprefix -r tools/requirements/,runtime.txt build.txt sdk-tests.in)
+
+# The nodes of these tests interpret the scheduler's kernels, which would take minutes to compile again for this Python.
+##: test-newest-python	Run the tests of the SDK and of replay on Python 3.14 (from conda-forge) [NEWEST_PYTHON=path]
+.PHONY: test-newest-python
+test-newest-python: build newest-python
 	@test -d $(NEWEST_TARGET) || $(BACKEND) copy-target $(NEWEST_TARGET)
 	@rm -rf build/newest-wheel
 	@PATH="$$PWD/$(NEWEST_BIN):$$PATH" CARGO_TARGET_DIR=$(NEWEST_TARGET) python -m tools.build_backend wheel build/newest-wheel --unoptimised
@@ -313,6 +316,29 @@ test-install: build client
 	@rm -rf build/server-wheel
 	@$(BACKEND) wheel build/server-wheel --server-only
 	$(BIN)/python -m pytest -m install -s tests/packaging
+
+##: test-release	Build the release wheels for Python 3.11 and 3.14, audit them, and run the demo from each (needs micromamba)
+.PHONY: test-release
+test-release: .venv/.runtime newest-python
+	@rm -rf dist/release
+	for bin in $(BIN) $(NEWEST_BIN); do \
+		tools/manylinux.sh $(MAKE) --no-print-directory -o .venv/.runtime release BIN=$$bin; \
+		$$bin/python -m tests.packaging.release dist/release; done
+
+##: test-arm64	Cross-compile for Linux arm64, and run the tests of store, node and transport under qemu (see tools/cross.sh)
+.PHONY: test-arm64
+test-arm64: .venv/.runtime
+	tools/cross.sh arm64 test --release --no-fail-fast --lib --tests -p store -p node -p transport
+
+##: check-macos	Run `cargo check` for macOS on arm64 (see tools/cross.sh)
+.PHONY: check-macos
+check-macos: .venv/.runtime
+	tools/cross.sh macos check -p native
+
+##: test-windows	Run the tests of the client and of a plain agent on Python for Windows, under Wine (see tools/wine.sh)
+.PHONY: test-windows
+test-windows: build
+	$(BIN)/python -m tests.packaging.windows
 
 ##: test-long	Run the long tests, such as 50 random kills under load
 .PHONY: test-long
@@ -380,12 +406,11 @@ bench: build
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-json=bench/out/micro.json
 	$(BIN)/python -m bench.harness
 
-# `-p native` keeps cargo's features unchanged, so that the RocksDB bindings are not compiled again.
-##: bench-observers	Measure lag and CPU time with 96 observers at 20 submits/s, and with 24 at 200 (about 5 minutes)
+##: bench-observers	Measure the lag of 101 complete nodes, kill a third of them, and simulate separate machines (8 GB of memory)
 .PHONY: bench-observers
-bench-observers: build
-	cargo build --release --locked --quiet -p native -p observer
-	$(BIN)/python -m bench.observers --host-binary $(CARGO_TARGET_DIR)/release/observer-host
+bench-observers: build sim-build
+	$(BIN)/python -m bench.observers
+	$(SIM) --profile scale --voters 101 --seed 1
 
 ##: bench-scheduling	Evaluate the scheduler on public data sets and generated loads (an hour or more) [SETS=a,b SEEDS=1,2]
 .PHONY: bench-scheduling
@@ -477,10 +502,10 @@ trust: build-failpoints lossyfs linear-check
 .PHONY: trust-cut
 trust-cut: sim-cut mutants-cut trust-processes
 
-##: trust-processes	Run the short form of the fault suites that use real processes
+##: trust-processes	Run the short form of the fault suites that use real processes. Some need root [SUDO=sudo]
 .PHONY: trust-processes
 trust-processes: build-failpoints lossyfs linear-check
-	$(BIN)/python -m tests.fault_suites run --cut
+	$(if $(SUDO),$(SUDO) --preserve-env env "PATH=$$PATH:/usr/sbin" "HOME=$$HOME") $(BIN)/python -m tests.fault_suites run --cut
 
 ##: docker-image	Build the image task-coordinator:latest (needs a Docker daemon, and root for the base image)
 .PHONY: docker-image
@@ -491,6 +516,11 @@ docker-image: wheel .venv/.installed
 .PHONY: docker-test
 docker-test: build docker-image
 	$(BIN)/python -m tests.docker
+
+##: podman-test	Run `docker-test` with Podman in the place of Docker (see docker/podman.sh)
+.PHONY: podman-test
+podman-test: build
+	docker/podman.sh $(MAKE) --no-print-directory -o build docker-test
 
 ##: linear-check	Build the checker for recorded histories (docs/internals/history-format.md)
 .PHONY: linear-check

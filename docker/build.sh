@@ -21,7 +21,10 @@ fi
 mkdir -p "$CONTEXT/wheelhouse" "$CONTEXT/requirements"
 if ! cat tools/requirements/{runtime,image}.txt | cmp -s - <(cat "$CONTEXT"/requirements/{runtime,image}.txt 2>/dev/null); then
     rm -rf "$CONTEXT/wheelhouse"
-    "$PYTHON" -m pip download --quiet --only-binary :all: -r tools/requirements/image.txt -d "$CONTEXT/wheelhouse"
+    # The wheels must fit the image's glibc 2.36, even if this machine has a newer one.
+    PLATFORMS=(--platform=manylinux{2014,_2_{17..36}}_"$(uname -m)")
+    "$PYTHON" -m pip download --quiet --only-binary :all: "${PLATFORMS[@]}" --python-version 3.11 \
+        -r tools/requirements/image.txt -d "$CONTEXT/wheelhouse"
     cp tools/requirements/{runtime,image}.txt "$CONTEXT/requirements/"
 fi
 rm -rf "$CONTEXT/dist"

@@ -21,6 +21,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The compatibility tests, which .ci/run calls, use earlier commits.
+      - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
@@ -37,7 +38,7 @@ jobs:
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
         env:
-          SUDO: sudo # Only the installation of packages runs as root.
+          SUDO: sudo # Only the installation of packages and the fault suites run as root.
       - if: always()
         uses: actions/upload-artifact@v7
         with:
@@ -59,6 +60,7 @@ jobs:
       MACOSX_DEPLOYMENT_TARGET: "12.0"
     steps:
       - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
@@ -74,11 +76,7 @@ jobs:
         run: tools/manylinux.sh make release PYTHON=python${{ matrix.python }}
       - if: runner.os == 'macOS'
         run: make release PYTHON=python${{ matrix.python }}
-      - name: The wheels run the demo in an empty environment
-        run: |
-          .venv/bin/python -m venv "$RUNNER_TEMP/empty"
-          "$RUNNER_TEMP/empty/bin/pip" install dist/release/*.whl
-          cd "$RUNNER_TEMP" && empty/bin/taskquorum demo
+      - run: .venv/bin/python -m tests.packaging.release dist/release
       - uses: actions/upload-artifact@v7
         with:
           name: wheels-${{ matrix.platform.name }}-${{ matrix.python }}

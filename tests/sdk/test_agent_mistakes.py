@@ -246,7 +246,7 @@ async def next_error_line(process: asyncio.subprocess.Process) -> str:
 async def test_an_agent_reports_on_stderr_that_it_has_connected(arguments: list[str], tmp_path: Path) -> None:
     async with fake_servers() as (_, servers), started(tmp_path, WORKER + GUARDED_RUN, arguments, servers[0].url) as process:
         line = await next_error_line(process)
-        assert line.endswith(f"INFO connected to {servers[0].url} and registered as worker-1; task types: count, greet\n")
+        assert line.rstrip().endswith(f"INFO connected to {servers[0].url} and registered as worker-1; task types: count, greet")
         process.terminate()
         output, errors = await process.communicate()
         assert output == b"" and b"connected to" not in errors
