@@ -11,7 +11,7 @@ import pytest
 
 import taskquorum
 from taskquorum import Retry, TaskFailed
-from tests.support.replaying import HOUR, assert_failed, flaky, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, flaky, in_both_modes, result_of, warning_codes
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -126,7 +126,8 @@ def test_a_step_that_timed_out_is_not_called_again_in_a_replay(site, is_async):
 
     task = site.run(work if is_async else plain)
     release.set()
-    assert result_of(task) is None and len(calls) == 1
+    assert task.succeeded and len(calls) == 1
+    assert warning_codes(task) == (set() if is_async else {"step_in_other_thread"})
 
 
 def test_the_timeout_applies_to_each_try(site):

@@ -163,7 +163,7 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
                 called = group.create_task(outcome_of_child(ctx))
         except* OSError:
             may_end.set()
-            await asyncio.to_thread(site.client.wait, children[0], timeout_s=TIMEOUT_S)
+            await asyncio.get_running_loop().run_in_executor(None, lambda: site.client.wait(children[0], timeout_s=TIMEOUT_S))
             raise
         return called.result()
 

@@ -18,6 +18,7 @@ from tests.support.waiting import until
 Json = dict[str, Any]
 AGENT_LABELS = {"zone": "a", STEPS_LABEL: "true"}
 TRACE = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01", "tracestate": "vendor=1"}
+FIELDS = [name for name in TaskSubmit.__struct_fields__ if name != "parent_task_id"]  # That field can only be null.
 
 
 def unique() -> str:
@@ -195,12 +196,12 @@ def completed_id(node: Node) -> str:
 
 def test_every_field_has_a_sample() -> None:
     values = samples(str(uuid4()))
-    assert set(values) == set(TaskSubmit.__struct_fields__)
+    assert set(values) == set(FIELDS)
     task, defaults = msgspec.json.decode(msgspec.json.encode(values), type=TaskSubmit), TaskSubmit("")
     assert [name for name in values if getattr(task, name) == getattr(defaults, name)] == []
 
 
-CASES = [(path, field) for path in REFUSED for field in TaskSubmit.__struct_fields__]
+CASES = [(path, field) for path in REFUSED for field in FIELDS]
 CASES.remove((fork, "decompose"))  # The parent of a graph has no steps to fork from.
 
 

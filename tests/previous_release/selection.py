@@ -12,6 +12,9 @@ EXPECTED_TO_DIFFER = {
     "tests/cluster/test_replay_warnings.py::test_an_effect_that_forget_steps_has_deleted_is_not_repeated": (
         "Only fail_on_warnings kept such an effect from running twice, by failing the task. Every mode now waits for a decision."
     ),
+    "tests/cluster/test_replay_calls.py::test_a_step_that_timed_out_is_not_called_again_in_a_replay[False]": (
+        "A plain step with a timeout left its caller's transaction without a warning. The task's result is unchanged."
+    ),
     f"{_BUDGETS}::test_calls_wait_for_each_other_before_their_limit_is_lowered": (
         "Parallel calls ran in turn, and each got a limit that the budget did not need and that filled rate limits."
     ),

@@ -18,8 +18,7 @@ if TYPE_CHECKING:
 
 def _tracing(context: Context) -> tuple[Any, Any] | None:
     """Returns the tracer and the task's trace context, or None if there is no trace to continue."""
-    api = imported("opentelemetry.trace")
-    if api is None or context.trace is None:
+    if context.trace is None or (api := imported("opentelemetry.trace")) is None:
         return None
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
