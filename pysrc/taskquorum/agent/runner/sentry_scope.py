@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from typing import Final
-
-from taskquorum.common.imported import imported
 
 _NO_SCOPE: Final = contextlib.nullcontext()
 
 
 def sentry_scope() -> contextlib.AbstractContextManager[object]:
     """Returns a block with a copy of the current scope. It does nothing unless the program has imported `sentry_sdk` 2."""
-    isolation_scope = getattr(imported("sentry_sdk"), "isolation_scope", None)
+    isolation_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
     return _NO_SCOPE if isolation_scope is None else isolation_scope()
