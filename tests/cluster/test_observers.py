@@ -59,6 +59,7 @@ def test_an_observer_serves_clients_and_agents(cluster: Cluster) -> None:
         status = observer.call("GET", "/cluster/status").body
         assert status["leader"] == cluster.leader().name and status["quorum"]["has_quorum"]
         assert observer.call("GET", "/cluster/raft-log").body["items"] == [], "an observer has no Raft log"
+        assert observer.call("POST", "/cluster/verify", {}).body["agrees"] is True
         assert "taskquorum_lag_entries" in observer.call("GET", "/metrics").raw.decode()
 
         agent = observer.call("POST", "/agents", {"id": "a", "resources": {"slots": 1}, "task_types": ["observed"]}).body

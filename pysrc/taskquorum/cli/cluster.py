@@ -231,7 +231,7 @@ def verify(
     """Check that all nodes have the same state.
 
     Each node recomputes its state hash from all rows at the same log index. Exits with 1 if a hash differs or a node does not
-    respond.
+    respond. Observers are left out, because they compare their hash with their parent's continuously.
     """
     with Client(server, timeout_s=timeout_s + 10) as client:
         answer = client.verify(timeout_ms=int(timeout_s * 1000))

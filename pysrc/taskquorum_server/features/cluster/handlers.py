@@ -20,7 +20,7 @@ from taskquorum_server.features.state.watch import last_event
 from taskquorum_server.http import reads
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.field_types import EmptyBody
-from taskquorum_server.http.leader_proxy import cluster_status
+from taskquorum_server.http.leader_proxy import cluster_status, forward_to_leader
 from taskquorum_server.http.streams import EventStream
 from taskquorum_server.metrics import Metrics
 from taskquorum_server.node import commands as cmd
@@ -180,8 +180,11 @@ def snapshot(call: Call) -> None:
 
 
 def verify(call: Call) -> None:
-    """Makes every node recompute its state hash from all rows at the same applied index, and compares the hashes."""
+    """Makes every voter and learner recompute its state hash from all rows at the same applied index, and compares the hashes."""
     body = call.decode(_verify)
+    if cluster_status(call.node).get("node_role") == "observer":
+        forward_to_leader(call)
+        return
 
     def on_done(ok: bool, detail: str) -> None:
         view = cluster_status(call.node).get("verification")

@@ -161,7 +161,7 @@ pub fn removed_reason(identity: &Identity, node_id: &str) -> String {
     format!(
         "this node (raft id {raft_id:016x}) was removed from cluster {cluster_id:016x}. Its data directory was left \
          unchanged but cannot be used in the cluster again. To rejoin, start the node with an empty directory and run \
-         `taskquorum cluster add {node_id}`"
+         `taskquorum cluster add {node_id}`, which an observer does not need"
     )
 }
 

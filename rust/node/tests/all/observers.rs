@@ -222,3 +222,28 @@ fn an_observer_that_only_follows_sleeps_until_its_parent_is_overdue() {
     c.step(101, Event::ReadIndex { token: 7, deadline_us: c.now_us + 100_000 });
     assert!(sleeps_us(&c) <= 50_000);
 }
+
+#[test]
+fn an_observer_keeps_its_leader_while_it_changes_its_parent() {
+    let mut c = cluster(3, 40);
+    let leader = c.elect();
+    c.until(10, "the leader feeds nobody", |c| !loads(c, 101..141).contains_key(&leader) && settled(c, 101..141));
+    assert!((101..141).all(|id| c.hosts[&id].driver.view().leader_changes == 1));
+}
+
+#[test]
+fn an_observer_without_contact_names_no_leader_and_no_healthy_voter() {
+    let mut c = cluster(3, 1);
+    c.isolate(101);
+    c.until(5, "it has noticed", |c| !c.hosts[&101].driver.view().has_quorum);
+    let view = c.hosts[&101].driver.view();
+    let healthy: Vec<_> = view.members.iter().filter(|m| m.status == "healthy").map(|m| m.node_id.as_str()).collect();
+    assert_eq!((view.leader.as_deref(), view.voters_healthy, healthy), (None, 0, vec!["n101"]));
+}
+
+#[test]
+fn an_observer_that_has_not_reached_its_seeds_names_no_leader() {
+    let mut c = Cluster::new(3);
+    c.add_observer(101);
+    assert_eq!(c.hosts[&101].driver.view().leader, None);
+}

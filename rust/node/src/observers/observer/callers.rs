@@ -25,7 +25,7 @@ impl ObserverDriver {
     /// Announces a change of leader or a loss of contact. A leader whose name is not known yet cannot be reached and counts as no
     /// leader.
     pub(super) fn announce_leader(&mut self) {
-        let heard = self.follow.has_contact(self.now_us);
+        let heard = self.follow.is_informed(self.now_us);
         let mut now = if heard { (self.follow.leader, self.follow.term) } else { (0, self.follow.term) };
         // This runs for every event, so look up the name only when the leader has changed.
         if now != self.known_leader && self.name_of(now.0).is_none() {

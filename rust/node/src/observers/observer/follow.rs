@@ -71,6 +71,8 @@ pub struct Follow {
     home: u64,
     root: u64,
     pulse: u64,
+    /// The time until which the last new timestamp shows contact with the cluster. It outlasts a change of parent.
+    informed_until_us: Micros,
     pub depth: u32,
     pub leader: u64,
     pub term: u64,
@@ -130,6 +132,11 @@ impl Follow {
         self.parent.as_ref().is_some_and(|p| p.taken && now_us < p.pulse_us + SILENCE_US)
     }
 
+    /// Returns true if what this node knows about the leader and the members is recent, even if it is changing its parent.
+    pub fn is_informed(&self, now_us: Micros) -> bool {
+        self.has_contact(now_us) || now_us < self.informed_until_us
+    }
+
     pub fn received(&self) -> u64 {
         self.received
     }
@@ -162,6 +169,7 @@ impl Follow {
         if batch.leader != 0 && (batch.root != self.root || batch.pulse > self.pulse || !before) {
             (self.root, self.pulse) = (batch.root, batch.pulse);
             parent.pulse_us = now_us;
+            self.informed_until_us = now_us + SILENCE_US;
         }
         self.depth = batch.depth + 1;
         self.commit_index = self.commit_index.max(batch.commit_index);

@@ -365,6 +365,10 @@ impl ObserverDriver {
     }
 
     fn name_of(&self, raft_id: u64) -> Option<PeerName> {
+        // The id 0 means no node, but seeds and members that have not joined yet have it too.
+        if raft_id == 0 {
+            return None;
+        }
         let member = self.peers.members().iter().find(|m| m.raft_id == raft_id);
         let member = member.map(|m| (m.node_id.clone(), m.address.clone()));
         member.or_else(|| self.root_names().into_iter().find(|(id, _)| *id == raft_id).map(|(_, name)| name))

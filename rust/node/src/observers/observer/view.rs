@@ -14,7 +14,8 @@ impl ObserverDriver {
     pub fn view(&self) -> NodeView {
         let leader = self.leader();
         let voters = self.configuration.voters.len();
-        let healthy = self.follow.placement().map_or(0, |p| p.voters_healthy as usize);
+        let healthy =
+            self.follow.placement().filter(|_| self.follow.is_informed(self.now_us)).map_or(0, |p| p.voters_healthy as usize);
         let mut view = NodeView {
             node_id: self.config.node_id.clone(),
             raft_id: self.identity.raft_id,
@@ -78,6 +79,9 @@ impl ObserverDriver {
         } else {
             let placed = self.follow.placement().and_then(|p| p.voters.iter().find(|v| v.raft_id == member.raft_id));
             show_voter(&mut view, placed, member, leader);
+        }
+        if member.raft_id != self.identity.raft_id && view.status != "down" && !self.follow.is_informed(self.now_us) {
+            view.status = "suspect";
         }
         view.lag = view.match_index.map(|m| commit_index.saturating_sub(m));
         view
