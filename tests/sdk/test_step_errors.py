@@ -137,10 +137,9 @@ def test_large_and_circular_attributes_are_truncated_and_small_ones_are_kept() -
 
 
 def test_a_validation_error_of_django_keeps_the_references_to_itself() -> None:
-    from django.core.exceptions import ValidationError
-
-    assert replayed(ValidationError({"name": ["blank"]})).message_dict == {"name": ["blank"]}
-    assert replayed(ValidationError("too long")).messages == ["too long"]
+    invalid = pytest.importorskip("django.core.exceptions").ValidationError
+    assert replayed(invalid({"name": ["blank"]})).message_dict == {"name": ["blank"]}
+    assert replayed(invalid("too long")).messages == ["too long"]
 
 
 def test_an_error_with_broken_methods_is_still_recorded() -> None:
