@@ -19,10 +19,12 @@ use crate::stream::Stream;
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A connection is closed if sent bytes are not acknowledged within this time. By default TCP would keep retrying for about 15
 /// minutes.
+#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(2);
 /// TCP acknowledgement timeout for the connections that carry log entries and snapshots. It is long because a healthy peer with a
 /// busy disk may stop reading for a while. A dead peer is still detected quickly by the shorter timeout of the control
 /// connection.
+#[cfg(target_os = "linux")]
 const BULK_UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum frame size before the peer's `Hello`. This limits the memory that an unknown peer can make this node use.
 const HELLO_BYTES_MAX: usize = 64 << 10;

@@ -56,7 +56,7 @@ mod by_pipe {
     use std::os::fd::{AsRawFd, RawFd};
 
     #[derive(Debug)]
-    pub(super) struct EventFd {
+    pub(crate) struct EventFd {
         reader: PipeReader,
         writer: PipeWriter,
     }
@@ -64,20 +64,20 @@ mod by_pipe {
     impl EventFd {
         /// # Errors
         /// Fails if the process has run out of file descriptors.
-        pub(super) fn new() -> io::Result<Self> {
+        pub(crate) fn new() -> io::Result<Self> {
             let (reader, writer) = io::pipe()?;
             Ok(Self { reader, writer })
         }
 
-        pub(super) fn fd(&self) -> RawFd {
+        pub(crate) fn fd(&self) -> RawFd {
             self.reader.as_raw_fd()
         }
 
-        pub(super) fn signal(&self) {
+        pub(crate) fn signal(&self) {
             (&self.writer).write_all(&[1]).expect("writing to an empty pipe must succeed");
         }
 
-        pub(super) fn clear(&self) {
+        pub(crate) fn clear(&self) {
             (&self.reader).read_exact(&mut [0]).expect("reading a signalled pipe must succeed");
         }
     }
