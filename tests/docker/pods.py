@@ -45,7 +45,9 @@ class Pods(Containers):
         aliases = [f"{name}.{domain}", f"{name}.{service}"]
         # The service for clients only routes to pods that are ready, which a newly added pod is not.
         aliases += ["taskquorum-api"] if number < self._set["replicas"] else []
-        options = ["--hostname", name, "--domainname", domain, "--network", self.network]
+        has_domains = "--domainname" in docker("run", "--help")  # Podman lacks this option.
+        options = ["--hostname", name, "--domainname", domain] if has_domains else ["--hostname", f"{name}.{domain}"]
+        options += ["--network", self.network]
         options += [part for alias in aliases for part in ("--network-alias", alias)]
         options += ["--publish", f"{BIND}:{FIRST_PORT + number}:8080"]
         node = Published(name, _run(name, self._set["template"], *options), FIRST_PORT + number)
