@@ -201,9 +201,7 @@ async def survive(cluster: Cluster, observers: Sequence[Node]) -> bool:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--observers", type=int, default=96)
-    parser.add_argument(
-        "--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 20, 30, 40, 50, 167]
-    )
+    parser.add_argument("--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 20, 30, 50, 167])
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
     given = parser.parse_args(arguments)

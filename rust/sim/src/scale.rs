@@ -11,8 +11,8 @@ pub const CLIENTS: usize = 50;
 /// The time between the submits of one client. Together, they submit `TASKS` in a minute.
 pub const PERIOD_US: Time = 60_000_000 * CLIENTS as Time / TASKS as Time;
 
-/// The CPU time of one round of the Raft loop, and of applying one entry. They are the leader's highest costs in
-/// `python -m bench.observers`, rounded up.
+/// The CPU time of one round of the Raft loop, and of applying one entry. They are close to the leader's costs at 167 tasks a
+/// second in `python -m bench.observers`.
 pub const ROUND_US: Time = 160;
 pub const ENTRY_US: Time = 400;
 
