@@ -27,7 +27,7 @@ def run(*command: str | Path, folder: Path, path: str) -> str:
 
 
 def audit(wheel: Path, folder: Path) -> None:
-    """maturin audits only the Rust library. auditwheel also reads the Cython module and the kernels."""
+    """maturin audits only the Rust library. auditwheel also reads the Cython module. The kernels link to no library."""
     subprocess.run([sys.executable, "-m", "venv", folder / "audit"], check=True)
     run(folder / "audit/bin/pip", "install", "auditwheel", folder=folder, path=os.defpath)
     shown = " ".join(run(folder / "audit/bin/auditwheel", "show", wheel, folder=folder, path=os.defpath).split())
@@ -47,7 +47,8 @@ def use(wheels: list[Path], folder: Path) -> None:
     command = [programs / "taskquorum", "dev", "--http-port", port]
     with subprocess.Popen(command, cwd=folder, env={"PATH": str(programs)}, stdout=subprocess.DEVNULL) as cluster:
         try:
-            program = f"from taskquorum import *; print(Client('127.0.0.1:{port}').submit(Task('sum', [1, 2]), wait=True).result)"
+            client = f"Client('http://127.0.0.1:{port}')"
+            program = f"from taskquorum import *; print({client}.submit(Task('sum', [1, 2]), wait=True).result)"
             assert run(programs / "python", "-c", program, folder=folder, path=str(programs)).split() == ["3"]
             finished = time.monotonic()
         finally:
