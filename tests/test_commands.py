@@ -21,7 +21,7 @@ NAMED = {
     "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
     "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,
     "process": "1f" * 16, "request": "2f" * 16, "condition": cmd.KeyCondition(revision=7), "value": msgspec.Raw(b'{"a": 1}'),
-    "rule": {"prefer": "newest", "loser": "cancel"}, "state": "failed", "copy": "in_bucket",
+    "rule": {"prefer": "newest", "loser": "cancel"}, "state": "failed", "copy": "in_bucket", "when_busy": "interrupt",
 }  # fmt: skip
 """Sample values for fields that accept only certain values or need a specific format."""
 POLICIES = {cmd.Join: "quorum", cmd.AcquireLock: "wound"}
@@ -34,6 +34,7 @@ CHOSEN_IDS = (
     cmd.AnswerBudget,
     cmd.ResetBudget,
     cmd.DeleteTask,
+    cmd.DeleteConversation,
     cmd.StepRecord,
     cmd.BeginStep,
     cmd.ReportBlob,

@@ -148,6 +148,7 @@ class Refusal(IntEnum):
     UNKNOWN_BLOB = 78
     JOURNAL_UNSUPPORTED = 79
     TOO_LARGE = 80
+    CONVERSATION = 81
 
 class TaskStatus(IntEnum):
     """Status of a task. Mirrors `codec::row::Status`."""
@@ -479,6 +480,12 @@ class StateReader:
         """Returns (revision, JSON or None, the object's revision) for a budget or a quota, depending on `kind`."""
     def budgets_or_quotas(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         """Lists budgets or quotas by name in the same way as `tasks`. `query` is {kind, tenant, limit, cursor?, count?}."""
+    def session(self, tenant: str, id: str, with_state: bool) -> tuple[int, bytes | None]:
+        """Returns the revision and a session as JSON, or None for an unknown session."""
+    def session_items(self, tenant: str, id: str, after: int, last: int | None, limit: int) -> tuple[int, bytes | None]:
+        """Returns the revision and a page of the items that follow the number `after` and are among the `last` ones."""
+    def sessions(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists sessions by name in the same way as `tasks`. `query` is {tenant, limit, cursor?, count?}."""
     def task_cost(self, task_id: bytes) -> tuple[int, bytes | None]:
         """Returns the revision and the cost of a task and its descendants as JSON, or None for an unknown task."""
     def versions(self, tenant: str) -> tuple[int, bytes]:

@@ -16,6 +16,7 @@ mod audit;
 mod blob;
 mod budget;
 mod conflict;
+mod conversation;
 mod document;
 mod graph;
 mod journal;
@@ -41,6 +42,7 @@ pub use audit::Audit;
 pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
 pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Renewal, ResetBudget, Spend};
 pub use conflict::ResolveConflict;
+pub use conversation::{ConversationUpdate, DeleteConversation, Turn, WhenBusy};
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
 pub use journal::{Ask, Entry, Fork, Replacement, SignalTask, StepKind, Warning};
@@ -96,7 +98,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115"
     )]
     pub body: Option<Body>,
 }
@@ -265,6 +267,8 @@ pub enum Body {
     ResetBudget(ResetBudget),
     #[prost(message, tag = "114")]
     DeleteTask(DeleteTask),
+    #[prost(message, tag = "115")]
+    DeleteConversation(DeleteConversation),
 }
 
 impl Body {
@@ -316,6 +320,16 @@ impl Body {
             Self::PutDocument(put) => put.paused.is_some(),
             Self::FireSchedule(fire) => fire.is_extra,
             Self::RegisterAgent(register) => !register.defaults.is_empty(),
+            Self::Submit(submit) => submit.turn.is_some(),
+            Self::Complete(complete) | Self::Plan(Plan { complete: Some(complete), .. }) => complete.session.is_some(),
+            Self::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(|operation| match &operation.step {
+                Some(TxnStep::Submit(submit)) => submit.turn.is_some(),
+                Some(TxnStep::Complete(complete)) => complete.session.is_some(),
+                _ => false,
+            }),
+            Self::Retention(retention) => !retention.conversations.is_empty(),
+            Self::DeleteConversation(_) => true,
+            Self::PutBudget(put) => !put.each.is_empty(),
             _ => false,
         }
     }
@@ -493,6 +507,7 @@ impl Body {
             Self::AnswerBudget(_) => "answer_budget",
             Self::ResetBudget(_) => "reset_budget",
             Self::DeleteTask(_) => "delete_task",
+            Self::DeleteConversation(_) => "delete_conversation",
             Self::SkipTime(_) => "skip_time",
             Self::BeginBlob(_) => "begin_blob",
             Self::ReportBlob(_) => "report_blob",

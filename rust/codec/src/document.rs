@@ -142,6 +142,8 @@ pub struct Retention {
     pub audits_ms: u64,
     /// Maximum number of audit records. Each takes at most 1.3 kB.
     pub audits_max: u64,
+    /// How long a session is kept after its last turn has ended, in wall time. `None` keeps it until it is deleted.
+    pub sessions_ms: Option<u64>,
 }
 
 impl Default for Retention {
@@ -158,6 +160,7 @@ impl Default for Retention {
             agents_ms: 24 * HOUR_MS,
             audits_ms: 90 * 24 * HOUR_MS,
             audits_max: 800_000,
+            sessions_ms: None,
         }
     }
 }

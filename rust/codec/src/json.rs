@@ -85,6 +85,11 @@ pub(crate) fn raw<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>,
     <&RawValue>::deserialize(deserializer).map(|value| value.get().as_bytes().to_vec())
 }
 
+/// Captures each item of a JSON array as raw bytes.
+pub(crate) fn raws<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
+    Ok(Vec::<&RawValue>::deserialize(deserializer)?.into_iter().map(|value| value.get().as_bytes().to_vec()).collect())
+}
+
 pub(crate) fn null() -> Vec<u8> {
     b"null".to_vec()
 }

@@ -94,6 +94,8 @@ pub enum Refusal {
     JournalUnsupported = 79,
     /// 413 `payload_too_large`: applying the command would take too much memory.
     TooLarge = 80,
+    /// 409, with the code of the reason: the state of a user's session does not allow the command.
+    Conversation = 81,
 }
 
 /// The outcome of one command. Fields that do not apply to the command have their default values.

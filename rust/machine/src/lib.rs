@@ -16,6 +16,7 @@ mod admission;
 mod agents;
 mod blobs;
 mod cluster;
+mod conversations;
 mod core;
 mod state;
 mod steps;

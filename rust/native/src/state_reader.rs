@@ -310,6 +310,27 @@ impl StateReader {
         self.listed(py, |rows| query::budgets_or_quotas(rows, &query))
     }
 
+    fn session<'py>(&self, py: Python<'py>, tenant: &str, id: &str, with_state: bool) -> PyResult<Found<'py>> {
+        self.found(py, |rows| query::conversation(rows, tenant, id, with_state))
+    }
+
+    fn session_items<'py>(
+        &self,
+        py: Python<'py>,
+        tenant: &str,
+        id: &str,
+        after: u64,
+        last: Option<u64>,
+        limit: usize,
+    ) -> PyResult<Found<'py>> {
+        self.found(py, |rows| query::conversation_items(rows, (tenant, id), after, last, limit))
+    }
+
+    fn sessions<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {
+        let query: NameQuery = serde_json::from_slice(query).map_err(invalid)?;
+        self.listed(py, |rows| query::conversations(rows, &query))
+    }
+
     fn task_cost<'py>(&self, py: Python<'py>, task_id: &[u8]) -> PyResult<Found<'py>> {
         let id = self::task_id(task_id)?;
         self.found(py, |rows| query::task_cost(rows, id))

@@ -80,6 +80,7 @@ struct Held {
     expanded: bool,
     /// Whether the task's result is a graph of new tasks.
     plans: bool,
+    is_turn: bool,
     /// Whether the attempt will end by asking a question.
     asks: bool,
     /// The attempt's run time, set while the attempt is waiting for its start to be committed.

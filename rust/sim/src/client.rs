@@ -9,7 +9,7 @@ use codec::command::{
 };
 use codec::command::{Body, Cancel, DeleteKey, Join, KeyCondition, PutDocument, PutKey, RetryPolicy, Submit, TaskSpec};
 use codec::command::{Concurrency, Gang, GetKey, GrantLease, RenewLease, Reschedule, Retry, Sharing, StartRules};
-use codec::command::{Txn, TxnOperation, TxnStep};
+use codec::command::{Turn, Txn, TxnOperation, TxnStep};
 use codec::row::{Cf, Status, TaskRow, key};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
@@ -42,7 +42,7 @@ pub(crate) const SIGNAL: &str = "s";
 
 #[derive(Clone, Debug)]
 pub enum Operation {
-    Submit { key: String, body_hash: Vec<u8>, tasks: Vec<TaskSpec>, ids: Vec<TaskId> },
+    Submit { key: String, body_hash: Vec<u8>, tasks: Vec<TaskSpec>, ids: Vec<TaskId>, turn: Option<Box<Turn>> },
     Write { body: Body },
     ReadKey { key: String },
     ReadTask { id: TaskId },
@@ -280,7 +280,13 @@ impl World {
         if self.lags.is_some() {
             let tasks = vec![TaskSpec { task_type: "work".into(), payload: vec![b'7'; 64], ..TaskSpec::default() }];
             let key = self.report.operations.to_string();
-            self.clients[client].operation = Some(Operation::Submit { key, body_hash: vec![1; 16], tasks, ids: Vec::new() });
+            self.clients[client].operation =
+                Some(Operation::Submit { key, body_hash: vec![1; 16], tasks, ids: Vec::new(), turn: None });
+            return;
+        }
+        if self.budget.sessions && self.clients[client].rng.chance(5_000) {
+            let Client { rng, operation, .. } = &mut self.clients[client];
+            *operation = Some(crate::conversations::operation(rng, &self.invariants.conversations));
             return;
         }
         if self.budget.forgets && self.clients[client].rng.chance(800) {
@@ -321,7 +327,7 @@ impl World {
                     tasks[0].deadline_wall_us = WALL_US + now + rng.range(200_000, 5_000_000);
                 }
                 let body_hash = [rng.number().to_be_bytes(), rng.number().to_be_bytes()].concat();
-                Operation::Submit { key: format!("{client}-{}", rng.number()), body_hash, tasks, ids: Vec::new() }
+                Operation::Submit { key: format!("{client}-{}", rng.number()), body_hash, tasks, ids: Vec::new(), turn: None }
             }
             (40..62, _) => Operation::ReadKey { key: name },
             (62..72, Some(id)) => Operation::ReadTask { id },
@@ -384,7 +390,7 @@ impl World {
             return;
         }
         let body = match &mut this.operation {
-            Some(Operation::Submit { key, body_hash, tasks, ids }) => {
+            Some(Operation::Submit { key, body_hash, tasks, ids, turn }) => {
                 for task in tasks.iter_mut() {
                     task.id = task_id(&mut this.rng, now).to_vec();
                 }
@@ -397,7 +403,13 @@ impl World {
                 }
                 ids.extend(all.first().and_then(|id| TaskId::from_slice(id).ok()));
                 let (tenant, idempotency_key) = (TENANT.into(), key.clone());
-                Some(Body::Submit(Submit { tenant, idempotency_key, body_hash: body_hash.clone(), tasks: tasks.clone() }))
+                Some(Body::Submit(Submit {
+                    tenant,
+                    idempotency_key,
+                    body_hash: body_hash.clone(),
+                    tasks: tasks.clone(),
+                    turn: turn.clone(),
+                }))
             }
             Some(Operation::Write { body }) => Some(body.clone()),
             _ => None,

@@ -11,6 +11,7 @@ mod apply_side;
 mod blobs;
 mod client;
 mod clock;
+mod conversations;
 mod crash;
 mod disk;
 mod ending;

@@ -41,6 +41,8 @@ pub enum Profile {
     Retention,
     /// Agents that die for good or crash in a loop, and tasks that crash them. The tasks must finish without an operator's help.
     Liveness,
+    /// Like the `Steps` profile, but most tasks are turns of a few sessions, which clients also retry and delete.
+    Sessions,
     /// No faults, and 10,000 tasks in a minute over links of 1 ms. It measures the members' lag.
     Scale,
 }
@@ -127,6 +129,8 @@ pub struct Budget {
     pub steps: bool,
     /// Whether the workload uses blobs. See [`Profile::Blobs`].
     pub blobs: bool,
+    /// Whether clients submit turns. See [`Profile::Sessions`].
+    pub sessions: bool,
     /// Whether clients set short retention limits. See [`Profile::Retention`].
     pub forgets: bool,
     /// The time until which the nodes report that they support only machine version 9, or 0 to start at the newest version.
@@ -313,6 +317,7 @@ impl Profile {
             Profile::Blobs => "blobs",
             Profile::Retention => "retention",
             Profile::Liveness => "liveness",
+            Profile::Sessions => "sessions",
             Profile::Scale => "scale",
         }
     }
@@ -320,7 +325,16 @@ impl Profile {
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Ahead, Self::Shared, Self::Steps, Self::Blobs, Self::Retention, Self::Liveness, Self::Scale])
+            .chain([
+                Self::Ahead,
+                Self::Shared,
+                Self::Steps,
+                Self::Blobs,
+                Self::Retention,
+                Self::Liveness,
+                Self::Sessions,
+                Self::Scale,
+            ])
             .find(|p| p.name() == name)
     }
 
@@ -337,14 +351,17 @@ impl Profile {
             Profile::Agents => AGENTS,
             Profile::Liveness => LIVENESS,
             Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
-            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps | Profile::Retention => EVERYTHING,
+            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps | Profile::Retention | Profile::Sessions => {
+                EVERYTHING
+            }
         };
         let mut budget = Budget {
             kinds,
             faults: rng.range(21, 27),
             fault_us: rng.range(6_000_000, 8_500_000),
-            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs),
-            steps: matches!(self, Profile::Steps | Profile::Blobs),
+            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs | Profile::Sessions),
+            steps: matches!(self, Profile::Steps | Profile::Blobs | Profile::Sessions),
+            sessions: self == Profile::Sessions,
             blobs: self == Profile::Blobs,
             forgets: self == Profile::Retention,
             upgrade_us: 0,

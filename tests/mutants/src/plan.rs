@@ -1,7 +1,7 @@
 //! Lists the simulator profiles and cluster sizes that are most likely to detect each mutant.
 
 use sim::Profile::{
-    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Liveness, Membership, Partition, Retention, Snapshot, Steps,
+    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Liveness, Membership, Partition, Retention, Sessions, Snapshot, Steps,
 };
 
 /// A simulator profile and a number of voters.
@@ -39,6 +39,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "agent-keeps-lost-task" | "view-sees-later-index" => &[(Agents, 3)],
         "row-change-renews-lease" => &[(Liveness, 3)],
         "isolation-searched-once" => &[(Liveness, 3)],
+        "turn-skips-queue" | "returned-turn-retried" => &[(Sessions, 3)],
         "capacity-freed-twice" => &[(Agents, 3), (Crash, 3)],
         "election-timeout-once" => &[(Partition, 3), (Crash, 5)],
         "append-joined-blindly" => &[(Partition, 3), (Partition, 5)],

@@ -81,6 +81,13 @@ class Progress(Command):
     reads: Mapping[str, int] = {}
 
 
+class ConversationUpdate(Part):
+    state: Raw | None = None
+    append: Sequence[Raw] = []
+    drop_last: int = 0
+    keep_last: int | None = None
+
+
 class Complete(Command):
     NAME = "complete"
     task_id: str
@@ -90,6 +97,7 @@ class Complete(Command):
     cost: Mapping[str, int] = {}
     quality_bp: int | None = None
     reads: Mapping[str, int] = {}
+    session: ConversationUpdate | None = None
 
 
 class Plan(Command):

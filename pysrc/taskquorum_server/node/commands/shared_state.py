@@ -121,6 +121,7 @@ class PutBudget(Command):
     condition: KeyCondition | None = None
     asks: bool = False
     renewal: Renewal | None = None
+    each: Mapping[str, int] = {}
 
 
 class ResetBudget(Command):

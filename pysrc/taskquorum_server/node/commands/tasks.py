@@ -112,12 +112,18 @@ class TaskSpec(Part):
     has_retry: bool = False
 
 
+class Turn(Part):
+    session: str
+    when_busy: str = "queue"
+
+
 class Submit(Command):
     NAME = "submit"
     tenant: str
     tasks: Sequence[TaskSpec]
     idempotency_key: str = ""
     body_hash: str = ""
+    turn: Turn | None = None
 
 
 class Cancel(Command):
@@ -130,6 +136,13 @@ class Cancel(Command):
 class DeleteTask(Command):
     NAME = "delete_task"
     task_id: str
+
+
+class DeleteConversation(Command):
+    NAME = "delete_conversation"
+    tenant: str
+    id: str
+    create_revision: int = 0
 
 
 class Reschedule(Command):

@@ -181,6 +181,9 @@ pub struct Complete {
     #[prost(message, repeated, tag = "20")]
     #[serde(deserialize_with = "json::key_reads")]
     pub reads: Vec<KeyRead>,
+    /// A turn's changes to its session. Added in machine version 12.
+    #[prost(message, optional, boxed, tag = "21")]
+    pub session: Option<Box<super::ConversationUpdate>>,
 }
 
 /// A key that an attempt read, and the revision that it saw.

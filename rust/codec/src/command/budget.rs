@@ -30,6 +30,10 @@ pub struct PutBudget {
     /// Makes the budget renew. Added in machine version 11.
     #[prost(message, optional, tag = "6")]
     pub renewal: Option<Renewal>,
+    /// The limits of the budgets `ID/NAME`, which are created on first use. Added in machine version 12.
+    #[prost(message, repeated, tag = "7")]
+    #[serde(deserialize_with = "json::amounts")]
+    pub each: Vec<Amount>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

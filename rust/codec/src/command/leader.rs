@@ -214,6 +214,9 @@ pub struct Retention {
     /// The row names of the audit records to delete.
     #[prost(bytes = "vec", repeated, tag = "21")]
     pub audits: Vec<Vec<u8>>,
+    /// The keys in the index by use of the sessions that have expired, or that have rows left to delete.
+    #[prost(bytes = "vec", repeated, tag = "22")]
+    pub conversations: Vec<Vec<u8>>,
 }
 
 /// Publishes the leader's state hash at a log index, so that every replica can compare it with its own.

@@ -5,6 +5,7 @@ use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Enumeration, Message, length_delimiter_len};
 use serde::Deserialize;
 
+use super::conversation::Turn;
 use super::need::{Amount, Label, Requirements};
 use super::sharing::Sharing;
 use super::start::StartRules;
@@ -22,6 +23,8 @@ pub struct Submit {
     #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
     pub tasks: Vec<TaskSpec>,
+    /// Added in machine version 12.
+    pub turn: Option<Box<Turn>>,
 }
 
 /// The derived implementation would allocate room for four tasks, which is 2 kB, although nearly every command has only one.
@@ -37,12 +40,16 @@ impl Message for Submit {
             encoding::bytes::encode(3, &self.body_hash, out);
         }
         encoding::message::encode_repeated(4, &self.tasks, out);
+        if let Some(turn) = &self.turn {
+            encoding::message::encode(5, turn, out);
+        }
     }
 
     fn encoded_len(&self) -> usize {
         let lengths = [self.tenant.len(), self.idempotency_key.len(), self.body_hash.len()];
         let fields = lengths.into_iter().filter(|length| *length > 0).map(|length| 1 + length_delimiter_len(length) + length);
-        fields.sum::<usize>() + encoding::message::encoded_len_repeated(4, &self.tasks)
+        let turn = self.turn.as_ref().map_or(0, |turn| encoding::message::encoded_len(5, turn));
+        fields.sum::<usize>() + encoding::message::encoded_len_repeated(4, &self.tasks) + turn
     }
 
     fn merge_field(&mut self, tag: u32, wire: WireType, input: &mut impl Buf, context: DecodeContext) -> Result<(), DecodeError> {
@@ -56,6 +63,7 @@ impl Message for Submit {
                 }
                 encoding::message::merge_repeated(wire, &mut self.tasks, input, context)
             }
+            5 => encoding::message::merge(wire, self.turn.get_or_insert_default(), input, context),
             _ => encoding::skip_field(wire, tag, input, context),
         }
     }

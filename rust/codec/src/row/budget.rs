@@ -44,6 +44,12 @@ pub struct BudgetRow {
     /// The amounts that had been spent when the budget was last reset.
     #[prost(message, repeated, tag = "11")]
     pub previous_spent: Vec<Amount>,
+    /// The limits of the budgets that are created below this one on first use, sorted by name.
+    #[prost(message, repeated, tag = "12")]
+    pub each: Vec<Amount>,
+    /// True if the budget was created on first use, and therefore follows its parent's `each`.
+    #[prost(bool, tag = "13")]
+    pub is_automatic: bool,
 }
 
 /// The `max_cost` limits that apply to a task, and the cost of its earlier attempts.
@@ -63,7 +69,12 @@ pub struct Spending {
 #[derive(Clone, Copy)]
 pub struct BudgetId<'a>(pub &'a str);
 
-impl BudgetId<'_> {
+impl<'a> BudgetId<'a> {
+    /// Returns the ids of the budgets whose `each` could apply to this one, nearest first: `a/b` and `a` for `a/b/c`.
+    pub fn templates(self) -> impl Iterator<Item = &'a str> {
+        self.0.rmatch_indices('/').filter(move |(at, _)| at + 1 < self.0.len()).map(move |(at, _)| &self.0[..at])
+    }
+
     /// Returns the id of the internal budget that enforces a task's `max_cost`.
     pub fn of_task(task: TaskId) -> String {
         format!("{COST_LIMIT_MARK}{task}")
@@ -98,6 +109,23 @@ impl BudgetRow {
     /// task.
     pub fn applies_to(&self, tenant: &str) -> bool {
         self.tenant.is_empty() || self.tenant == tenant
+    }
+
+    /// Returns an unused automatic budget below this one, whose id is `id`. It counts reservations from `since_revision` on.
+    pub fn automatic_child(&self, id: &str, since_revision: u64) -> Self {
+        let mut child = Self { parent: id.to_owned(), is_automatic: true, ..Self::default() };
+        child.set_limits(&self.each, since_revision);
+        Self { asks: self.asks, renewal: self.renewal.clone(), ..child }
+    }
+
+    /// Replaces all limits. A unit that remains keeps its reserved and spent amounts.
+    pub fn set_limits(&mut self, limits: &[Amount], revision: u64) {
+        let unit = |Amount { name, amount }: &Amount| match self.units.iter().find(|unit| unit.name == *name) {
+            Some(known) => BudgetUnit { limit: *amount, ..known.clone() },
+            None => BudgetUnit { name: name.clone(), limit: *amount, since_revision: revision, ..BudgetUnit::default() },
+        };
+        self.units = limits.iter().map(unit).collect();
+        self.units.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
     pub fn limits(&self) -> Vec<Amount> {

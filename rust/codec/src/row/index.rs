@@ -35,6 +35,11 @@ pub const BY_CALL: u8 = b'b';
 /// Index of the keys that are attached to each lease.
 pub const BY_LEASE: u8 = b'l';
 
+/// Index of each session's turns, newest first.
+pub const BY_CONVERSATION: u8 = b'n';
+/// Index of all tenants' sessions by [`super::ConversationRow::listed_wall_us`]. Used by retention.
+pub const BY_USE: u8 = b'w';
+
 /// Marks the ranges of task ids that contain live tasks, from machine version 10 on. See [`live_range`].
 pub const BY_LIVE: u8 = b'v';
 
@@ -197,7 +202,7 @@ impl Listing<'_> {
     }
 }
 
-/// Returns the task id at the end of a `BY_TIME`, `BY_STATUS` or `BY_TYPE` key.
+/// Returns the task id at the end of a `BY_TIME`, `BY_STATUS`, `BY_TYPE` or `BY_CONVERSATION` key.
 pub fn id_at_end(index_key: &[u8]) -> Option<TaskId> {
     let tail: [u8; 16] = index_key.get(index_key.len().checked_sub(16)?..)?.try_into().ok()?;
     Some(TaskId(tail.map(|b| !b)))
@@ -235,6 +240,25 @@ pub fn by_type_prefix(tenant: &str, task_type: &str) -> Vec<u8> {
 
 pub fn by_type(tenant: &str, task_type: &str, created_wall_us: u64, id: TaskId) -> Vec<u8> {
     Listing::Type { tenant, task_type, created_wall_us }.key(id)
+}
+
+/// Returns the key prefix of a session's turns. Both names must be at most 255 bytes long.
+pub fn by_conversation_prefix(tenant: &str, name: &str) -> Vec<u8> {
+    let mut out = begin(BY_CONVERSATION, 2 + tenant.len() + name.len() + REST_BYTES);
+    key::tenant(tenant, &mut out);
+    key::tenant(name, &mut out);
+    out
+}
+
+pub fn by_conversation(tenant: &str, name: &str, created_wall_us: u64, id: TaskId) -> Vec<u8> {
+    let mut out = by_conversation_prefix(tenant, name);
+    newest_first(&mut out, created_wall_us, id);
+    out
+}
+
+/// Builds a `BY_USE` key from a session's time and its row key.
+pub fn by_use(wall_us: u64, row_key: &[u8]) -> Vec<u8> {
+    [&[BY_USE][..], &wall_us.to_be_bytes(), row_key].concat()
 }
 
 /// Returns the key prefix of a task's children, which are indexed in order of submission.
@@ -347,7 +371,7 @@ pub fn by_audit_age(wall_us: u64, name: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Splits a `BY_END`, `BY_KEY_AGE` or `BY_DUE` key into its time and the remaining bytes.
+/// Splits a `BY_END`, `BY_KEY_AGE`, `BY_DUE` or `BY_USE` key into its time and the remaining bytes.
 pub fn time_and_rest(index_key: &[u8]) -> Option<(u64, &[u8])> {
     let time: [u8; 8] = index_key.get(1..9)?.try_into().ok()?;
     Some((u64::from_be_bytes(time), index_key.get(9..)?))

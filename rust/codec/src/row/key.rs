@@ -91,6 +91,25 @@ pub fn shared(kind: SharedKind, name: &[u8]) -> Vec<u8> {
     [&[0, kind as u8], name].concat()
 }
 
+/// Returns the key of a user's session.
+pub fn conversation(tenant_name: &str, name: &str) -> Vec<u8> {
+    shared(SharedKind::Conversation, &tenant_scoped(tenant_name, name))
+}
+
+/// Returns the tenant and the name from a key that [`conversation`] has built, or `None` for any other key.
+pub fn conversation_name(row_key: &[u8]) -> Option<(&str, &str)> {
+    scoped_name(row_key.strip_prefix(&[0, SharedKind::Conversation as u8])?)
+}
+
+/// Returns the key of a session's state or item. The session's name must be at most 255 bytes long.
+pub fn conversation_value(tenant_name: &str, name: &str, number: u64) -> Vec<u8> {
+    let mut key = all_shared(SharedKind::ConversationValue);
+    tenant(tenant_name, &mut key);
+    tenant(name, &mut key);
+    key.extend_from_slice(&number.to_be_bytes());
+    key
+}
+
 /// Returns the row name of an audit record. Names sort newest first.
 pub fn audit(revision: u64) -> Vec<u8> {
     (!revision).to_be_bytes().to_vec()

@@ -41,10 +41,16 @@ pub enum SharedKind {
     PendingCancel = 79,
     /// A [`super::StoppingRow`], keyed by agent, task id and epoch.
     Stopping = 80,
+    /// A [`super::ConversationRow`], keyed by tenant and name.
+    Conversation = 81,
+    /// The JSON of a session's state or of one of its items, keyed by tenant, name and number.
+    ConversationValue = 82,
+    /// A [`super::ConversationUsageRow`], keyed by tenant.
+    ConversationUsage = 83,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 17] = [
+    pub const ALL: [SharedKind; 20] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -62,6 +68,9 @@ impl SharedKind {
         Self::BlobUsage,
         Self::PendingCancel,
         Self::Stopping,
+        Self::Conversation,
+        Self::ConversationValue,
+        Self::ConversationUsage,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -348,7 +348,7 @@ pub struct TaskRow {
     /// created before machine version 11.
     #[prost(message, optional, tag = "202")]
     pub dependent_positions: Option<Positions>,
-    /// The scheduled run to which the task belongs.
+    /// The scheduled run or the turn to which the task belongs.
     #[prost(message, optional, tag = "203")]
     pub run: Option<ScheduledRun>,
     /// The keys that the task had read when it saved its checkpoint.
@@ -389,6 +389,9 @@ pub struct TaskRow {
     pub has_agent_retry: bool,
     #[prost(bool, tag = "216")]
     pub has_agent_run_ms: bool,
+    /// For a fork of a turn, the name of the original's session. The fork itself belongs to no session.
+    #[prost(string, tag = "217")]
+    pub forked_session: String,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.
@@ -400,10 +403,10 @@ pub struct Positions {
     pub end: u32,
 }
 
-/// Identifies one run of a schedule, which consists of the submitted task and all its descendants.
+/// Identifies one run of a schedule or one turn of a session, which consists of the submitted task and all its descendants.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct ScheduledRun {
-    /// The key of the schedule's row, which stays the same if the schedule is deleted and created again.
+    /// The key of the schedule's or the session's row, which stays the same if that row is deleted and created again.
     #[prost(bytes = "vec", tag = "1")]
     pub schedule: Vec<u8>,
     /// The revision at which the run was submitted or last retried. Runs execute in this order.
@@ -411,7 +414,20 @@ pub struct ScheduledRun {
     pub turn: u64,
 }
 
+impl ScheduledRun {
+    /// Returns the name of the session, or `None` if a schedule has submitted the run.
+    pub fn session(&self) -> Option<&str> {
+        key::conversation_name(&self.schedule).map(|(_, name)| name)
+    }
+}
+
 impl TaskRow {
+    /// Returns the name of the session of which the task is a turn. The descendants of a turn are not turns.
+    #[inline]
+    pub fn session(&self) -> Option<&str> {
+        self.run.as_ref().filter(|_| self.parent_id.is_empty())?.session()
+    }
+
     /// Returns whether the task may have used its inputs. A fork has steps before its first attempt.
     pub fn has_work(&self) -> bool {
         self.attempts > 0 || self.steps.is_some()

@@ -108,3 +108,13 @@ fn stop_confirmations_and_replaced_results_need_version_11() {
         assert_eq!(body.machine_version(), 11, "{}", body.name());
     }
 }
+
+/// An older node would run turns side by side, and would drop their updates.
+#[test]
+fn sessions_need_version_12() {
+    let grown = common::conversations::grown_bodies().into_iter().map(|(_, body)| body);
+    for mut body in grown.chain([common::conversations::delete_conversation()]) {
+        body.adapt_to(11);
+        assert_eq!(body.machine_version(), 12, "{}", body.name());
+    }
+}

@@ -88,6 +88,7 @@ pub fn bodies() -> Vec<Body> {
         super::blobs::bodies(),
         super::journal::bodies(),
         vec![super::constraints::confirm_stop(), super::constraints::reset_budget(), super::constraints::delete_task()],
+        vec![super::conversations::delete_conversation()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,
@@ -110,6 +111,7 @@ fn tasks() -> Vec<Body> {
             idempotency_key: text("key"),
             body_hash: id(9),
             tasks: vec![task_spec()],
+            turn: None,
         }),
         Body::Cancel(Cancel { task_id: id(1), kill: true, grace_ms: 30_000 }),
         Body::Reschedule(Reschedule {

@@ -5,6 +5,7 @@
 pub mod blobs;
 pub mod commands;
 pub mod constraints;
+pub mod conversations;
 pub mod cost_limits;
 mod doubts;
 pub mod holds;
@@ -32,6 +33,7 @@ pub fn samples() -> Vec<Sample> {
         cost_limits::samples(),
         constraints::samples(),
         doubts::samples(),
+        conversations::samples(),
         log_samples(),
         peer_samples(),
     ]

@@ -20,7 +20,7 @@ use codec::{Outcome, Refusal, TaskId};
 use crate::admission::cost_limit::{check_max_cost, inherit_cost_limits};
 use crate::admission::queue::{Blocked, queue_position};
 use crate::cluster::shares::Stock;
-use crate::core::apply_context::{ApplyResult, broken, refuse};
+use crate::core::apply_context::{ApplyResult, broken, refuse, refuse_for};
 use crate::core::limits::{AMOUNT_MAX, BUDGET_DEPTH_MAX, BUDGET_UNITS_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
 use crate::state::entities::{Entity, TableEntity, entity_name};
@@ -119,53 +119,77 @@ pub(super) fn check_limits(limits: &[Amount], field: &str) -> ApplyResult {
     Ok(())
 }
 
+/// Returns the renewal `new`. An unchanged period keeps its end, so that a renewal which is due is not skipped.
+pub(super) fn with_period_of(old: Option<&Renewal>, new: Option<&Renewal>) -> Option<Renewal> {
+    let is_same = |old: &&Renewal| new.is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
+    old.filter(is_same).or(new).cloned()
+}
+
 impl StateContext<'_> {
     pub(crate) fn put_budget(&mut self, command: &PutBudget) -> ApplyResult<Outcome> {
-        let name = entity_name(&command.tenant, "/id", &command.id)?;
-        let found = self.entity::<BudgetRow>(&name);
+        let PutBudget { tenant, id, .. } = command;
+        let found = self.entity::<BudgetRow>(&entity_name(tenant, "/id", id)?);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
-        check_limits(&command.limits, "/limits")?;
-        let revision = self.revision;
+        if command.each.is_empty() || !command.limits.is_empty() {
+            check_limits(&command.limits, "/limits")?;
+        }
+        let (parent, renewal) = self.parent_and_period(command, found.as_deref());
         let before = match found {
-            Some(row) if row.parent != command.parent => {
+            Some(row) if row.parent != parent => {
                 let detail = "a budget stays a part of what it was created in: delete it, and create it anew";
                 return refuse(Refusal::Invalid, "/parent", detail);
             }
             Some(row) => BudgetRow::clone(&row),
             None => {
-                self.check_new_budget(command)?;
-                BudgetRow { parent: command.parent.clone(), create_revision: revision, ..BudgetRow::default() }
+                self.check_one_more(Stock::Budgets, tenant)?;
+                self.check_parent(tenant, &parent, 1)?;
+                BudgetRow { parent, create_revision: self.revision, ..BudgetRow::default() }
             }
         };
-        let mut units: Vec<BudgetUnit> = command
-            .limits
-            .iter()
-            .map(|Amount { name, amount }| {
-                let known = before.units.iter().find(|unit| unit.name == *name).cloned();
-                let unit =
-                    known.unwrap_or_else(|| BudgetUnit { name: name.clone(), since_revision: revision, ..BudgetUnit::default() });
-                BudgetUnit { limit: *amount, ..unit }
-            })
-            .collect();
-        units.sort_by(|a, b| a.name.cmp(&b.name));
-        // An unchanged period keeps its end, so that a renewal which is due is not skipped.
-        let is_same =
-            |old: &Renewal| command.renewal.as_ref().is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
-        let renewal = before.renewal.clone().filter(is_same).or_else(|| command.renewal.clone());
-        let row = BudgetRow { units, asks: command.asks, renewal, ..before };
-        self.write_limits(&command.tenant, &command.id, row)
+        let renewal = with_period_of(before.renewal.as_ref(), renewal.as_ref());
+        let mut row =
+            BudgetRow { asks: command.asks, renewal, each: command.each.clone(), is_automatic: false, ..before.clone() };
+        row.set_limits(&command.limits, self.revision);
+        row.each.sort_by(|a, b| a.name.cmp(&b.name));
+        if !row.each.is_empty() && (&row.each, row.asks, &row.renewal) != (&before.each, before.asks, &before.renewal) {
+            check_limits(&command.each, "/each")?;
+            self.check_parent(tenant, &row.parent, 2)?;
+            self.update_automatic_budgets(tenant, id, &row)?;
+        }
+        self.write_limits(tenant, id, row)
+    }
+
+    /// A budget that takes the place of an automatic one has the same parent and period, unless the command names others.
+    fn parent_and_period(&self, command: &PutBudget, found: Option<&BudgetRow>) -> (String, Option<Renewal>) {
+        let named = found.map(|row| row.parent.as_str()).or(Some(command.parent.as_str()).filter(|parent| !parent.is_empty()));
+        let template = self.template_of(&command.tenant, &command.id).filter(|(parent, _)| named.is_none_or(|id| id == *parent));
+        match template.filter(|(parent, _)| command.parent.is_empty() || command.parent == *parent) {
+            Some((parent, template)) => (parent.to_owned(), command.renewal.clone().or_else(|| template.renewal.clone())),
+            None => (command.parent.clone(), command.renewal.clone()),
+        }
     }
 
     pub(crate) fn reset_budget(&mut self, command: &ResetBudget) -> ApplyResult<Outcome> {
-        let found = self.entity::<BudgetRow>(&entity_name(&command.tenant, "/id", &command.id)?);
-        check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
-        let Some(mut row) = found.as_deref().cloned() else { return refuse(Refusal::NotFound, "", "the budget does not exist") };
+        let ResetBudget { tenant, id, .. } = command;
+        let name = entity_name(tenant, "/id", id)?;
+        check(command.condition.as_ref(), self.entity::<BudgetRow>(&name).as_deref().map(standing).as_ref(), "budget")?;
+        let Some(found) = self.named_budget(tenant, id) else {
+            return refuse(Refusal::NotFound, "", "the budget does not exist");
+        };
+        let mut row = BudgetRow::clone(&found);
         let take = |unit: &mut BudgetUnit| Amount { name: unit.name.clone(), amount: std::mem::take(&mut unit.spent) };
         row.previous_spent = row.units.iter_mut().map(take).collect();
         if let Some(renewal) = row.renewal.as_mut().filter(|_| command.next_wall_us > 0) {
             renewal.due_wall_us = command.next_wall_us;
         }
-        self.write_limits(&command.tenant, &command.id, row)
+        let renews = found.is_automatic && command.next_wall_us > 0;
+        if let Some((_, template)) = self.template_of(tenant, id).filter(|(parent, _)| renews && *parent == row.parent) {
+            if found.units.iter().all(|unit| unit.spent == 0 && unit.reserved == 0) {
+                return Ok(self.remove_budget(tenant, id, &found));
+            }
+            row.set_limits(&template.each, self.revision);
+        }
+        self.write_limits(tenant, id, row)
     }
 
     /// Stores a budget whose limits have changed, and checks again whether the tasks waiting for it can proceed. Also clears any
@@ -179,36 +203,40 @@ impl StateContext<'_> {
         Ok(outcome)
     }
 
-    fn check_new_budget(&self, command: &PutBudget) -> ApplyResult {
-        self.check_one_more(Stock::Budgets, &command.tenant)?;
-        if command.parent.is_empty() {
-            return Ok(());
-        }
-        match self.budgets_above(&command.tenant, &command.parent) {
-            None => refuse(Refusal::UnknownBudget, "/parent", format!("there is no budget {}", command.parent)),
-            Some(above) if above.len() >= BUDGET_DEPTH_MAX => {
+    /// Checks that a budget can have `levels` of budgets below it.
+    fn check_parent(&self, tenant: &str, parent: &str, levels: usize) -> ApplyResult {
+        match self.budgets_above(tenant, parent) {
+            None => refuse(Refusal::UnknownBudget, "/parent", format!("there is no budget {parent}")),
+            Some(above) if above.len() + levels > BUDGET_DEPTH_MAX => {
                 refuse(Refusal::Invalid, "/parent", format!("budgets nest at most {BUDGET_DEPTH_MAX} deep"))
+            }
+            Some(_) if self.named_budget(tenant, parent).is_some_and(|row| row.is_automatic) => {
+                refuse_for(Refusal::Invalid, "/parent", "automatic_parent", &[&parent])
             }
             Some(_) => Ok(()),
         }
     }
 
     pub(crate) fn delete_budget(&mut self, command: &DeleteBudget) -> ApplyResult<Outcome> {
-        let name = entity_name(&command.tenant, "/id", &command.id)?;
-        let found = self.entity::<BudgetRow>(&name);
+        let found = self.entity::<BudgetRow>(&entity_name(&command.tenant, "/id", &command.id)?);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
         let Some(row) = found else { return refuse(Refusal::NotFound, "", "the budget does not exist") };
         let prefix = key::tenant_scoped(&command.tenant, "");
         let siblings =
             BudgetRow::table(&self.machine.entities).range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-        if let Some((part, _)) = siblings.into_iter().find(|(_, (row, _))| row.parent == command.id) {
+        if let Some((part, _)) = siblings.into_iter().find(|(_, (row, _))| row.parent == command.id && !row.is_automatic) {
             let part = String::from_utf8_lossy(&part[prefix.len()..]).into_owned();
             return refuse(Refusal::WrongState, "", format!("the budget {part} is a part of it: delete that first"));
         }
-        self.delete::<BudgetRow>(name);
-        self.budget_event(EventKind::BudgetDeleted, &command.tenant, command.id.clone());
-        self.free(&command.tenant, HeldBack::Budget, &command.id);
-        Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
+        self.delete_automatic_budgets(&command.tenant, &command.id);
+        Ok(self.remove_budget(&command.tenant, &command.id, &row))
+    }
+
+    fn remove_budget(&mut self, tenant: &str, id: &str, row: &BudgetRow) -> Outcome {
+        self.delete::<BudgetRow>(key::tenant_scoped(tenant, id));
+        self.budget_event(EventKind::BudgetDeleted, tenant, id.to_owned());
+        self.free(tenant, HeldBack::Budget, id);
+        with_row(Outcome::accepted(self.revision), &standing(row))
     }
 
     /// Returns the budget's id followed by the ids of its ancestors, or `None` if the budget does not exist.
@@ -216,7 +244,7 @@ impl StateContext<'_> {
         let mut budgets = Vec::new();
         let mut next = id.to_owned();
         while !next.is_empty() {
-            let row = self.entity::<BudgetRow>(&key::tenant_scoped(tenant, &next))?;
+            let row = self.named_budget(tenant, &next)?;
             budgets.push(std::mem::replace(&mut next, row.parent.clone()));
         }
         Some(budgets)

@@ -4,7 +4,7 @@
 //! waiting tasks again, in queue order.
 
 use codec::command::{Amount, AnswerBudget};
-use codec::row::{BudgetId, BudgetQuestion, BudgetRow, EventKind, HeldBack, key};
+use codec::row::{BudgetId, BudgetQuestion, BudgetRow, EventKind, HeldBack};
 use codec::{Outcome, Refusal};
 
 use crate::admission::budget::{Shortage, standing};
@@ -23,7 +23,7 @@ impl StateContext<'_> {
 
     /// Returns whether tasks wait for a higher limit, instead of failing, when this budget is exhausted.
     pub(super) fn budget_asks(&self, tenant: &str, id: &str) -> bool {
-        self.entity::<BudgetRow>(&key::tenant_scoped(tenant, id)).is_some_and(|row| row.asks && !row.declined)
+        self.named_budget(tenant, id).is_some_and(|row| row.asks && !row.declined)
     }
 
     /// Asks the budget's owner for the missing amount, unless a question is already open. Returns false if the budget is not
@@ -32,12 +32,11 @@ impl StateContext<'_> {
         if !self.budget_asks(tenant, &short.budget) {
             return false;
         }
-        let name = key::tenant_scoped(tenant, &short.budget);
-        if let Some(row) = self.entity::<BudgetRow>(&name).filter(|row| row.question.is_none()) {
+        if let Some(row) = self.named_budget(tenant, &short.budget).filter(|row| row.question.is_none()) {
             let missing = u64::try_from(i128::from(short.needed) - short.left).unwrap_or(AMOUNT_MAX);
             let question =
                 BudgetQuestion { unit: short.unit.clone(), missing, revision: self.revision, asked_wall_us: self.wall_us };
-            self.upsert(name, BudgetRow { question: Some(question), ..BudgetRow::clone(&row) });
+            self.write_named_budget(tenant, &short.budget, BudgetRow { question: Some(question), ..BudgetRow::clone(&row) });
             self.budget_event(EventKind::BudgetExhausted, tenant, short.budget.clone());
         }
         true

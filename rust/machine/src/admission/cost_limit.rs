@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use codec::command::{Amount, TaskSpec};
-use codec::row::{self, BudgetId, BudgetRow, BudgetUnit, TaskRow, key};
+use codec::row::{self, BudgetId, BudgetRow, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::admission::budget::{amount_of, budget_of, check_limits};
@@ -47,7 +47,7 @@ impl StateContext<'_> {
     /// Returns a budget by id, or `None` if it has been deleted. The id can name a user's budget or the internal budget that
     /// enforces a task's `max_cost`.
     pub(crate) fn budget(&self, tenant: &str, id: &str) -> ApplyResult<Option<Arc<BudgetRow>>> {
-        let Some(task) = BudgetId(id).task() else { return Ok(self.entity(&key::tenant_scoped(tenant, id))) };
+        let Some(task) = BudgetId(id).task() else { return Ok(self.named_budget(tenant, id)) };
         let found = match self.cost_limits.get(&task) {
             Some(written) => Some(Arc::clone(written)),
             None => {
@@ -61,7 +61,7 @@ impl StateContext<'_> {
     /// Stores a budget, which is either a user's budget or the internal budget that enforces a task's `max_cost`.
     pub(super) fn write_budget(&mut self, tenant: &str, id: &str, row: BudgetRow) -> ApplyResult {
         let Some(task) = BudgetId(id).task() else {
-            self.upsert(key::tenant_scoped(tenant, id), row);
+            self.write_named_budget(tenant, id, row);
             return Ok(());
         };
         let (cf, row_key) = BudgetId(id).place(tenant);
@@ -74,16 +74,9 @@ impl StateContext<'_> {
     pub(crate) fn create_cost_limit(&mut self, task: TaskId, row: &mut TaskRow) -> ApplyResult {
         let Some(sharing) = row.sharing.as_ref().filter(|_| row.has_max_cost()) else { return Ok(()) };
         let revision = self.revision;
-        let unit = |limit: &Amount| BudgetUnit {
-            name: limit.name.clone(),
-            limit: limit.amount,
-            since_revision: revision,
-            ..BudgetUnit::default()
-        };
-        let mut units: Vec<BudgetUnit> = sharing.max_cost.iter().map(unit).collect();
-        units.sort_by(|a, b| a.name.cmp(&b.name));
         let (id, tenant) = (BudgetId::of_task(task), row.tenant.clone());
-        let limit = BudgetRow { units, revision, create_revision: revision, version: 1, tenant, ..BudgetRow::default() };
+        let mut limit = BudgetRow { revision, create_revision: revision, version: 1, tenant, ..BudgetRow::default() };
+        limit.set_limits(&sharing.max_cost, revision);
         self.write_budget(&row.tenant, &id, limit)?;
         let cost_limits = &mut row.spending.get_or_insert_default().cost_limits;
         // The list may already contain this id. A forked task inherits the limits of the original's ancestors, and it can be

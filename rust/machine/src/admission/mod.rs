@@ -3,6 +3,7 @@
 //! [`queue`] requests these and holds back the tasks that must wait. Any conflict that arises is recorded. [`holds`] decides what
 //! a task keeps while it is suspended between attempts.
 
+mod automatic_budget;
 pub(crate) mod budget;
 mod budget_question;
 pub(crate) mod claims;

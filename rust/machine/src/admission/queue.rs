@@ -445,4 +445,12 @@ impl StateContext<'_> {
     pub(crate) fn free(&mut self, tenant: &str, why: HeldBack, name: &str) {
         self.freed.insert(obstacle_key(tenant, why, name));
     }
+
+    /// Calls [`Self::free`] for each budget that has waiting tasks and whose id starts with `id` and a slash.
+    pub(super) fn free_budgets_below(&mut self, tenant: &str, id: &str) {
+        let mut prefix = obstacle_key(tenant, HeldBack::Budget, &format!("{id}/"));
+        prefix.pop();
+        let waiting = self.machine.waiting.range((prefix.clone(), FIRST)..).map(|(obstacle, _)| obstacle);
+        self.freed.extend(waiting.take_while(|obstacle| obstacle.starts_with(&prefix)).cloned());
+    }
 }

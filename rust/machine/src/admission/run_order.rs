@@ -1,4 +1,5 @@
-//! Makes the runs of one schedule execute one after the other (invariants.md: runs-take-turns).
+//! Makes the runs of one schedule execute one after the other (invariants.md: runs-take-turns). The turns of a session are runs
+//! too, for which the session takes the place of the schedule (invariants.md: turns-keep-order).
 //!
 //! A run lasts as long as any of its tasks is live or any of their attempts is stopping. The tasks of later runs are blocked. All
 //! decisions here read the committed index, so the command that ends a run only sets a timer, which starts the next one.
@@ -6,10 +7,12 @@
 use std::collections::BTreeSet;
 
 use codec::TaskId;
-use codec::row::{AdmissionBacklogRow, ScheduledRun};
+use codec::command::Cancel;
+use codec::row::{AdmissionBacklogRow, PendingCancelRow, ScheduledRun};
 
 use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::limits::OVERLAP_GRACE_MS;
 use crate::core::machine::Machine;
 
 /// Prefix of the names of the timers. Like the timer of the deadlock search, they are stored as an `AdmissionBacklogRow`.
@@ -33,14 +36,30 @@ impl Machine {
         let from = (ScheduledRun { schedule: schedule.to_vec(), turn: 0 }, TaskId([0; 16]));
         self.holds.runs.range(from..).take_while(move |(run, _)| run.schedule == schedule)
     }
+
+    /// Returns the live tasks that were submitted as a schedule's runs, without their descendants.
+    pub(crate) fn roots_of_runs(&self, schedule: &[u8]) -> impl Iterator<Item = TaskId> {
+        self.runs_of(schedule).map(|(_, id)| *id).filter(|id| self.tasks.contains_key(id) && self.parent(*id).is_none())
+    }
 }
 
 impl ApplyContext<'_> {
     /// Returns whether a task of this run must be blocked, because an earlier run has not finished.
     pub(crate) fn waits_for_turn(&mut self, run: Option<ScheduledRun>) -> bool {
         let waits = run.is_some_and(|run| self.machine.runs_of(&run.schedule).next().is_some_and(|(first, _)| *first < run));
+        let waits = waits && !(mutant::active("turn-skips-queue") && self.state.revision.is_multiple_of(8));
         self.admission.runs.has_new_waiter |= waits;
         waits
+    }
+
+    /// Cancels the run whose first task is `root`. If this command has reached its work limit, a later command does it instead.
+    pub(crate) fn cancel_run(&mut self, root: TaskId) -> ApplyResult {
+        if self.is_live(root) && self.has_had_its_portion() {
+            self.cancel_later(root, PendingCancelRow { grace_ms: OVERLAP_GRACE_MS, ..PendingCancelRow::default() });
+        } else if self.is_live(root) {
+            self.cancel(&Cancel { task_id: root.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
+        }
+        Ok(())
     }
 
     pub(crate) fn leave_run(&mut self, run: Option<ScheduledRun>, id: TaskId) {

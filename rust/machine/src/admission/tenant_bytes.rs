@@ -1,7 +1,7 @@
-//! Counts a tenant's keys, and the steps, checkpoints and queued signals of its live tasks, against its `max_bytes`.
+//! Counts a tenant's keys and sessions, and the steps, checkpoints and queued signals of its live tasks, against its `max_bytes`.
 //!
-//! New tasks are refused first. The rest has further room, so that the tasks which hold the bytes can finish. Results and
-//! checkpoints have been paid for. Results therefore have a reserve beyond that room, and a checkpoint is never refused.
+//! New tasks are rejected at the limit. Running tasks may use twice the limit, so that they can finish and free their bytes. The
+//! result of a step has been paid for, so it may exceed even that by a reserve. A checkpoint or a turn's update is never rejected.
 
 use codec::Refusal;
 
@@ -14,7 +14,8 @@ impl StateContext<'_> {
     pub(crate) fn check_tenant_bytes(&self, tenant: &str, bytes: u64) -> ApplyResult {
         let Some(most) = self.bytes_max(tenant) else { return Ok(()) };
         let data = self.machine.usage.get(tenant).map_or(0, |used| used.bytes);
-        let used = data + self.step_bytes(tenant) + self.kept_bytes(tenant) + self.key_bytes(tenant);
+        let used =
+            data + self.step_bytes(tenant) + self.kept_bytes(tenant) + self.key_bytes(tenant) + self.conversation_bytes(tenant);
         if used + bytes <= most {
             return Ok(());
         }

@@ -47,6 +47,7 @@ impl RowForm {
             (Cf::Value, _) => JSON.iter().any(|kind| key.get(16) == Some(&(*kind as u8))).then_some(Self::Json),
             (Cf::Key, [0, kind, ..]) if *kind == SharedKind::KeyHistory as u8 => Some(Self::Key),
             (Cf::Key, [0, kind, ..]) if *kind == SharedKind::SignalValue as u8 => Some(Self::Json),
+            (Cf::Key, [0, kind, ..]) if *kind == SharedKind::ConversationValue as u8 => Some(Self::Json),
             (Cf::Key, [0, kind, ..]) => DOCUMENTS.iter().any(|document| *document as u8 == *kind).then_some(Self::Document),
             (Cf::Key, _) => Some(Self::Key),
             _ => None,

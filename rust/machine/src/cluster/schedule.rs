@@ -3,7 +3,7 @@
 
 use codec::command::{Cancel, DependencyFailure, FireSchedule, Overlap, Submit};
 use codec::document::DocumentKind;
-use codec::row::{DocumentRow, PendingCancelRow, ScheduledRun};
+use codec::row::{DocumentRow, ScheduledRun};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
@@ -73,19 +73,11 @@ impl ApplyContext<'_> {
     }
 
     fn cancel_runs(&mut self, schedule: &[u8], unlisted: Option<TaskId>) -> ApplyResult {
-        let machine = self.machine;
-        let roots = machine.runs_of(schedule).map(|(_, id)| *id).filter(|id| machine.parent(*id).is_none());
-        for id in unlisted.into_iter().chain(roots) {
-            if !self.is_live(id) {
-                continue;
-            }
-            if self.has_had_its_portion() && Some(id) != unlisted {
-                self.cancel_later(id, PendingCancelRow { grace_ms: OVERLAP_GRACE_MS, ..PendingCancelRow::default() });
-            } else {
-                self.cancel(&Cancel { task_id: id.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
-            }
+        if let Some(id) = unlisted.filter(|id| self.is_live(*id)) {
+            self.cancel(&Cancel { task_id: id.to_vec(), kill: false, grace_ms: OVERLAP_GRACE_MS })?;
         }
-        Ok(())
+        let machine = self.machine;
+        machine.roots_of_runs(schedule).try_for_each(|id| self.cancel_run(id))
     }
 }
 

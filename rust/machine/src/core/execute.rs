@@ -71,6 +71,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, body: &Body) -> ApplyResul
         Body::AnswerBudget(c) => context.state.answer_budget(c),
         Body::ResetBudget(c) => context.state.reset_budget(c),
         Body::DeleteTask(c) => context.delete_task(c),
+        Body::DeleteConversation(c) => context.delete_conversation(c),
         Body::SkipTime(c) => Ok(context.state.skip_time(c)),
         Body::BeginBlob(c) => context.state.begin_blob(c),
         Body::ReportBlob(c) => context.state.report_blob(c),

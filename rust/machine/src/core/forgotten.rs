@@ -21,6 +21,7 @@ pub(crate) struct ForgottenTask {
     pub(super) completed_wall_us: u64,
     /// The task's parent, and the task's position among that parent's children.
     pub(super) parent: Option<(TaskId, u32)>,
+    pub(super) session: Option<Box<str>>,
     stored_bytes: i64,
     pub(super) hash: u128,
 }
@@ -37,6 +38,7 @@ impl ForgottenTask {
             created_wall_us: row.created_wall_us,
             completed_wall_us: row.completed_wall_us,
             parent: parent_of(row).map(|parent| (parent, row.submit_position)),
+            session: row.session().map(Box::from),
             stored_bytes: stored_bytes(row),
             hash: row_hash(Cf::Task, &id.0, value),
         }

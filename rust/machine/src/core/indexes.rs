@@ -27,6 +27,9 @@ impl Machine {
             if let Some(parent) = parent_of(row) {
                 batch.set_index(index::by_parent(parent, row.submit_position, id), true);
             }
+            if let Some(session) = row.session() {
+                batch.set_index(index::by_conversation(tenant, session, created_wall_us, id), true);
+            }
         }
         let ended_before = before.filter(|before| before.status.ended()).map(|before| before.completed_wall_us);
         let ended_now = now.ended().then_some(row.completed_wall_us);
@@ -75,6 +78,9 @@ impl Machine {
         batch.list(!is_old, Listing::End { completed_wall_us }, id, false);
         if let Some((parent, position)) = task.parent {
             batch.set_index(index::by_parent(parent, position, id), false);
+        }
+        if let Some(session) = &task.session {
+            batch.set_index(index::by_conversation(tenant, session, created_wall_us, id), false);
         }
         if self.has_status_row(status, is_old) {
             batch.set_index(index::by_status(tenant, status, created_wall_us, id), false);

@@ -209,7 +209,9 @@ pub const ROUND_MS_DEFAULT: u64 = 2_000;
 /// Maximum penalty, in basis points, for an agent that runs longer than it promised in its bids. Its trust score therefore never
 /// drops below 10%.
 pub const BID_GAP_BP_MAX: u32 = 9_000;
-/// Time that a schedule's previous task is given to stop when the next one replaces it, in milliseconds.
+/// The number of rows and of bytes at which the completion of a turn stops deleting removed items. Retention deletes the rest.
+pub const TURN_SWEEP: (usize, usize) = (100, 1 << 20);
+/// Time that a scheduled run or a turn is given to stop when the next one replaces it, in milliseconds.
 pub const OVERLAP_GRACE_MS: u64 = 30_000;
 /// Longest time for which a revoked attempt keeps its slot, claims and concurrency key, whatever its agent asks for.
 pub const STOP_MS_MAX: u64 = 3_600_000;

@@ -14,6 +14,7 @@ use crate::admission::conflict_record::ConflictEdits;
 use crate::blobs::references::ReferringRows;
 use crate::cluster::document::Documents;
 use crate::cluster::shares::Tally;
+use crate::conversations::rows::ConversationEdits;
 use crate::core::apply_context::ApplyResult;
 use crate::core::hash::HashSum;
 use crate::core::limits::SKIP_MS_MAX;
@@ -70,6 +71,7 @@ pub(crate) struct StateContext<'a> {
     /// A modified copy of the in-memory configuration documents, if the command changes any.
     pub(crate) documents: Option<Documents>,
     pub(crate) conflicts: ConflictEdits,
+    pub(crate) conversations: ConversationEdits,
     pub(crate) forgotten_audits: BTreeSet<Vec<u8>>,
     /// Keys of the resources, such as budgets and quotas, that the command has freed. The tasks waiting for them are checked
     /// again at the end of the command. See [`crate::admission::queue`].
@@ -113,6 +115,7 @@ impl<'a> StateContext<'a> {
             members: BTreeMap::new(),
             documents: None,
             conflicts: ConflictEdits::default(),
+            conversations: ConversationEdits::new(),
             forgotten_audits: BTreeSet::new(),
             freed: BTreeSet::new(),
             deleted_keys: DeletedKeys::default(),

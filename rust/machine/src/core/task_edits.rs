@@ -79,6 +79,10 @@ impl TaskEdit {
         Ok(edit)
     }
 
+    pub(crate) fn was_blocked(&self) -> bool {
+        self.before.as_ref().is_some_and(|before| before.status == Status::Blocked)
+    }
+
     /// Returns whether the current command has created the task.
     pub(crate) fn is_new(&self) -> bool {
         self.before.is_none()
@@ -90,7 +94,7 @@ impl TaskEdit {
     }
 
     /// Returns whether the task existed and had not ended before the current command.
-    pub(super) fn was_live(&self) -> bool {
+    pub(crate) fn was_live(&self) -> bool {
         !self.is_new() && !self.was_ended()
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use codec::command::ExpiredShared;
 use codec::row::{
-    self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, DependentsRow, DirectRow, LeaseRow, LockRow, NegotiationRow,
-    PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow, key, row_hash,
+    self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, ConversationUsageRow, DependentsRow, DirectRow, LeaseRow,
+    LockRow, NegotiationRow, PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow, key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -139,6 +139,7 @@ entity_tables! {
     direct: DirectRow = Direct,
     blobs: BlobRow = Blob,
     blob_usage: BlobUsageRow = BlobUsage,
+    conversation_usage: ConversationUsageRow = ConversationUsage,
 }
 
 /// Secondary indexes over all entities.

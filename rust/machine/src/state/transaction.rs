@@ -6,12 +6,11 @@
 
 use std::cmp::Ordering;
 
-use codec::command::{Comparison, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject};
-use codec::row::BudgetRow;
+use codec::command::{Comparison, Txn, TxnCondition, TxnOperation, TxnStep, TxnSubject, WhenBusy};
 use codec::{Outcome, Refusal, TaskId};
 use serde_json::Value;
 
-use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse, refuse_for};
 use crate::core::limits::{TXN_COMPARED_BYTES_MAX, TXN_OPERATIONS_MAX, TXN_READ_BYTES_MAX};
 use crate::state::entities::{check_tenant, entity_name};
 use crate::tasks::task::status_of;
@@ -59,7 +58,12 @@ impl ApplyContext<'_> {
             Some(TxnStep::Put(c)) => self.state.put_key(c),
             Some(TxnStep::Delete(c)) => self.state.delete_key(c),
             Some(TxnStep::Get(c)) => self.state.get_key(c),
-            Some(TxnStep::Submit(c)) => self.submit(c),
+            Some(TxnStep::Submit(c)) => match c.turn.as_ref().map(|turn| turn.when_busy()) {
+                Some(policy @ (WhenBusy::Interrupt | WhenBusy::Replace)) => {
+                    refuse_for(Refusal::Invalid, "/when_busy", "policy_in_transaction", &[&policy.name()])
+                }
+                _ => self.submit(c),
+            },
             Some(TxnStep::Cancel(c)) => self.cancel(c),
             Some(TxnStep::Complete(c)) => match self.complete(c)? {
                 stale if !stale.conflict.is_empty() => {
@@ -161,7 +165,8 @@ impl ApplyContext<'_> {
     /// Returns a field of a budget for a condition: `revision`, `version`, or a per-unit figure such as `tokens.left`. The value
     /// is null for a unit that the budget does not have.
     fn field_of_budget(&self, tenant: &str, id: &str, field: &str) -> ApplyResult<Option<Value>> {
-        let row = self.state.entity::<BudgetRow>(&entity_name(tenant, "", id)?).unwrap_or_default();
+        entity_name(tenant, "", id)?;
+        let row = self.state.named_budget(tenant, id).unwrap_or_default();
         let (unit, number) = match (field, field.rsplit_once('.')) {
             ("revision", _) => return Ok(Some(row.revision.into())),
             ("version", _) => return Ok(Some(row.version.into())),

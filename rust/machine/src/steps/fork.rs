@@ -1,6 +1,6 @@
 //! Forks. A fork is a new task that starts with a copy of another task's recorded steps, up to a chosen step.
 //!
-//! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, gang or
+//! The original task does not change, and the two tasks share only blobs, budgets and quotas. A fork has no parent, session, gang or
 //! queued signals. It is charged only for the steps that it runs itself. It gets a `max_cost` of its own, which in each unit is
 //! the smallest limit of the original and its ancestors.
 
@@ -101,6 +101,7 @@ impl ApplyContext<'_> {
         let mut row = TaskRow {
             tenant: original.tenant.clone(),
             forked_from: original_id.to_vec(),
+            forked_session: original.session().unwrap_or(&original.forked_session).to_owned(),
             body_hash: command.body_hash.clone(),
             ..row_of(&spec)
         };

@@ -314,6 +314,9 @@ impl ApplyContext<'_> {
         row.progress_bp = 10_000;
         row.error = None;
         state.add_result(id, row, &command.result);
+        if row.run.is_some() || command.session.is_some() {
+            self.update_conversation(id, command.session.as_deref())?;
+        }
         self.attempt_completed(id, cancelled)?;
         match original {
             Some(original) if status_of(self.task(id)?) == Status::Completed => self.complete_original(original, command),

@@ -19,8 +19,35 @@ struct Visit {
     next_key: Vec<u8>,
 }
 
+/// The tasks and other rows that one command deletes.
+#[derive(Default)]
+pub(crate) struct Portion {
+    pub(crate) ids: Vec<TaskId>,
+    rows: usize,
+    steps: u32,
+    effort: usize,
+}
+
+impl Portion {
+    pub(crate) fn add_rows(&mut self, rows: usize, effort: usize) {
+        self.rows += rows;
+        self.effort += effort;
+    }
+
+    pub(crate) fn rows_left(&self) -> usize {
+        RETENTION_ITEMS_MAX.saturating_sub(self.rows)
+    }
+
+    pub(crate) fn bytes_left(&self) -> usize {
+        (EFFORT_PORTION / 2).saturating_sub(self.effort)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.rows_left() == 0 || self.steps >= STEPS_MAX || self.bytes_left() == 0
+    }
+}
+
 impl ApplyContext<'_> {
-    /// Deletes children before their parents, so that the rest of the tree stays reachable for the next command.
     pub(crate) fn delete_task(&mut self, command: &DeleteTask) -> ApplyResult<Outcome> {
         let Ok(id) = TaskId::from_slice(&command.task_id) else {
             return refuse(Refusal::Invalid, "/id", "a task id has 16 bytes");
@@ -33,21 +60,31 @@ impl ApplyContext<'_> {
         {
             return refuse(Refusal::WrongState, "", format!("a child of {parent} cannot be deleted"));
         }
-        let (mut path, mut ids, mut steps, mut effort) = (vec![root], Vec::new(), 0, 0);
-        while ids.len() < RETENTION_ITEMS_MAX && steps < STEPS_MAX && effort < EFFORT_PORTION / 2 {
-            let Some(mut last) = path.pop() else { break };
+        let mut portion = Portion::default();
+        self.add_tree(id, &mut portion)?;
+        self.forget_tasks(portion.ids)?;
+        self.forget_values()?;
+        Ok(Outcome::accepted(self.state.revision))
+    }
+
+    /// Adds a task and its descendants to `portion`, and returns whether they all fit. Children come before their parents, so that
+    /// the rest of the tree stays reachable for the next command.
+    pub(crate) fn add_tree(&self, id: TaskId, portion: &mut Portion) -> ApplyResult<bool> {
+        let mut path = Vec::from_iter(self.visit(id)?);
+        path.iter().try_for_each(|root| self.check_deletable(root))?;
+        while !portion.is_full()
+            && let Some(mut last) = path.pop()
+        {
             if let Some(child) = self.next_child(&mut last)? {
                 self.check_deletable(&child)?;
                 path.extend([last, child]);
             } else {
-                steps += last.row.steps.as_ref().map_or(0, |steps| steps.count);
-                effort += last.effort;
-                ids.push(last.id);
+                portion.steps += last.row.steps.as_ref().map_or(0, |steps| steps.count);
+                portion.add_rows(1, last.effort);
+                portion.ids.push(last.id);
             }
         }
-        self.forget_tasks(ids)?;
-        self.forget_values()?;
-        Ok(Outcome::accepted(self.state.revision))
+        Ok(path.is_empty())
     }
 
     fn visit(&self, id: TaskId) -> ApplyResult<Option<Visit>> {

@@ -8,7 +8,7 @@ mod checkpoint;
 mod clone;
 pub(crate) mod dag;
 mod deadline;
-mod deletion;
+pub(crate) mod deletion;
 mod dependents;
 pub(crate) mod direct;
 pub(crate) mod expand;

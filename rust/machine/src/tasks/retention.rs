@@ -160,10 +160,21 @@ impl Machine {
         // Conflicts without a task are kept for as long as ended tasks.
         let conflicts = Self::records_to_forget(rows, index::BY_CONFLICT_AGE, before(limits.tasks_ms), 0, left)?;
         left -= conflicts.len();
+        let conversations = Self::conversations_to_forget(rows, limits.sessions_ms.map_or(0, before), left)?;
+        left -= conversations.len();
         let surplus = self.meta.audits.saturating_sub(limits.audits_max);
         let audits = Self::records_to_forget(rows, index::BY_AUDIT_AGE, before(limits.audits_ms), surplus, left)?;
         let events_max = u32::try_from(events).unwrap_or(u32::MAX);
-        let found = Retention { task_ids, idempotency_keys, events_below_revision, events_max, agent_ids, conflicts, audits };
+        let found = Retention {
+            task_ids,
+            idempotency_keys,
+            events_below_revision,
+            events_max,
+            agent_ids,
+            conflicts,
+            audits,
+            conversations,
+        };
         Ok((left < limit || !found.audits.is_empty()).then_some(found))
     }
 
@@ -423,7 +434,8 @@ impl ApplyContext<'_> {
     /// Deletes the items in a `Retention` command, skipping any that are live, still needed or unknown.
     pub(crate) fn retain(&mut self, command: &Retention) -> ApplyResult<Outcome> {
         let ids = command.task_ids.iter().take(RETENTION_ITEMS_MAX).filter_map(|id| TaskId::from_slice(id).ok());
-        let ended = ids.filter(|id| !self.machine.tasks.contains_key(id)).collect();
+        let mut ended: Vec<TaskId> = ids.filter(|id| !self.machine.tasks.contains_key(id)).collect();
+        ended.extend(self.forget_conversations(&command.conversations)?);
         self.forget_tasks(ended)?;
         self.forget_values()?;
         let mut forgotten_keys = BTreeSet::new();
@@ -444,7 +456,7 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes those of the ended tasks that exist and are no longer needed. Their events are emitted in the order of `ids`.
-    pub(super) fn forget_tasks(&mut self, ids: Vec<TaskId>) -> ApplyResult {
+    pub(crate) fn forget_tasks(&mut self, ids: Vec<TaskId>) -> ApplyResult {
         let (machine, state) = (self.machine, &mut self.state);
         // Most clusters have no conflict records, so one check here avoids a lookup for each task.
         let any_conflict = !state.view.scan(Cf::Index, &[index::BY_CONFLICT], &[], 1)?.is_empty();
@@ -470,7 +482,7 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes the value rows of all tasks that this command deletes.
-    pub(super) fn forget_values(&mut self) -> ApplyResult {
+    pub(crate) fn forget_values(&mut self) -> ApplyResult {
         let ids: Vec<TaskId> = self.tasks.forgotten().iter().map(|task| task.id).collect();
         let mut values = Vec::new();
         self.state

@@ -71,6 +71,7 @@ impl ApplyContext<'_> {
         }
         self.change_terms(id, command)?;
         if let Some(graph) = graph {
+            self.check_turn_for_retry(graph)?;
             self.rejoin_parent(graph)?;
             self.reopen_ended(graph)?;
             let tenant = self.task(graph)?.tenant.clone();

@@ -9,7 +9,7 @@ use codec::{Message, Outcome, Refusal, TaskId};
 use crate::admission::budget::Funding;
 use crate::admission::claims;
 use crate::cluster::shares::Stock;
-use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse, refuse_for};
 use crate::core::limits;
 use crate::tasks::task::{label_bytes, parent_of, status_of};
 
@@ -78,12 +78,17 @@ impl ApplyContext<'_> {
         let mut funding = Funding { budget, ..Funding::default() };
         self.state.check_budgets(Shape::of(command), &command.tasks, &command.tenant, &funding)?;
         self.state.check_quotas(Shape::of(command), &command.tasks, &command.tenant)?;
+        let run = match (&command.turn, run) {
+            (Some(_), Some(_)) => return refuse_for(Refusal::Invalid, "/session", "scheduled_turn", &[]),
+            (Some(turn), None) => Some(self.add_turn(command, turn, ids[0])?),
+            (None, _) => run.cloned(),
+        };
         for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
             let mut row = row_of(spec);
             row.submit_position = u32::try_from(position).unwrap_or(u32::MAX);
             row.body_hash = if position == 0 { command.body_hash.clone() } else { Vec::new() };
             row.tenant = command.tenant.clone();
-            (row.run, row.due_wall_us) = (run.cloned(), due_wall_us);
+            (row.run, row.due_wall_us) = (run.clone(), due_wall_us);
             funding.pass_to(&mut row);
             self.insert(*id, row, &spec.payload)?;
             if position == 0 && spec.join.is_some() {
@@ -184,6 +189,7 @@ impl ApplyContext<'_> {
         (row.created_cluster_us, row.ready_cluster_us) = (self.state.cluster_us, self.state.cluster_us);
         (row.revision, row.submit_revision) = (self.state.revision, self.state.revision);
         self.state.create_cost_limit(id, row)?;
+        self.state.create_automatic_budget(row)?;
         if codec::blob::may_refer(payload) && self.state.knows_steps() {
             // An agent without blob support would mistake the blob reference for the task's data.
             crate::steps::rows::require_label(row, codec::row::STEPS_LABEL);

@@ -9,6 +9,7 @@ mod script;
 
 mod admission_backlog;
 mod blobs;
+mod conversations;
 mod cost_limits;
 mod effort;
 mod groups;

@@ -122,6 +122,14 @@ fn combined_features_keep_their_promises() {
 }
 
 #[test]
+fn sessions_keep_their_promises() {
+    for seed in seeds(60) {
+        let run = Run::with_sessions(seed);
+        assert!(run.observer.broken.is_empty(), "history {seed}: {}", run.shrink());
+    }
+}
+
+#[test]
 fn every_task_of_version_10_ends_after_an_upgrade() {
     for seed in seeds(20) {
         let broken = Run::of(10, seed, true).observer.broken;

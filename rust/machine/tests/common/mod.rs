@@ -3,6 +3,7 @@
 
 pub mod blobs;
 pub mod budgets;
+pub mod conversations;
 pub mod holds;
 pub mod steps;
 
@@ -16,7 +17,8 @@ use codec::{Command, EntryPayload, TaskId};
 use machine::{Applied, LoadPath, Machine};
 
 /// Indexes whose entries are not tasks.
-const OTHER_INDEXES: [u8; 8] = [
+const OTHER_INDEXES: [u8; 9] = [
+    index::BY_USE,
     index::BY_LIVE,
     index::BY_KEY_AGE,
     index::BY_DUE,
@@ -241,6 +243,7 @@ impl Cluster {
         steps::check(self);
         blobs::check(self);
         holds::check(self);
+        conversations::check(self);
         self.check_documents();
         self.check_locks();
     }
@@ -481,6 +484,9 @@ fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, meta: &row::MetaRow, id: T
     }
     if let Ok(parent) = TaskId::from_slice(&row.parent_id) {
         expected.insert(index::by_parent(parent, row.submit_position, id), ());
+    }
+    if let Some(session) = row.session() {
+        expected.insert(index::by_conversation(&row.tenant, session, created, id), ());
     }
     if is_old && status.held() {
         expected.insert(index::by_agent(&row.assigned_agent_id, id), ());

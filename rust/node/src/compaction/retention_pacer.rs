@@ -99,7 +99,7 @@ impl RetentionPacer {
 
 fn items(found: &Retention) -> usize {
     let rows = found.task_ids.len() + found.idempotency_keys.len() + found.conflicts.len() + found.audits.len();
-    rows + found.agent_ids.len() + found.events_max as usize
+    rows + found.conversations.len() + found.agent_ids.len() + found.events_max as usize
 }
 
 #[cfg(test)]

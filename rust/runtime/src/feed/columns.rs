@@ -197,6 +197,7 @@ impl Columns {
         let may_be_doubled = task.idempotent
             && !task.confirm_start
             && !task.has_claims()
+            && task.session().is_none()
             && task.steps.is_none()
             && task.clone_id.is_empty()
             && task.reservation.is_none()

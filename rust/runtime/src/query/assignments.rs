@@ -70,6 +70,7 @@ pub(super) fn write_assignment(
     if task.dialogue.as_ref().is_some_and(|dialogue| dialogue.answers > 0) {
         object.raw_or_null("answers", task_value(rows, id, ValueKind::Answers)?.as_deref());
     }
+    super::conversation::session_of(&mut object, task);
     if task.due_wall_us > 0 {
         object.time("due_at", task.due_wall_us);
     }

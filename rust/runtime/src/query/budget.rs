@@ -22,7 +22,21 @@ fn kind_of(name: &str) -> Result<SharedKind> {
 /// Returns a named budget or a task's cost limit. If it has been deleted, returns an empty budget that limits nothing.
 pub(super) fn find_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<BudgetRow> {
     let (cf, key) = BudgetId(id).place(tenant);
-    Ok(get::<BudgetRow>(rows, cf, &key)?.filter(|budget| budget.applies_to(tenant)).unwrap_or_default())
+    match get::<BudgetRow>(rows, cf, &key)? {
+        Some(budget) => Ok(Some(budget).filter(|budget| budget.applies_to(tenant)).unwrap_or_default()),
+        None => Ok(unused_budget(rows, tenant, id)?.unwrap_or_default()),
+    }
+}
+
+/// Returns the automatic budget that the first use of `id` would create.
+fn unused_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<BudgetRow>> {
+    for parent in BudgetId(id).templates() {
+        let (cf, key) = BudgetId(parent).place(tenant);
+        if let Some(template) = get::<BudgetRow>(rows, cf, &key)?.filter(|budget| !budget.each.is_empty()) {
+            return Ok(Some(template.automatic_child(parent, 0)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns those of the named budgets that are `wanted` or descend from it.
@@ -69,7 +83,11 @@ pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str)
         return Ok(None);
     }
     let key = row::key::shared(kind, &row::key::tenant_scoped(tenant, id));
-    let Some(value) = rows.get(Cf::Key, &key)? else { return Ok(None) };
+    let value = match rows.get(Cf::Key, &key)? {
+        None if kind == SharedKind::Budget => unused_budget(rows, tenant, id)?.as_ref().map(row::encode),
+        stored => stored,
+    };
+    let Some(value) = value else { return Ok(None) };
     let mut json = Vec::new();
     let revision = write(&mut json, rows, kind, (tenant, id), &value)?;
     Ok(Some(KeyAnswer { json, revision }))
@@ -114,7 +132,13 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
         let row: BudgetRow = row::decode(value)?;
         object.text_or_null("parent", &row.parent);
         units(object.value("units"), &row);
-        if row.units.iter().any(|unit| unit.name == row::MONEY) {
+        if !row.each.is_empty() {
+            super::task::amounts(object.value("each"), &row.each);
+        }
+        if row.is_automatic {
+            object.boolean("automatic", true);
+        }
+        if row.limits().iter().chain(&row.each).any(|unit| unit.name == row::MONEY) {
             object.text("currency", &super::cost::currency(rows)?.0);
         }
         object.text("when_exhausted", if row.asks { "ask" } else { "fail" });

@@ -85,6 +85,7 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
             object.text("id", &c.id);
         }
         Body::DeleteTask(c) => object.id("task_id", &c.task_id),
+        Body::DeleteConversation(c) => named(&mut object, &c.tenant, &c.id),
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
         Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),
@@ -210,6 +211,9 @@ fn put_budget(object: &mut Object<'_>, c: &command::PutBudget) {
     named(object, &c.tenant, &c.id);
     amounts(object.value("limits"), &c.limits);
     object.text_or_null("parent", &c.parent);
+    if !c.each.is_empty() {
+        amounts(object.value("each"), &c.each);
+    }
 }
 
 fn answer_budget(object: &mut Object<'_>, c: &command::AnswerBudget) {
@@ -323,6 +327,10 @@ fn submit(object: &mut Object<'_>, c: &command::Submit) {
     object.text("tenant", &c.tenant);
     object.text_or_null("idempotency_key", &c.idempotency_key);
     json::array(object.value("tasks"), &c.tasks, task);
+    if let Some(turn) = &c.turn {
+        object.text("session", &turn.session);
+        object.text("when_busy", turn.when_busy().name());
+    }
 }
 
 pub(super) fn task(out: &mut Vec<u8>, spec: &TaskSpec) {
@@ -406,6 +414,9 @@ fn complete(object: &mut Object<'_>, c: &command::Complete) {
         let mut reads = Object::new(object.value("read_revisions"));
         c.reads.iter().for_each(|read| reads.number(&read.key, read.revision));
         reads.end();
+    }
+    if let Some(update) = &c.session {
+        super::conversation::update(object.value("session"), update);
     }
 }
 
@@ -495,6 +506,7 @@ fn expire_reason(reason: ExpireReason) -> &'static str {
 fn retention(object: &mut Object<'_>, c: &command::Retention) {
     object.ids("task_ids", c.task_ids.iter().map(Vec::as_slice));
     object.number("idempotency_keys", c.idempotency_keys.len() as u64);
+    object.number("sessions", c.conversations.len() as u64);
     object.number("events_below_revision", c.events_below_revision);
     object.number("events_max", c.events_max.into());
     object.texts("agent_ids", c.agent_ids.iter().map(String::as_str));

@@ -16,6 +16,7 @@ mod changed_inputs;
 mod children;
 mod commands;
 mod conflict;
+mod conversation;
 mod cost;
 mod document;
 mod event;
@@ -59,6 +60,7 @@ pub use budget::{DueBudget, budget_or_quota, budgets_or_quotas, due_budgets, tas
 pub use capacity::Kind;
 pub use changed_inputs::has_new_inputs;
 pub use conflict::{ConflictQuery, conflict, conflicts};
+pub use conversation::{conversation, conversation_items, conversations};
 pub use cost::task_cost;
 pub use document::{Due, document, documents, due_schedules, pause_of};
 pub use event::{Events, events};

@@ -36,7 +36,10 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let (open, count) = open_dependencies(rows, &task)?;
     object.number("dependencies_open", count);
     if task.run.is_some() && task.status() == Status::Blocked && task.open_dependencies == 0 {
-        object.raw("awaits_earlier_run", b"true");
+        match task.session() {
+            Some(session) => super::conversation::turn_ahead(&mut object, rows, &task.tenant, session)?,
+            None => object.raw("awaits_earlier_run", b"true"),
+        }
     }
     json::array(object.value("dependencies"), &open, |out, (id, task)| {
         let mut item = Object::new(out);

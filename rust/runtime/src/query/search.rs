@@ -1,6 +1,6 @@
 //! Finds the tasks that match a query, newest first, within a limit on time.
 //!
-//! The indexes by time, status and type all end in the same position, which is the creation time and the id. A search therefore
+//! The indexes by time, status, type and session all end in the same position, which is the creation time and the id. A search therefore
 //! advances in batches, and takes each batch from the index that gets furthest. It checks the other filters on the tasks' rows.
 //!
 //! Completed tasks have no index of their own. They are the tasks in the index by time that no other status lists.
@@ -47,6 +47,8 @@ pub struct TaskQuery {
     pub text: Option<String>,
     /// The task's budget, or an ancestor of that budget.
     pub budget: Option<String>,
+    /// Finds only the turns of this session.
+    pub session: Option<String>,
     pub error_code: Option<String>,
     /// A whole error message, or the pattern of a group of failures.
     pub error_message: Option<String>,
@@ -141,6 +143,7 @@ impl<'a> Search<'a> {
             sources.push(Source::of(index::by_parent_prefix(parent)));
         } else {
             sources.extend(query.task_type.iter().map(|task_type| Source::of(index::by_type_prefix(tenant, task_type))));
+            sources.extend(query.session.iter().map(|session| Source::of(index::by_conversation_prefix(tenant, session))));
             if let Some(statuses) = &filter.statuses {
                 sources.push(Source::of_statuses(tenant, statuses, &meta(rows)?.tasks_by_status));
             }

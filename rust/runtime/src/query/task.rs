@@ -108,6 +108,7 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
             object.id(name, other);
         }
     }
+    super::conversation::session_of(object, task);
     if task.due_wall_us > 0 {
         object.time("due_at", task.due_wall_us);
     }

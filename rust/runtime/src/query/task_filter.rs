@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::{Label, Sharing};
-use codec::row::{Status, TaskError};
+use codec::row::{ScheduledRun, Status, TaskError};
 use prost::Message;
 
 use super::failures::message_pattern;
@@ -25,7 +25,9 @@ pub(super) struct Filter<'q> {
 
 impl<'q> Filter<'q> {
     pub fn new(query: &'q TaskQuery) -> Result<Self> {
-        for (field, name) in [("tenant", Some(&query.tenant)), ("task_type", query.task_type.as_ref())] {
+        for (field, name) in
+            [("tenant", Some(&query.tenant)), ("task_type", query.task_type.as_ref()), ("session", query.session.as_ref())]
+        {
             if name.is_some_and(|name| name.len() > 255) {
                 return Err(QueryError::Query(format!("{field} must be at most 255 bytes long")));
             }
@@ -55,6 +57,7 @@ impl<'q> Filter<'q> {
         let texts = [&query.parent, &query.id, &query.name, &query.text, &query.budget, &query.error_code, &query.error_message];
         texts.iter().all(|text| text.is_none())
             && query.label.is_none()
+            && query.session.is_none()
             && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
             && (query.task_type.is_none() || query.status.is_none())
     }
@@ -74,6 +77,7 @@ impl<'q> Filter<'q> {
         task.tenant == query.tenant
             && self.statuses.as_ref().is_none_or(|statuses| statuses.contains(&task.status()))
             && query.task_type.as_ref().is_none_or(|wanted| task.task_type == *wanted)
+            && query.session.as_deref().is_none_or(|wanted| task.session() == Some(wanted))
             && self.parent.is_none_or(|parent| task.parent_id == parent.0)
             && (!query.top_level || (task.parent_id.is_empty() && task.clone_of.is_empty()))
             && !(query.skip_cancel_requested && task.cancel_requested)
@@ -132,9 +136,15 @@ pub(super) struct Searched {
     pub cancel_requested: bool,
     #[prost(bool, tag = "171")]
     pub has_warnings: bool,
+    #[prost(message, optional, tag = "203")]
+    run: Option<ScheduledRun>,
 }
 
 impl Searched {
+    fn session(&self) -> Option<&str> {
+        self.run.as_ref().filter(|_| self.parent_id.is_empty())?.session()
+    }
+
     pub fn budget(&self) -> &str {
         self.sharing.as_ref().map_or("", |sharing| &sharing.budget)
     }

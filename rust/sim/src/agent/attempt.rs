@@ -81,8 +81,11 @@ impl World {
         let (this, budget) = (&mut self.agents[agent], &self.budget);
         let (fails, asks) = (this.rng.chance(1_500), budget.shares && this.rng.chance(800));
         let (run_us, confirms) = (this.rng.skewed(5_000, 700_000), row.confirm_start && !is_released(agent));
-        this.held
-            .insert(task, Held { epoch, fails, plans: row.plans, asks, waits_us: confirms.then_some(run_us), ..Held::default() });
+        let is_turn = row.session().is_some();
+        this.held.insert(
+            task,
+            Held { epoch, fails, plans: row.plans, is_turn, asks, waits_us: confirms.then_some(run_us), ..Held::default() },
+        );
         if confirms {
             return self.report_start(agent, task, epoch);
         }
@@ -172,7 +175,8 @@ impl World {
             } else {
                 Vec::new()
             };
-            let complete = Complete { task_id, epoch, agent_id, result, cost, reads, ..Complete::default() };
+            let session = held.is_turn.then(|| crate::conversations::update(&mut this.rng, &result));
+            let complete = Complete { task_id, epoch, agent_id, result, cost, reads, session, ..Complete::default() };
             if held.plans {
                 let tasks = children(&mut this.rng, self.now, self.budget.shares);
                 Body::Plan(Plan { complete: Some(complete), tasks, join: None })

@@ -19,6 +19,7 @@ pub mod claims;
 pub mod commit_monotone;
 pub mod configuration;
 pub mod convergence;
+pub mod conversations;
 pub mod dedup;
 pub mod durable_acks;
 pub mod durable_apply;
@@ -121,6 +122,7 @@ pub struct Invariants {
     pub blobs: blobs::Blobs,
     pub budgets: budgets::Budgets,
     pub claims: claims::Claims,
+    pub conversations: conversations::Conversations,
     pub steps: steps::Steps,
     pub step_costs: step_costs::StepCosts,
     pub journal: journal::Journal,
@@ -239,6 +241,7 @@ impl Invariants {
                 self.lease.command(command, agents, now)?;
                 self.starts.command(command, self.replay.machine().cluster_us(), &self.tasks)?;
                 self.claims.command(command)?;
+                self.conversations.command(command)?;
                 self.losses.command(command, &self.tasks)?;
                 self.steps.command(command, &self.tasks)?;
                 self.step_costs.command(command);
@@ -254,6 +257,7 @@ impl Invariants {
                 self.journal.command(command);
                 self.locks.command(command)?;
             }
+            self.conversations.entry(&self.replay.rows)?;
             self.steps.entry(&self.replay.rows)?;
             self.step_costs.entry(&self.replay.rows)?;
             self.wakes.entry(self.replay.machine())?;

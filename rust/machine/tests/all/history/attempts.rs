@@ -87,7 +87,7 @@ impl History {
             result: b"1".to_vec(),
             cost: if task.is_multiple_of(3) { vec![] } else { vec![Amount { name: "tokens".into(), amount: task }] },
             reads: read.map(|revision| KeyRead { key: "k0".into(), revision }).into_iter().collect(),
-            quality_bp: None,
+            ..Complete::default()
         })
     }
 

@@ -52,6 +52,7 @@ impl History {
             idempotency_key,
             body_hash: vec![*attempts as u8; 16],
             tasks: vec![spec],
+            turn: None,
         })
     }
 

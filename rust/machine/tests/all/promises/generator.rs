@@ -41,6 +41,7 @@ struct Generator<'a> {
 pub(super) fn action(run: &Run, seed: u64) -> Vec<String> {
     let generator = Generator { run, state: seed.into(), new: format!("t{}", run.scenario.names.len()) };
     let lines = match generator.below(20) {
+        0 | 2 if run.has_sessions => generator.session_action(),
         0..2 => generator.submission(),
         2..8 => generator.leader_action(),
         8..16 => generator.agent_action(),
@@ -55,6 +56,8 @@ pub(super) fn completion(run: &Run, id: TaskId) -> String {
     let read = read.map_or(String::new(), |revision| format!(" read={KEY}:{revision}"));
     if row.plans && row.status() != Status::Cancelling {
         format!("plan {name}{read} ; {name}x{0} ; {name}y{0} after={name}x{0} on=run", row.epoch)
+    } else if row.session().is_some() {
+        format!("complete {name}{read} append={name}.{}", row.epoch)
     } else {
         format!("complete {name}{read}")
     }
@@ -120,6 +123,11 @@ impl Generator<'_> {
         })
     }
 
+    fn session_action(&self) -> Option<String> {
+        let (session, busy) = (self.one_of(&["u", "u", "v"]), self.one_of(&["queue", "queue", "reject", "interrupt", "replace"]));
+        Some(format!("submit {} session={session} busy={busy} {}", self.new, self.fields()))
+    }
+
     fn leader_action(&self) -> Option<String> {
         let agent = self.one_of(&AGENTS);
         Some(match self.below(24) {
@@ -140,7 +148,7 @@ impl Generator<'_> {
     }
 
     fn agent_action(&self) -> Option<String> {
-        let Run { scenario, observer, script } = self.run;
+        let Run { scenario, observer, script, .. } = self.run;
         let (&(id, epoch), attempt) = observer.attempts.iter().nth(self.below(observer.attempts.len()))?;
         let (task, new, value) = (scenario.name(id), &self.new, script.len());
         if attempt.revoked_at_us.is_some() {

@@ -4,6 +4,7 @@
 
 mod generator;
 mod observer;
+mod turns;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -29,6 +30,8 @@ pub struct Run {
     pub scenario: Scenario,
     pub observer: Observer,
     script: Vec<String>,
+    /// True if most submitted tasks are turns of sessions.
+    has_sessions: bool,
 }
 
 fn register(agent: &str) -> String {
@@ -38,7 +41,7 @@ fn register(agent: &str) -> String {
 impl Run {
     fn new(machine_version: u32) -> Self {
         let scenario = Scenario { cluster: Cluster::of_version(machine_version), ..Scenario::new() };
-        let mut run = Self { scenario, observer: Observer::default(), script: Vec::new() };
+        let mut run = Self { scenario, observer: Observer::default(), script: Vec::new(), has_sessions: false };
         AGENTS.iter().for_each(|agent| run.apply(register(agent)));
         run.apply("document schedule s {} next=1".into());
         run.script.clear();
@@ -48,7 +51,15 @@ impl Run {
     /// Generates and runs one history. If `upgrades` is true, the machine version is raised halfway. All remaining tasks then
     /// get the chance to finish.
     pub fn of(machine_version: u32, seed: u64, upgrades: bool) -> Self {
-        let mut run = Self::new(machine_version);
+        Self::new(machine_version).generate(seed, upgrades)
+    }
+
+    pub fn with_sessions(seed: u64) -> Self {
+        Self { has_sessions: true, ..Self::new(machine::MACHINE_VERSION) }.generate(seed, false)
+    }
+
+    fn generate(self, seed: u64, upgrades: bool) -> Self {
+        let mut run = self;
         for at in 0..ACTIONS {
             if upgrades && at == ACTIONS / 2 {
                 run.scenario.cluster.run(vec![Body::RaiseVersion(RaiseVersion { machine_version: machine::MACHINE_VERSION })]);

@@ -9,6 +9,7 @@ use codec::TaskId;
 use codec::command::{DependencyFailure, Prefer};
 use codec::row::{Status, TaskRow, ValueKind};
 
+use super::turns::Turns;
 use super::{KEY, SITE, SLOTS, STOP_MS};
 use crate::common::steps;
 use crate::script::{Scenario, Words};
@@ -32,6 +33,10 @@ pub enum Promise {
     // invariants.md: runs-take-turns
     RunsTakeTurns,
     RunsAreIndependent,
+    // invariants.md: turns-keep-order
+    TurnsKeepOrder,
+    // invariants.md: update-with-result
+    UpdateComesWithResult,
     EveryTaskEnds,
     NoInternalError,
 }
@@ -68,6 +73,7 @@ pub struct Observer {
     saved: BTreeMap<String, Basis>,
     results: BTreeMap<TaskId, Basis>,
     scheduled: BTreeSet<TaskId>,
+    turns: Turns,
     /// The submit revision of the newest task that has started to write [`SITE`].
     newest_writer: u64,
 }
@@ -98,6 +104,8 @@ impl Observer {
         self.note_request(scenario, words, target);
         let epoch = words.number("epoch").map(|epoch| epoch as u32).or(before.get(&target).map(|row| row.epoch));
         let mut verdicts = vec![(target, self.note_report(scenario, words, (target, epoch.unwrap_or(0))))];
+        let holds_updates = self.turns.holds_updates(scenario, words, target, self.rows.get(&target));
+        verdicts.push((target, vec![(Promise::UpdateComesWithResult, holds_updates)]));
         self.note_revocations(scenario.cluster.cluster_us);
         for id in self.rows.keys().copied().collect::<Vec<_>>() {
             if self.rows[&id].status().held() && !self.attempts.contains_key(&(id, self.rows[&id].epoch)) {
@@ -192,6 +200,9 @@ impl Observer {
             ]);
             self.newest_writer = self.newest_writer.max(if writes_site(row) { row.submit_revision } else { 0 });
         }
+        let executing: Vec<TaskId> = self.attempts.keys().filter_map(|(other, _)| self.lineage(*other).last()).collect();
+        let root = self.lineage(id).last().unwrap_or(id);
+        verdicts.push((Promise::TurnsKeepOrder, self.turns.is_in_order(root, &self.rows, &executing)));
         self.attempts.insert((id, epoch), Attempt { agent, revoked_at_us: None, own_read: None, basis });
         verdicts
     }
@@ -233,8 +244,13 @@ impl Observer {
 
     /// Returns the task that the schedule submitted, if `id` is that task or descends from it.
     fn run_of(&self, id: TaskId) -> Option<TaskId> {
+        self.lineage(id).find(|id| self.scheduled.contains(id))
+    }
+
+    /// Returns the task followed by its ancestors. A clone stands for its original.
+    fn lineage(&self, id: TaskId) -> impl Iterator<Item = TaskId> {
         let parent = |id: &TaskId| TaskId::from_slice(&self.rows[id].parent_id).ok().map(|parent| self.original(parent));
-        std::iter::successors(Some(self.original(id)), parent).find(|id| self.scheduled.contains(id))
+        std::iter::successors(Some(self.original(id)), parent)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The interpreter for `tests/scenarios/*.txt`, which turns each line into a command.
 
 mod cluster;
+mod conversations;
 mod documents;
 mod journal;
 mod leader;
@@ -86,7 +87,8 @@ impl Scenario {
 
     pub(crate) fn step(&mut self, line: &str) -> String {
         let words = Words::of(line);
-        if let Some(shown) = self.show(&words).or_else(|| self.show_steps(&words)).or_else(|| self.show_journal(&words)) {
+        let shown = self.show(&words).or_else(|| self.show_steps(&words)).or_else(|| self.show_journal(&words));
+        if let Some(shown) = shown.or_else(|| self.show_conversation(&words)) {
             return format!("> {shown}\n");
         }
         // `restore` replaces the cluster with a new one that is restored from the current rows.
@@ -127,6 +129,7 @@ impl Scenario {
             .or_else(|| self.attempt_command(&words))
             .or_else(|| self.step_command(line, &words))
             .or_else(|| self.journal_command(line, &words))
+            .or_else(|| self.conversation_command(&words))
             .or_else(|| self.leader_command(&words))
             .or_else(|| self.key_command(line, &words))
             .or_else(|| self.shared_command(&words))

@@ -101,14 +101,17 @@ impl Scenario {
         TaskId::from_slice(&owner.task_id).map_or(owner.name, |task| format!("@{}", self.name(task)))
     }
 
-    /// Parses `budget ID UNIT:LIMIT,... [parent=] [asks]`, `drop-budget ID`, `quota ID [rpm= tpm= at_once=]`, `drop-quota ID` and
+    /// Parses `budget ID UNIT:LIMIT,... [parent=] [asks] [each=] [period=]`, `drop-budget ID`, `quota ID [rpm= tpm= at_once=]`, `drop-quota ID` and
     /// `spend TASK cost=`.
     pub(crate) fn allowance(&mut self, words: &Words<'_>) -> Body {
         let (tenant, id) = (budgets::TENANT.to_owned(), words.at(1).to_owned());
         match words.at(0) {
             "budget" => {
                 let budget = budgets::budget(&id, words.at(2), words.options.get("parent").copied().unwrap_or_default());
-                Body::PutBudget(PutBudget { asks: words.flag("asks"), ..budget })
+                let each = budgets::amounts(words.options.get("each").copied().unwrap_or_default());
+                let renewal =
+                    words.options.get("period").map(|period| Renewal { period: (*period).into(), ..Renewal::default() });
+                Body::PutBudget(PutBudget { asks: words.flag("asks"), each, renewal, ..budget })
             }
             "drop-budget" => Body::DeleteBudget(DeleteBudget { tenant, id, condition: None }),
             "quota" => Body::PutQuota(PutQuota {

@@ -44,10 +44,11 @@ impl Scenario {
                 question: words.number("question").unwrap_or(0),
                 raise_by: amounts(words, "by"),
             }),
-            // Syntax: `reset-budget ID`
+            // Syntax: `reset-budget ID [next=WALL_US]`. With `next`, it is a renewal.
             "reset-budget" => Body::ResetBudget(ResetBudget {
                 tenant: budgets::TENANT.into(),
                 id: words.at(1).into(),
+                next_wall_us: words.number("next").unwrap_or(0),
                 ..ResetBudget::default()
             }),
             // Syntax: `skip MS`

@@ -4,7 +4,7 @@ use codec::TaskId;
 use codec::command::*;
 use codec::row::{self, Cf};
 
-use super::{Scenario, Words};
+use super::{Scenario, Words, conversations};
 use crate::common::{budgets, spec};
 
 pub(super) fn cost(words: &Words<'_>) -> Vec<Amount> {
@@ -164,7 +164,7 @@ impl Scenario {
                 let idempotency_key = words.options.get("key").map(|k| (*k).to_owned()).unwrap_or_default();
                 let body_hash = words.options.get("body").map_or(vec![1; 16], |b| b.as_bytes().to_vec());
                 let tenant = words.options.get("tenant").copied().unwrap_or("default").into();
-                Body::Submit(Submit { tenant, idempotency_key, body_hash, tasks: vec![spec] })
+                Body::Submit(Submit { tenant, idempotency_key, body_hash, tasks: vec![spec], turn: conversations::turn(words) })
             }
             "dag" => self.dag(line),
             "expand" => self.expand(line),
@@ -278,7 +278,8 @@ impl Scenario {
             "complete" => {
                 let (task_id, epoch, agent_id) = self.claim(words);
                 let (result, reads) = (words.options.get("result").copied().unwrap_or("1").into(), self.reads(words));
-                Body::Complete(Complete { task_id, epoch, agent_id, result, reads, cost: cost(words), quality_bp: None })
+                let session = conversations::update(words);
+                Body::Complete(Complete { task_id, epoch, agent_id, result, reads, cost: cost(words), quality_bp: None, session })
             }
             "fail" => {
                 let (task_id, epoch, agent_id) = self.claim(words);

@@ -87,7 +87,8 @@ impl Scenario {
                 Some(format!("next={} last={} error={:?}", row.next_wall_us, row.last_wall_us, row.last_error))
             }
             "show-budget" => {
-                let row: BudgetRow = budgets::rows_of(&self.cluster, SharedKind::Budget).remove(words.at(1))?;
+                let found = budgets::rows_of::<BudgetRow>(&self.cluster, SharedKind::Budget).remove(words.at(1));
+                let Some(row) = found else { return Some("no row".into()) };
                 let unit = row.units.first()?;
                 let asks = row.question.map_or(String::new(), |question| format!(", asks for {}", question.missing));
                 Some(format!("{} of {} {} reserved, {} spent{asks}", unit.reserved, unit.limit, unit.name, unit.spent))

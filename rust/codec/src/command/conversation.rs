@@ -1,0 +1,74 @@
+//! The parts of commands that concern a user's session, which is called a conversation here to distinguish it from a node's session.
+
+use prost::{Enumeration, Message};
+use serde::Deserialize;
+
+use crate::json;
+
+/// Makes a submitted task the newest turn of a session.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Turn {
+    #[prost(string, tag = "1")]
+    pub session: String,
+    #[prost(enumeration = "WhenBusy", tag = "2")]
+    #[serde(deserialize_with = "json::named::<WhenBusy, _>")]
+    pub when_busy: i32,
+}
+
+/// The action to take if a session has an unfinished turn. A turn has started once it has been assigned to an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum WhenBusy {
+    Queue = 0,
+    Reject = 1,
+    /// Cancels the turn that has started.
+    Interrupt = 2,
+    /// Cancels the turns that have not started.
+    Replace = 3,
+}
+
+impl WhenBusy {
+    /// Returns the name used in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Queue => "queue",
+            Self::Reject => "reject",
+            Self::Interrupt => "interrupt",
+            Self::Replace => "replace",
+        }
+    }
+}
+
+/// The changes that a turn makes to its session. `drop_last` applies first, then `keep_last`, and then `append`.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConversationUpdate {
+    /// The new state as JSON, or `None` to keep the state.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    #[serde(deserialize_with = "json::present_raw")]
+    pub state: Option<Vec<u8>>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    #[serde(deserialize_with = "json::raws")]
+    pub append: Vec<Vec<u8>>,
+    /// Number of items to remove from the end.
+    #[prost(uint64, tag = "3")]
+    pub drop_last: u64,
+    /// Number of items to keep at the end, or `None` to keep all.
+    #[prost(uint64, optional, tag = "4")]
+    pub keep_last: Option<u64>,
+}
+
+/// Deletes a session with its turns. A large session takes several commands, and the outcome of the last one has `succeeded` set.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeleteConversation {
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// The `create_revision` from the outcome of the first command, or 0. It protects a new session that has the same name.
+    #[prost(uint64, tag = "3")]
+    pub create_revision: u64,
+}

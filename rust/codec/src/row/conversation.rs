@@ -1,0 +1,63 @@
+//! The rows of users' sessions. They are not kept in memory, apart from each tenant's total size.
+
+use prost::Message;
+
+/// A session. Its state and its items have rows of their own, under [`super::key::conversation_value`].
+#[derive(Clone, PartialEq, Message)]
+pub struct ConversationRow {
+    /// The items have the numbers from `first_item` up to but not including `next_item`. Numbers start at 1.
+    #[prost(uint64, tag = "1")]
+    pub first_item: u64,
+    #[prost(uint64, tag = "2")]
+    pub next_item: u64,
+    /// The range of numbers that have rows. It also covers removed items whose rows have not been deleted yet.
+    #[prost(uint64, tag = "3")]
+    pub stored_from: u64,
+    #[prost(uint64, tag = "4")]
+    pub stored_until: u64,
+    /// Total size of the session's name and of its stored values.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// Number of turns that have ever been submitted.
+    #[prost(uint64, tag = "6")]
+    pub turns: u64,
+    #[prost(uint64, tag = "7")]
+    pub unfinished_turns: u64,
+    /// The id of the turn that was last allowed to start.
+    #[prost(bytes = "vec", tag = "8")]
+    pub current_turn: Vec<u8>,
+    #[prost(bytes = "vec", tag = "9")]
+    pub newest_turn: Vec<u8>,
+    /// True once a result of the newest turn has been accepted.
+    #[prost(bool, tag = "10")]
+    pub newest_has_returned: bool,
+    #[prost(uint64, tag = "11")]
+    pub create_revision: u64,
+    #[prost(uint64, tag = "12")]
+    pub created_wall_us: u64,
+    /// The last time at which a turn was submitted, retried or ended.
+    #[prost(uint64, tag = "13")]
+    pub used_wall_us: u64,
+    #[prost(bool, tag = "14")]
+    pub is_deleting: bool,
+}
+
+impl ConversationRow {
+    /// The number under which the state is stored.
+    pub const STATE: u64 = 0;
+
+    /// Returns the session's time in the index by use, or `None` while it cannot expire. It is 0 if rows remain to be deleted.
+    pub fn listed_wall_us(&self) -> Option<u64> {
+        if self.is_deleting || self.stored_from < self.first_item || self.stored_until > self.next_item {
+            return Some(0);
+        }
+        (self.unfinished_turns == 0).then_some(self.used_wall_us.max(1))
+    }
+}
+
+/// The sum of [`ConversationRow::bytes`] over one tenant's sessions.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ConversationUsageRow {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+}

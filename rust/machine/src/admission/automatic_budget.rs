@@ -1,0 +1,89 @@
+//! Budgets that are created on first use. If the budget `support` has `each`, then `support/42` has those limits.
+//!
+//! An automatic budget that has no row behaves like an unused one. A renewal can therefore delete it, even while its tasks run.
+
+use std::sync::Arc;
+
+use codec::row::{BudgetId, BudgetRow, EventKind, HeldBack, TaskRow, key};
+
+use crate::admission::budget::{budget_of, with_period_of};
+use crate::cluster::shares::Stock;
+use crate::core::apply_context::ApplyResult;
+use crate::core::state_context::StateContext;
+use crate::state::entities::entity_name;
+
+impl StateContext<'_> {
+    /// Returns a user's budget. An automatic budget that has no row has version 0.
+    pub(crate) fn named_budget(&self, tenant: &str, id: &str) -> Option<Arc<BudgetRow>> {
+        self.entity(&key::tenant_scoped(tenant, id)).or_else(|| {
+            let (parent, template) = self.template_of(tenant, id)?;
+            Some(Arc::new(template.automatic_child(parent, self.revision)))
+        })
+    }
+
+    pub(super) fn write_named_budget(&mut self, tenant: &str, id: &str, mut row: BudgetRow) {
+        if row.is_automatic && row.create_revision == 0 {
+            (row.revision, row.create_revision, row.version) = (self.revision, self.revision, 1);
+        }
+        self.upsert(key::tenant_scoped(tenant, id), row);
+    }
+
+    /// Returns the budget whose `each` applies to the id.
+    pub(super) fn template_of<'a>(&self, tenant: &str, id: &'a str) -> Option<(&'a str, Arc<BudgetRow>)> {
+        BudgetId(id).templates().find_map(|parent| {
+            self.entity::<BudgetRow>(&key::tenant_scoped(tenant, parent))
+                .filter(|row| !row.each.is_empty())
+                .map(|row| (parent, row))
+        })
+    }
+
+    /// Creates the automatic budget that a new task names. This is where the tenant's number of budgets is limited.
+    pub(crate) fn create_automatic_budget(&mut self, task: &TaskRow) -> ApplyResult {
+        let id = budget_of(task);
+        if id.contains('/')
+            && let Some(row) = self.named_budget(&task.tenant, id).filter(|row| row.version == 0)
+        {
+            entity_name(&task.tenant, "/budget", id)?;
+            self.check_one_more(Stock::Budgets, &task.tenant)?;
+            self.write_budget(&task.tenant, id, Arc::unwrap_or_clone(row))?;
+        }
+        Ok(())
+    }
+
+    /// Gives a budget's automatic children its current `each`, period and behaviour when exhausted.
+    pub(super) fn update_automatic_budgets(&mut self, tenant: &str, id: &str, template: &BudgetRow) -> ApplyResult {
+        for (child, row) in self.automatic_budgets(tenant, id) {
+            let renewal = with_period_of(row.renewal.as_ref(), template.renewal.as_ref());
+            let mut row = BudgetRow { asks: template.asks, renewal, ..BudgetRow::clone(&row) };
+            row.set_limits(&template.each, self.revision);
+            if row.question.take().is_some() {
+                self.budget_event(EventKind::BudgetPut, tenant, child.clone());
+            }
+            self.write_budget(
+                tenant,
+                &child,
+                BudgetRow { revision: self.revision, version: row.version + 1, declined: false, ..row },
+            )?;
+        }
+        self.free_budgets_below(tenant, id);
+        Ok(())
+    }
+
+    pub(super) fn delete_automatic_budgets(&mut self, tenant: &str, id: &str) {
+        for (child, row) in self.automatic_budgets(tenant, id) {
+            if row.question.is_some() {
+                self.budget_event(EventKind::BudgetDeleted, tenant, child.clone());
+            }
+            self.delete::<BudgetRow>(key::tenant_scoped(tenant, &child));
+            self.free(tenant, HeldBack::Budget, &child);
+        }
+    }
+
+    fn automatic_budgets(&self, tenant: &str, id: &str) -> Vec<(String, Arc<BudgetRow>)> {
+        let child = |name: Vec<u8>| {
+            let row = self.entity::<BudgetRow>(&name).filter(|row| row.is_automatic && row.parent == id)?;
+            Some((key::tenant_and_name(&name)?.1.to_owned(), row))
+        };
+        self.entity_names::<BudgetRow>(&key::tenant_scoped(tenant, &format!("{id}/"))).into_iter().filter_map(child).collect()
+    }
+}

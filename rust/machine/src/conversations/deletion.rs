@@ -1,0 +1,104 @@
+//! Deletes sessions, on request or when they expire. The turns are deleted first, then the values, and finally the session's row.
+
+use codec::command::DeleteConversation;
+use codec::row::{Cf, ConversationRow, ReadError, StateRead, index, key};
+use codec::{Outcome, Refusal, TaskId};
+
+use super::rows::Name;
+use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse_for};
+use crate::core::machine::Machine;
+use crate::state::entities::entity_name;
+use crate::tasks::deletion::Portion;
+
+impl Machine {
+    /// Returns the index keys of up to `limit` sessions that have rows left to delete, or were last used before `before_us`.
+    pub(crate) fn conversations_to_forget(rows: &dyn StateRead, before_us: u64, limit: usize) -> Result<Vec<Vec<u8>>, ReadError> {
+        // Without expiry, the longer prefix keeps the scan away from the deleted keys that active sessions leave behind.
+        let prefix = if before_us == 0 { index::by_use(0, &[]) } else { vec![index::BY_USE] };
+        let mut found = Vec::new();
+        rows.scan(Cf::Index, &prefix, &prefix, &mut |index_key, _| {
+            let is_due = found.len() < limit && index::time_and_rest(index_key).is_some_and(|(time, _)| time < before_us.max(1));
+            found.extend(is_due.then(|| index_key.to_vec()));
+            is_due
+        })?;
+        Ok(found)
+    }
+}
+
+impl ApplyContext<'_> {
+    pub(crate) fn delete_conversation(&mut self, command: &DeleteConversation) -> ApplyResult<Outcome> {
+        entity_name(&command.tenant, "id", &command.id)?;
+        let name = Name { tenant: &command.tenant, id: &command.id };
+        let found = self.state.edit_conversation(name)?.row().as_ref().map(|row| row.create_revision);
+        let Some(create_revision) = found.filter(|found| [0, *found].contains(&command.create_revision)) else {
+            return refuse_for(Refusal::NotFound, "id", "unknown_session", &[]);
+        };
+        let mut portion = Portion::default();
+        let succeeded = self.delete_portion(name, &mut portion)?;
+        self.forget_tasks(portion.ids)?;
+        self.forget_values()?;
+        Ok(Outcome { succeeded, create_revision, ..Outcome::accepted(self.state.revision) })
+    }
+
+    /// Works on the sessions that retention has listed, and returns the tasks that the caller must delete.
+    pub(crate) fn forget_conversations(&mut self, index_keys: &[Vec<u8>]) -> ApplyResult<Vec<TaskId>> {
+        let mut portion = Portion::default();
+        for (time, row_key) in index_keys.iter().filter_map(|index_key| index::time_and_rest(index_key)) {
+            let Some((tenant, id)) = key::conversation_name(row_key).filter(|_| !portion.is_full()) else { break };
+            let name = Name { tenant, id };
+            // The session may have been used since the leader listed it.
+            let listed = self.state.edit_conversation(name)?.row().as_ref().filter(|row| row.listed_wall_us() == Some(time));
+            match listed.map(|row| time > 0 || row.is_deleting) {
+                Some(true) => self.delete_or_postpone(name, &mut portion)?,
+                Some(false) => self.delete_items(name, &mut portion)?,
+                None => {}
+            }
+        }
+        Ok(portion.ids)
+    }
+
+    /// A session that cannot be deleted counts as used, so that retention does not propose it again immediately.
+    fn delete_or_postpone(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult {
+        match self.delete_portion(name, portion) {
+            Err(Stop::Refused(_)) => {
+                let wall_us = self.state.wall_us;
+                let row = self.state.conversation(name)?;
+                (row.is_deleting, row.used_wall_us) = (false, wall_us);
+                Ok(())
+            }
+            other => other.map(drop),
+        }
+    }
+
+    /// Adds the session's next turns to `portion`, and deletes its values once no turn is left. Returns true if the session is gone.
+    fn delete_portion(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult<bool> {
+        if self.machine.runs_of(&name.row_key()).next().is_some() {
+            let current = TaskId::from_slice(&self.state.conversation(name)?.current_turn).unwrap_or_default();
+            return refuse_for(Refusal::Conversation, "", "session_busy", &[&current]);
+        }
+        self.state.conversation(name)?.is_deleting = true;
+        let prefix = index::by_conversation_prefix(name.tenant, name.id);
+        let turns = self.state.view.scan(Cf::Index, &prefix, &prefix, portion.rows_left() + 1)?;
+        for id in turns.iter().filter_map(|(index_key, _)| index::id_at_end(index_key)) {
+            if !self.add_tree(id, portion)? {
+                return Ok(false);
+            }
+        }
+        let row = self.state.conversation(name)?;
+        row.first_item = row.next_item;
+        self.delete_items(name, portion)?;
+        let row = self.state.conversation(name)?;
+        if row.stored_from < row.stored_until {
+            return Ok(false);
+        }
+        portion.add_rows(1, self.state.set_conversation_value(name, ConversationRow::STATE, None, true)?);
+        *self.state.edit_conversation(name)?.row() = None;
+        Ok(true)
+    }
+
+    fn delete_items(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult {
+        let (rows, bytes) = self.state.delete_removed_items(name, portion.rows_left(), portion.bytes_left())?;
+        portion.add_rows(rows, bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! Stages a command's changes to the rows of sessions, and writes each row once, together with its index row and its tenant's total.
+
+use std::collections::BTreeMap;
+
+use codec::row::{self, Cf, ConversationRow, ConversationUsageRow, ReadError, index, key, row_hash};
+
+use crate::core::apply_context::{ApplyResult, broken};
+use crate::core::state_context::StateContext;
+use crate::state::entities::Entity;
+
+impl Entity for ConversationUsageRow {}
+
+/// The sessions that a command has read, by row key.
+pub(crate) type ConversationEdits = BTreeMap<Vec<u8>, ConversationEdit>;
+
+pub(crate) struct ConversationEdit {
+    /// The stored row and its hash.
+    before: Option<(ConversationRow, u128)>,
+    after: Option<ConversationRow>,
+    /// True if the command has submitted a turn.
+    pub(super) has_new_turn: bool,
+}
+
+/// Identifies a session. Both names are at most 255 bytes long.
+#[derive(Clone, Copy)]
+pub(super) struct Name<'a> {
+    pub(super) tenant: &'a str,
+    pub(super) id: &'a str,
+}
+
+impl Name<'_> {
+    pub(super) fn row_key(self) -> Vec<u8> {
+        key::conversation(self.tenant, self.id)
+    }
+}
+
+impl ConversationEdit {
+    /// Returns the staged row. Setting it to `None` deletes the session.
+    pub(super) fn row(&mut self) -> &mut Option<ConversationRow> {
+        &mut self.after
+    }
+}
+
+impl StateContext<'_> {
+    pub(super) fn edit_conversation(&mut self, name: Name<'_>) -> ApplyResult<&mut ConversationEdit> {
+        use std::collections::btree_map::Entry;
+        Ok(match self.conversations.entry(name.row_key()) {
+            Entry::Occupied(place) => place.into_mut(),
+            Entry::Vacant(place) => {
+                let damaged = |error| ReadError::Damaged(format!("the row of a session cannot be decoded: {error}"));
+                let before = match self.view.get(Cf::Key, place.key())? {
+                    Some(value) => Some((row::decode(&value).map_err(damaged)?, row_hash(Cf::Key, place.key(), &value))),
+                    None => None,
+                };
+                let after = before.as_ref().map(|(row, _)| ConversationRow::clone(row));
+                place.insert(ConversationEdit { before, after, has_new_turn: false })
+            }
+        })
+    }
+
+    /// Returns the staged row of a session that must exist, for example because one of its turns exists.
+    pub(super) fn conversation(&mut self, name: Name<'_>) -> ApplyResult<&mut ConversationRow> {
+        self.edit_conversation(name)?.row().as_mut().map_or_else(|| broken("the session of a turn is missing"), Ok)
+    }
+
+    /// Returns the total size of a tenant's sessions before the current command.
+    pub(crate) fn conversation_bytes(&self, tenant: &str) -> u64 {
+        self.entity::<ConversationUsageRow>(&key::tenant_scoped(tenant, "")).map_or(0, |used| used.bytes)
+    }
+
+    pub(super) fn write_conversations(&mut self) {
+        while let Some((row_key, ConversationEdit { before, after, .. })) = self.conversations.pop_first() {
+            let (before, hash) = before.unzip();
+            if before == after {
+                continue;
+            }
+            let [was_listed, is_listed] = [&before, &after].map(|row| row.as_ref().and_then(ConversationRow::listed_wall_us));
+            for (time, value) in [(was_listed, None), (is_listed, Some(Vec::new()))] {
+                if let Some(time) = time.filter(|_| was_listed != is_listed) {
+                    self.write(Cf::Index, index::by_use(time, &row_key), value, None);
+                }
+            }
+            let [had, has] = [&before, &after].map(|row| row.as_ref().map_or(0, |row| row.bytes));
+            if let Some((tenant, _)) = key::conversation_name(&row_key).filter(|_| had != has) {
+                let bytes = self.conversation_bytes(tenant) + has - had;
+                self.set_entity(key::tenant_scoped(tenant, ""), (bytes > 0).then_some(ConversationUsageRow { bytes }));
+            }
+            self.write(Cf::Key, row_key, after.as_ref().map(row::encode), hash);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Adds turns to a session, decides what happens when it is busy, and keeps its record of turns up to date.
+
+use codec::command::{Submit, Turn, WhenBusy};
+use codec::row::{ConversationRow, ScheduledRun, Status};
+use codec::{Refusal, TaskId};
+
+use super::rows::Name;
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse_for};
+use crate::state::entities::entity_name;
+use crate::tasks::task::status_of;
+
+impl ApplyContext<'_> {
+    /// Makes the submitted task `id` the newest turn of its session, and returns its run.
+    pub(crate) fn add_turn(&mut self, command: &Submit, turn: &Turn, id: TaskId) -> ApplyResult<ScheduledRun> {
+        entity_name(&command.tenant, "/session", &turn.session)?;
+        check_turn(command)?;
+        let name = Name { tenant: &command.tenant, id: &turn.session };
+        let (revision, wall_us, schedule) = (self.state.revision, self.state.wall_us, name.row_key());
+        let edit = self.state.edit_conversation(name)?;
+        if std::mem::replace(&mut edit.has_new_turn, true) {
+            return refuse_for(Refusal::Invalid, "/session", "two_turns", &[]);
+        }
+        let row = edit.row().get_or_insert_with(|| ConversationRow {
+            first_item: 1,
+            next_item: 1,
+            stored_from: 1,
+            stored_until: 1,
+            bytes: name.id.len() as u64,
+            create_revision: revision,
+            created_wall_us: wall_us,
+            ..ConversationRow::default()
+        });
+        if row.is_deleting {
+            return refuse_for(Refusal::Conversation, "/session", "session_deleting", &[]);
+        }
+        (row.newest_turn, row.newest_has_returned, row.used_wall_us) = (id.to_vec(), false, wall_us);
+        row.turns += 1;
+        self.apply_when_busy(&schedule, turn.when_busy())?;
+        Ok(ScheduledRun { schedule, turn: revision })
+    }
+
+    fn apply_when_busy(&mut self, row_key: &[u8], policy: WhenBusy) -> ApplyResult {
+        if policy == WhenBusy::Queue {
+            return Ok(());
+        }
+        let machine = self.machine;
+        let mut unfinished = machine.roots_of_runs(row_key).skip_while(|id| !self.is_live(*id)).peekable();
+        let Some(&oldest) = unfinished.peek() else { return Ok(()) };
+        // Only the oldest unfinished turn can have started.
+        let has_started = self.task(oldest)?.attempts > 0;
+        match policy {
+            WhenBusy::Reject => refuse_for(Refusal::Conversation, "/session", "session_busy", &[&oldest]),
+            WhenBusy::Interrupt if has_started => self.cancel_run(oldest),
+            WhenBusy::Replace => {
+                machine.roots_of_runs(row_key).filter(|id| !(has_started && *id == oldest)).try_for_each(|id| self.cancel_run(id))
+            }
+            WhenBusy::Queue | WhenBusy::Interrupt => Ok(()),
+        }
+    }
+
+    /// Rejects the retry of an ended turn if its session may have changed since, because its recorded reads would be stale.
+    pub(crate) fn check_turn_for_retry(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let Some(session) = row.session() else { return Ok(()) };
+        let conversation = state.conversation(Name { tenant: &row.tenant, id: session })?;
+        let code = match () {
+            () if conversation.is_deleting => "session_deleting",
+            () if conversation.newest_turn != id.0 => "turn_superseded",
+            () if conversation.newest_has_returned && !mutant::active("returned-turn-retried") => "turn_returned",
+            () => return Ok(()),
+        };
+        refuse_for(Refusal::Conversation, "", code, &[&id])
+    }
+
+    /// Updates each session whose turns the command has changed, and writes the rows of the sessions.
+    #[inline]
+    pub(crate) fn finish_conversations(&mut self) -> ApplyResult {
+        for (id, edit) in self.tasks.iter() {
+            let Some(session) = edit.row.session() else { continue };
+            let (status, wall_us) = (status_of(&edit.row), self.state.wall_us);
+            let (is_live, may_run) = (!status.ended(), !status.ended() && status != Status::Blocked);
+            let is_released = may_run && edit.was_blocked();
+            if is_live == edit.was_live() && !is_released {
+                continue;
+            }
+            let row = self.state.conversation(Name { tenant: &edit.row.tenant, id: session })?;
+            if is_live != edit.was_live() {
+                row.unfinished_turns = row.unfinished_turns.saturating_add_signed(if is_live { 1 } else { -1 });
+                row.used_wall_us = wall_us;
+            }
+            if may_run {
+                row.current_turn = id.to_vec();
+            }
+        }
+        self.state.write_conversations();
+        Ok(())
+    }
+}
+
+/// Rejects the fields that could make a turn and its session wait for each other.
+fn check_turn(command: &Submit) -> ApplyResult {
+    let spec = &command.tasks[0];
+    let field = match () {
+        () if spec.join.is_some() || spec.plans => "tasks",
+        () if !spec.dependencies.is_empty() => "dependencies",
+        () if spec.start.as_ref().is_some_and(|rules| rules.gang.is_some()) => "gang",
+        () => return Ok(()),
+    };
+    refuse_for(Refusal::Invalid, &format!("/{field}"), "turn_field", &[&field])
+}

@@ -1,0 +1,44 @@
+//! Checks the promises of sessions from the requests alone: the order of turns, and the items that their results have added.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use codec::TaskId;
+use codec::row::TaskRow;
+
+use crate::common::conversations;
+use crate::script::{Scenario, Words};
+
+#[derive(Default)]
+pub(super) struct Turns {
+    /// The session of each turn. Ids grow in the order of the submits.
+    sessions: BTreeMap<TaskId, String>,
+    items: BTreeMap<String, Vec<String>>,
+    started: BTreeSet<TaskId>,
+    returned: BTreeSet<TaskId>,
+}
+
+impl Turns {
+    /// Notes an accepted line, and returns whether each session holds the items of exactly the accepted results, once per turn.
+    pub(super) fn holds_updates(&mut self, scenario: &Scenario, words: &Words<'_>, id: TaskId, row: Option<&TaskRow>) -> bool {
+        self.sessions.extend(words.options.get("session").map(|session| (id, (*session).to_owned())));
+        let mut is_first = true;
+        if let Some(item) = words.options.get("append").filter(|_| row.is_some_and(|row| row.result_bytes > 0)) {
+            is_first = self.returned.insert(id);
+            self.items.entry(self.sessions[&id].clone()).or_default().push((*item).to_owned());
+        }
+        let expected = |session: &String| self.items.get(session).cloned().unwrap_or_default();
+        is_first && self.sessions.values().all(|session| conversations::items(&scenario.cluster, session) == expected(session))
+    }
+
+    /// Notes an attempt of `id`, and returns whether all earlier turns have ended and no later turn has started.
+    ///
+    /// `executing` holds the tasks from which the other executing attempts descend.
+    pub(super) fn is_in_order(&mut self, id: TaskId, rows: &BTreeMap<TaskId, TaskRow>, executing: &[TaskId]) -> bool {
+        let Some(session) = self.sessions.get(&id) else { return true };
+        self.started.insert(id);
+        let mut others = self.sessions.iter().filter(|(other, of)| **other != id && *of == session).map(|(other, _)| other);
+        others.all(|other| {
+            !executing.contains(other) && if *other < id { rows[other].status().ended() } else { !self.started.contains(other) }
+        })
+    }
+}

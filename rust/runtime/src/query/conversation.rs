@@ -1,0 +1,114 @@
+//! Reads users' sessions and their items.
+
+use codec::command::ConversationUpdate;
+use codec::row::{self, Cf, ConversationRow, StateRead, TaskRow, key};
+
+use super::json::{self, Object};
+use super::list::Page;
+use super::named::{NameQuery, by_name};
+use super::{Result, get, limits};
+
+fn find(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<ConversationRow>> {
+    if tenant.len().max(id.len()) > machine::limits::NAME_BYTES_MAX {
+        return Ok(None);
+    }
+    get(rows, Cf::Key, &key::conversation(tenant, id))
+}
+
+/// Returns a session as a JSON object, or `None` if it does not exist.
+pub fn conversation(rows: &dyn StateRead, tenant: &str, id: &str, with_state: bool) -> Result<Option<Vec<u8>>> {
+    let Some(row) = find(rows, tenant, id)? else { return Ok(None) };
+    let mut out = Vec::new();
+    let mut object = Object::new(&mut out);
+    fields(&mut object, tenant, id, &row);
+    if with_state {
+        object.raw_or_null("state", rows.get(Cf::Key, &key::conversation_value(tenant, id, ConversationRow::STATE))?.as_deref());
+    }
+    object.end();
+    Ok(Some(out))
+}
+
+/// Returns one page of sessions without their states, ordered by name.
+///
+/// # Errors
+/// Returns [`super::QueryError::Query`] for a cursor from a different query.
+pub fn conversations(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
+    query.check_tenant()?;
+    by_name(rows, query, &key::conversation(&query.tenant, ""), |out, id, value| {
+        let mut object = Object::new(out);
+        fields(&mut object, &query.tenant, id, &row::decode(value)?);
+        object.end();
+        Ok(())
+    })
+}
+
+fn fields(object: &mut Object<'_>, tenant: &str, id: &str, row: &ConversationRow) {
+    object.text("id", id);
+    object.text("tenant", tenant);
+    object.number("item_count", row.next_item - row.first_item);
+    object.number("last_number", row.next_item - 1);
+    object.number("bytes", row.bytes);
+    object.number("turns", row.turns);
+    object.number("unfinished_turns", row.unfinished_turns);
+    object.id("current_turn", if row.unfinished_turns > 0 { &row.current_turn } else { &[] });
+    object.id("newest_turn", &row.newest_turn);
+    object.time("created_at", row.created_wall_us);
+    object.time("used_at", row.used_wall_us);
+    object.boolean("deleting", row.is_deleting);
+}
+
+/// Returns one page of the items that follow the number `after` and are among the `last` ones, or `None` for an unknown session.
+pub fn conversation_items(
+    rows: &dyn StateRead,
+    (tenant, id): (&str, &str),
+    after: u64,
+    last: Option<u64>,
+    limit: usize,
+) -> Result<Option<Vec<u8>>> {
+    let Some(row) = find(rows, tenant, id)? else { return Ok(None) };
+    let first = row.first_item.max(after.saturating_add(1)).max(row.next_item.saturating_sub(last.unwrap_or(u64::MAX)));
+    let (mut next, mut out) = (first.min(row.next_item), Vec::new());
+    let until = row.next_item.min(next + limit.clamp(1, limits::PAGE_ITEMS_MAX) as u64);
+    let mut object = Object::new(&mut out);
+    let items = object.value("items");
+    items.push(b'[');
+    if next < until {
+        let start = key::conversation_value(tenant, id, next);
+        rows.scan(Cf::Key, &start[..start.len() - size_of::<u64>()], &start, &mut |_, value| {
+            items.extend((next > first).then_some(b','));
+            json::raw(items, value);
+            next += 1;
+            next < until && items.len() < limits::PAGE_BYTES_MAX
+        })?;
+    }
+    items.push(b']');
+    object.number("last_number", next - 1);
+    object.boolean("more", next < row.next_item);
+    object.end();
+    Ok(Some(out))
+}
+
+/// Writes the name of a turn's session, or of the session from which a task was forked.
+pub(super) fn session_of(object: &mut Object<'_>, task: &TaskRow) {
+    if let Some(session) = task.session() {
+        object.text("session", session);
+    } else if !task.forked_session.is_empty() {
+        object.text("forked_session", &task.forked_session);
+    }
+}
+
+/// Writes the id of the turn that keeps a blocked turn from starting.
+pub(super) fn turn_ahead(object: &mut Object<'_>, rows: &dyn StateRead, tenant: &str, session: &str) -> Result<()> {
+    object.id("turn_ahead", &find(rows, tenant, session)?.unwrap_or_default().current_turn);
+    Ok(())
+}
+
+/// Writes a turn's update for the log.
+pub(super) fn update(out: &mut Vec<u8>, update: &ConversationUpdate) {
+    let mut object = Object::new(out);
+    update.state.iter().for_each(|state| object.raw("state", state));
+    json::array(object.value("append"), &update.append, |out, item| json::raw(out, item));
+    object.number("drop_last", update.drop_last);
+    update.keep_last.iter().for_each(|count| object.number("keep_last", *count));
+    object.end();
+}

@@ -1,0 +1,92 @@
+//! A model of users' sessions. It checks that turns start in the order of their submits (invariants.md: turns-keep-order), and
+//! that a session holds the updates of exactly the accepted results, once per turn (invariants.md: update-with-result).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use codec::TaskId;
+use codec::command::{Body, Complete};
+use codec::row::{Cf, ConversationRow, EventKind, StateRead, key};
+
+use super::replay::Executed;
+use super::rows::Rows;
+use super::{Check, broken};
+use crate::client::TENANT;
+
+const ORDER: &str = "turns keep their order";
+const UPDATE: &str = "an update is applied exactly when its result is";
+
+#[derive(Default)]
+struct Session {
+    newest: TaskId,
+    /// The unfinished turns, in the order in which they were submitted or retried.
+    queue: Vec<TaskId>,
+    state: Option<Vec<u8>>,
+    items: Vec<Vec<u8>>,
+}
+
+#[derive(Default)]
+pub struct Conversations {
+    sessions: BTreeMap<String, Session>,
+    /// The name of each turn's session.
+    turns: BTreeMap<TaskId, String>,
+    returned: BTreeSet<TaskId>,
+}
+
+impl Conversations {
+    pub fn newest(&self, session: &str) -> Option<TaskId> {
+        self.sessions.get(session).map(|session| session.newest)
+    }
+
+    pub fn command(&mut self, executed: &Executed) -> Check {
+        match executed.accepted().filter(|_| !executed.outcome.replayed) {
+            Some(Body::Submit(submit)) => {
+                if let (Some(turn), Ok(id)) = (&submit.turn, TaskId::from_slice(&submit.tasks[0].id)) {
+                    self.turns.insert(id, turn.session.clone());
+                    self.sessions.entry(turn.session.clone()).or_default().newest = id;
+                }
+            }
+            Some(Body::Complete(complete)) if executed.outcome.conflict.is_empty() => self.complete(complete)?,
+            Some(Body::DeleteConversation(delete)) => drop(self.sessions.remove(&delete.id)),
+            _ => {}
+        }
+        for event in executed.events.iter().filter(|event| event.kind().aggregate() == "task") {
+            let Ok(id) = TaskId::from_slice(&event.id) else { continue };
+            let Some(Session { queue, .. }) = self.turns.get(&id).and_then(|name| self.sessions.get_mut(name)) else { continue };
+            if event.status().ended() {
+                queue.retain(|other| *other != id);
+            } else if !queue.contains(&id) {
+                queue.push(id);
+            }
+            if let Some(first) = queue.first().filter(|first| event.kind() == EventKind::TaskAssigned && **first != id) {
+                return broken(ORDER, format!("the turn {id} starts at revision {} before {first} has ended", executed.revision));
+            }
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self, complete: &Complete) -> Check {
+        let id = TaskId::from_slice(&complete.task_id).unwrap_or_default();
+        let Some(session) = self.turns.get(&id).and_then(|name| self.sessions.get_mut(name)) else { return Ok(()) };
+        if !self.returned.insert(id) {
+            return broken(UPDATE, format!("the turn {id} has changed its session twice"));
+        }
+        let update = complete.session.clone().unwrap_or_default();
+        session.items.truncate(session.items.len().saturating_sub(update.drop_last as usize));
+        session.items.drain(..session.items.len().saturating_sub(update.keep_last.unwrap_or(u64::MAX) as usize));
+        session.items.extend(update.append);
+        session.state = update.state.or(session.state.take());
+        Ok(())
+    }
+
+    pub fn entry(&self, rows: &Rows) -> Check {
+        for (name, session) in &self.sessions {
+            let row: ConversationRow = rows.decoded(Cf::Key, &key::conversation(TENANT, name)).unwrap_or_default();
+            let value = |number| rows.get(Cf::Key, &key::conversation_value(TENANT, name, number)).ok().flatten();
+            let items: Option<Vec<_>> = (row.first_item..row.next_item).map(value).collect();
+            if items.as_ref() != Some(&session.items) || value(ConversationRow::STATE) != session.state {
+                return broken(UPDATE, format!("the session {name} differs from the updates of its accepted results"));
+            }
+        }
+        Ok(())
+    }
+}
