@@ -63,6 +63,8 @@ def samples(completed_id: str) -> Json:
         "labels": {"team": "search"},
         "idempotency_key": unique(),
         "max_cost": {"tokens": 90},
+        "session": unique(),
+        "when_busy": "reject",
     }
 
 
@@ -103,7 +105,10 @@ def single(node: Node, task: Json) -> str:
 
 
 def array(node: Node, task: Json) -> str:
-    return send(node, "POST", "/tasks/distributed", [{"task_type": "other"}, task])["items"][1]["id"]
+    item = send(node, "POST", "/tasks/distributed", [{"task_type": "other"}, task])["items"][1]
+    if "error" in item:
+        raise RefusedError(item["error"])
+    return item["id"]
 
 
 def graph(node: Node, task: Json, **parent: Any) -> str:
@@ -161,24 +166,24 @@ def fork(node: Node, task: Json) -> str:
     return send(node, "POST", f"/tasks/{task_id}/fork", {"from_step": 1})["id"]
 
 
-NOT_IN_GRAPH = {"decompose", "tenant", "idempotency_key"}
+NOT_IN_GRAPH = {"decompose", "tenant", "idempotency_key", "session", "when_busy"}
 REFUSED: dict[Callable[..., str], set[str]] = {
-    single: set(),
-    array: set(),
+    single: {"when_busy"},  # It needs a session.
+    array: {"when_busy"},
     graph: NOT_IN_GRAPH,
     decompose: {
         "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible", "quotas", "concurrency", "rate_limit",
-        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate",
+        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate", "session", "when_busy",
     },
     template: NOT_IN_GRAPH,
     expand: NOT_IN_GRAPH,
     planned: NOT_IN_GRAPH,
     awaited: NOT_IN_GRAPH | {"id", "dependencies"},
-    schedule: {"id", "idempotency_key", "not_before", "deadline", "dependencies", "tenant"},
-    fork: set(),
+    schedule: {"id", "idempotency_key", "not_before", "deadline", "dependencies", "tenant", "session", "when_busy"},
+    fork: {"when_busy"},
 }  # fmt: skip
 """The fields that each path refuses. It must apply all others."""
-NOT_FORKED = {"id", "idempotency_key", "gang"}
+NOT_FORKED = {"id", "idempotency_key", "gang", "session"}
 
 
 @pytest.fixture(scope="module")

@@ -209,3 +209,16 @@ def test_if_match_any_needs_an_existing_object_and_survives_other_writers(guarde
     with ThreadPoolExecutor(4) as pool:
         assert list(pool.map(lambda _: node.call("PUT", path, body, If_Match="*").status, range(8))) == [200] * 8
     assert [node.call("DELETE", path, If_Match="*").status, node.call("GET", path).status] == [200, 404]
+
+
+def test_a_token_for_some_task_types_reads_a_session_only_during_their_turns(guarded: Cluster) -> None:
+    name, own_type = unique("session"), unique("type")
+    limited, stranger = Caller(guarded, "work", task_types=[own_type]), Caller(guarded, "read", tenant="other")
+    paths = [f"/sessions/{name}", f"/sessions/{name}/items"]
+    for task_type, status in ((own_type, 200), ("other", 403)):
+        turn = guarded.leader().call("POST", "/tasks/distributed", {"task_type": task_type, "session": name}).body["id"]
+        assert [limited("GET", path).status for path in paths] == [status] * 2
+        guarded.leader().call("POST", f"/tasks/{turn}/cancel", {})
+        assert [limited("GET", path).status for path in paths] == [403] * 2
+    assert [stranger("GET", path).status for path in (*paths, f"{paths[0]}?tenant=default")] == [404, 404, 403]
+    assert Caller(guarded, "submit")("DELETE", paths[0]).status == 403

@@ -23,6 +23,9 @@ class MemoryTransport(asyncio.Transport):
 
     abort = close
 
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Does nothing, because no write is ever buffered."""
+
     def is_closing(self) -> bool:
         return self.closed
 

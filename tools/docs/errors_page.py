@@ -213,6 +213,11 @@ MEANINGS: Final = {
     "range_not_satisfiable": "The `Range` header starts after the end of the blob. Request a range within the blob's size.",
     "rate_limited": "The token has exceeded its `requests_per_s`. Send fewer requests, or use a token with a higher limit.",
     "request_timeout": "The node did not receive the whole request in time, and closed the connection. Send the request again.",
+    "session_busy": (
+        "The [session](../guides/conversations.md#when-the-session-is-busy) has the unfinished turn `current_turn`. Wait for "
+        "it, or cancel it."
+    ),
+    "session_deleting": "The session is being deleted. Send the request again when it is gone.",
     "settled": "The conflict has already been resolved. Read it to see the outcome.",
     "skip_not_allowed": "Skipping time is disabled on this node. For tests, start the node with `--allow-skip-time`.",
     "stale_agent": "A newer registration with the same agent id has replaced this one. Give each agent process its own id.",
@@ -256,6 +261,8 @@ MEANINGS: Final = {
         "The Python client gave up on a transaction, because the keys that it read changed during every attempt. Retry later."
     ),
     "transaction_too_large": "The transaction reads or compares too many bytes. Split it into several transactions.",
+    "turn_returned": "The turn cannot be retried, because its session already has its changes. Submit a new turn.",
+    "turn_superseded": "The turn cannot be retried, because its session has a newer turn. Submit a new turn.",
     "two_producers": "An artefact in the graph has two sources. Give each artefact only one source.",
     "unauthorized": "The request has no token. Send one in the header `Authorization: Bearer TOKEN`.",
     "unexpected_body": "The endpoint does not accept a request body. Send the request without one.",
@@ -305,6 +312,7 @@ MEANINGS: Final = {
 """The cause and the remedy for each code of a rejected request."""
 RETRY: Final = {
     **dict.fromkeys(("agent_id_in_use", "lock_held", "no_result", "not_transferred", "transaction_conflict"), "later"),
+    **dict.fromkeys(("session_busy", "session_deleting"), "later"),
     "outcome_unknown": "yes, with the same id",
     "request_timeout": "yes",
 }
@@ -376,6 +384,11 @@ TASK_ERRORS: Final = {
         "No agent [bid](../guides/negotiation.md) for the task, and `otherwise` is `fail`. Start an agent that bids, or "
         "change `otherwise`.",
     ),
+    "no_session": (
+        "no",
+        "The function used `ctx.session`, but the task is not a [turn](../guides/conversations.md), or is a fork that made a new "
+        "read. Submit it with `session=`.",
+    ),
     "not_awaited": (
         "no",
         "The function called a step, sleep, child task or question without `await`. Add `await` to the call that the message "
@@ -394,6 +407,15 @@ TASK_ERRORS: Final = {
         "With strict replay: the function took a different path than its [journal](../guides/replay.md) records. Base "
         "decisions only on the task's data and the results of steps.",
     ),
+    "session_in_checkpoint": (
+        "no",
+        "The turn saved a checkpoint after it had changed its session. Change the session after the last checkpoint.",
+    ),
+    "session_in_step": (
+        "no",
+        "The turn changed its session inside a step or a graph's node. Return the value, and make the change afterwards.",
+    ),
+    "session_too_large": ("no", "The turn appended more than 1,000 items, or a value over 64 MiB. Combine or split the items."),
     "stale_read": (
         "depends on the conflict policy",
         "A key that the result depends on changed while the task was running. Run the task again with the new value.",
@@ -505,6 +527,7 @@ WARNINGS: Final = {
         "With `check_replay`, a test replay of the finished run behaved differently. Correct the line that the message names. "
         "With `fail_on_warnings`, this fails the task."
     ),
+    "session_not_changed": "The task is a fork of a turn, so its changes to the session were dropped.",
     "step_ambiguous": (
         "Identical calls have no fixed order, so a replay may swap their results. Pass `key`. With `fail_on_warnings`, this "
         "fails the task."

@@ -49,6 +49,9 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
     shown["why"] = _why(shown, found.get("state"), known["fetched_ahead_by"])
     if known.get("awaits_earlier_run"):
         shown["why"] = "it waits for an earlier run of its schedule to finish"
+    if ahead := known.get("turn_ahead"):
+        what = "its previous attempt to stop" if ahead == known["id"] else f"the earlier turn {ahead} of its session to finish"
+        shown["why"] = f"it waits for {what}"
     awaited = [f"the signal {name!r}" for name in dict.fromkeys(known.get("awaited_signals", ()))]
     if awaited := ["an answer"] * known.get("awaits_answer", False) + awaited:
         shown["why"] = f"it waits for {' or '.join(awaited)}"

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 STATUSES: Final = (
     "blocked",
@@ -78,6 +78,10 @@ BLOB_PART_BYTES_MAX: Final = 4 << 20
 BODY_BYTES_MAX: Final = 1 << 20
 BATCH_BODY_BYTES_MAX: Final = 8 << 20
 BATCH_ITEMS_MAX: Final = 1_000
+TURN_ITEMS_MAX: Final = 1_000
+"""Maximum number of items that one turn appends to its session."""
+SESSION_NAME_BYTES_MAX: Final = 255
+WhenBusy = Literal["queue", "reject", "interrupt", "replace"]
 HELD_MAX: Final = 10_000
 """Maximum number of attempts that one agent can hold at a time (`rust/runtime/src/query`)."""
 DAG_TASKS_MAX: Final = 10_000

@@ -247,6 +247,12 @@ def check_task(call: Requester, task_id: str) -> None:
         authorize_object(call, Reference("task", task_id), lambda: None, local=True)
 
 
+def check_session(call: Requester, tenant: str, name: str) -> None:
+    """Raises ForbiddenError if the caller's token is limited to task types, and the session's current turn has none of them."""
+    if _is_limited(call.principal, "task", call.scopes):
+        work_limits.check_session(call.state, call.principal, tenant, name)
+
+
 def _is_limited(principal: Principal, kind: str, scopes: Collection[str]) -> bool:
     """Returns whether the caller may only access its own agents or its token's task types in this request.
 

@@ -123,6 +123,13 @@ def is_input(native: Native, principal: Principal, task_id: str, dependent_id: s
     return task_id.lower() in (dependent.dependencies or ())
 
 
+def check_session(native: Native, principal: Principal, tenant: str, name: str) -> None:
+    text = native.session(tenant, name, False)[1]
+    turn = text and msgspec.json.decode(text)["current_turn"]
+    if not turn or task_problem(native, principal, turn, or_descendant=False) is not None:
+        raise _wrong_type(principal, "it can read a session only while the current turn has one of them", "id")
+
+
 def broadcast_problem(principal: Principal) -> ProblemError:
     """Returns the error for a signal that would reach waiting tasks of every type."""
     return _wrong_type(principal, "this signal would reach tasks of all types. Send it to a single task instead", "name")

@@ -20,6 +20,7 @@ _AMOUNTS_FIELDS: Final = frozenset(
     {
         "budget",
         "ceiling",
+        "each",
         "enclosing",
         "cost",
         "cost_estimate",

@@ -6,6 +6,7 @@ Each document has a stable `code`, and quotes at most 200 characters of the requ
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from itertools import takewhile
 from typing import Any, Final
 
@@ -295,6 +296,8 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             return _lock_refused(outcome, detail, where)
         case Refusal.BUDGET_EXHAUSTED | Refusal.COST_ESTIMATE_NEEDED | Refusal.UNKNOWN_BUDGET | Refusal.UNKNOWN_QUOTA:
             return _cost_refused(outcome, detail, where)
+        case Refusal.CONVERSATION if reason is not None:
+            return _session_refused(*reason, detail, where)
         case Refusal.SETTLED:
             return ConflictError(
                 detail or "the conflict has already been resolved. Read it to see the outcome", code="settled", field=where
@@ -355,6 +358,16 @@ def _cost_refused(outcome: Outcome, detail: str, field: str | None) -> ProblemEr
             return InvalidError(
                 detail or "the quota was not found. Check the name, or create the quota", code="unknown_quota", field=field
             )
+
+
+def _session_refused(reason: str, arguments: Sequence[str], detail: str, field: str | None) -> ProblemError:
+    if reason == "session_busy":
+        return ConflictError(detail, code="session_busy", field=field, current_turn=arguments[0])
+    if reason == "session_deleting":
+        return ConflictError(detail, code="session_deleting", field=field)
+    if reason == "turn_returned":
+        return ConflictError(detail, code="turn_returned", field=field)
+    return ConflictError(detail, code="turn_superseded", field=field)
 
 
 def _lock_refused(outcome: Outcome, detail: str, field: str | None) -> ProblemError:

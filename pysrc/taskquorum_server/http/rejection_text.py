@@ -16,6 +16,22 @@ REASONS: dict[str, str] = {
         "the signal was not queued, because the tenant's checkpoints and queued signals would exceed its max_bytes of {0}. "
         "Raise that limit, or send the signal when the task waits for it."
     ),
+    "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",
+    "session_deleting": "the session is being deleted. Send the request again when it is gone.",
+    "unknown_session": "the session was not found. Check the name and the tenant. A session is created by its first turn.",
+    "turn_superseded": "the turn {0} cannot be retried, because its session has a newer turn. Submit a new one, or fork it.",
+    "turn_returned": (
+        "the turn {0} cannot be retried, because its session already has its changes. Submit a new turn, or fork this one."
+    ),
+    "two_turns": "a transaction can submit only one turn for each session. Submit the others separately.",
+    "turn_field": "a turn of a session cannot have {0}. Remove the field, and let the turn await the other tasks.",
+    "scheduled_turn": "a schedule's task cannot name a session. Schedule a task that submits the turn with a client.",
+    "policy_in_transaction": "when_busy cannot be '{0}' in a transaction. Use 'queue' or 'reject', or submit the turn by itself.",
+    "no_session": "the task is not a turn, so its result cannot change a session. Remove the field.",
+    "automatic_parent": (
+        "the budget {0} was created from the 'each' of another budget, so it cannot be a parent. Write it with limits of its "
+        "own first."
+    ),
 }
 
 _FROM_A_STEP = "`taskquorum retry ID --from-step N` runs it again from one of its steps, and `taskquorum fork` does so in a copy"

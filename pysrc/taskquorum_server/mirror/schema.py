@@ -173,7 +173,9 @@ CREATE TABLE task_warnings (
 );
 """
 
-MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL)
+_SESSIONS: Final = "ALTER TABLE tasks ADD COLUMN session TEXT;"
+
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS)
 """All migrations in order. The schema version is the number of migrations applied."""
 
 _OWN_VIEW_COMMENT: Final = "Created by the taskquorum mirror."

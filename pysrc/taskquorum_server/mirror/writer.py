@@ -34,7 +34,7 @@ ON CONFLICT (log_index) DO NOTHING"""
 
 # Task columns that can change. The others only change together with `created_at`, when a deleted task's id is reused.
 _CHANGING: Final = ("status", "assigned_agent_id", "started_at", "completed_at", "priority", "retry_count", "created_at")
-_PUT: Final = (*_CHANGING, "parent_task_id", "task_type", "dependencies")
+_PUT: Final = (*_CHANGING, "parent_task_id", "task_type", "dependencies", "session")
 
 
 def _columns(table: str, names: tuple[str, ...]) -> str:
@@ -43,12 +43,12 @@ def _columns(table: str, names: tuple[str, ...]) -> str:
 
 _PUT_TASKS: Final = f"""
 INSERT INTO tasks (id, parent_task_id, task_type, task_data, status, assigned_agent_id, created_at, started_at, completed_at,
-                   dependencies, priority, retry_count)
+                   dependencies, priority, retry_count, session)
     SELECT id::uuid, parent::uuid, type::varchar(50), data, status, agent::varchar(255), created::timestamp,
-           started::timestamp, completed::timestamp, dependencies::uuid[], priority, retries
+           started::timestamp, completed::timestamp, dependencies::uuid[], priority, retries, session
     FROM unnest($1::text[], $2::text[], $3::text[], $4::jsonb[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[],
-                $10::text[], $11::integer[], $12::integer[])
-        AS task (id, parent, type, data, status, agent, created, started, completed, dependencies, priority, retries)
+                $10::text[], $11::integer[], $12::integer[], $13::text[])
+        AS task (id, parent, type, data, status, agent, created, started, completed, dependencies, priority, retries, session)
 ON CONFLICT (id) DO UPDATE SET
     ({", ".join(_PUT)}) = ROW ({_columns("excluded", _PUT)}),
     task_data = CASE WHEN tasks.created_at = excluded.created_at THEN tasks.task_data ELSE excluded.task_data END
@@ -242,7 +242,7 @@ class Writer:
             await commit(self._session, statements, self.place.revision or 0)
 
 
-_TASK: Final = TaskRow.__struct_fields__[:-2]
+_TASK: Final = tuple(name for name in TaskRow.__struct_fields__ if name not in ("tenant", "steps"))
 """Columns of the `tasks` table, which are all fields of `TaskRow` except the tenant and the steps."""
 
 

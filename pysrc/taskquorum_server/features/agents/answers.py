@@ -42,6 +42,10 @@ class Assignment(Struct):
     """The quota that this attempt counts against."""
     due_at: datetime | UnsetType = UNSET
     """The time for which a schedule has submitted the task or its ancestor."""
+    session: str | UnsetType = UNSET
+    """The session of which the task is a turn."""
+    forked_session: str | UnsetType = UNSET
+    """The session of the turn from which the task was forked. A fork cannot read or change it."""
     traceparent: str | UnsetType = UNSET
     """The W3C Trace Context of the attempt. Present only if the node exports traces."""
     tracestate: str | UnsetType = UNSET

@@ -18,6 +18,7 @@ from taskquorum_server.features.agents.schema import (
     TaskFinished,
     TaskProgress,
 )
+from taskquorum_server.features.sessions.commands import update_of
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import basis_points, wall_us
 from taskquorum_server.turns import paced
@@ -58,7 +59,9 @@ def progress_command(agent_id: str, task_id: str, body: ProgressBody | TaskProgr
 
 def complete_command(agent_id: str, task_id: str, body: CompleteBody | TaskFinished, field: str) -> cmd.Complete:
     quality_bp = None if body.quality is UNSET else basis_points(body.quality)
-    return cmd.Complete(task_id, body.epoch, agent_id, bounded(body.result, field), body.cost, quality_bp, body.read_revisions)
+    update = None if body.session is UNSET else update_of(body.session, field.removesuffix("result") + "session")
+    result = bounded(body.result, field)
+    return cmd.Complete(task_id, body.epoch, agent_id, result, body.cost, quality_bp, body.read_revisions, update)
 
 
 def fail_command(agent_id: str, task_id: str, epoch: int, error: FailureError, cost: Mapping[str, int]) -> cmd.Fail:
@@ -94,5 +97,9 @@ def result_command(agent_id: str, item: TaskFinished, index: int) -> cmd.Command
             "the field 'error' is missing. Add it to every result with the status 'failed'",
             code="missing_field",
             field=f"/results/{index}/error",
+        )
+    if item.session is not UNSET:
+        raise InvalidError(
+            "a turn that has failed cannot change its session. Remove the field 'session'", field=f"/results/{index}/session"
         )
     return fail_command(agent_id, item.task_id, item.epoch, item.error, item.cost)

@@ -102,7 +102,8 @@ ROUTES: Final = (
     ),
     route(
         "complete_task", "POST", "/tasks/{id}/complete", handlers.complete, "Complete a task with its result", "agents",
-        {200: TaskState}, body=schema.CompleteBody, body_required=True, permission=WORKS,
+        {200: TaskState}, body=schema.CompleteBody, body_required=True, body_bytes_max=3 * BODY_BYTES_MAX,
+        permission=WORKS,
     ),
     route(
         "fail_task", "POST", "/tasks/{id}/fail", handlers.fail, "Report that an attempt failed", "agents",

@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, HELD_MAX
 from taskquorum_server.features.conflicts.schema import ReadRevisions
+from taskquorum_server.features.sessions.schema import SessionUpdate
 from taskquorum_server.features.tasks.schema import RetryPolicy
 from taskquorum_server.http.field_types import (
     INTEGER_MAX,
@@ -99,6 +100,7 @@ class TaskFinished(Struct, forbid_unknown_fields=True):
     cost: Costs = {}
     quality: Level | UnsetType = UNSET
     read_revisions: ReadRevisions = {}
+    session: SessionUpdate | UnsetType = UNSET
 
 
 class TaskProgress(Struct, forbid_unknown_fields=True):
@@ -179,6 +181,7 @@ class CompleteBody(Struct, forbid_unknown_fields=True):
     cost: Costs = {}
     quality: Level | UnsetType = UNSET
     read_revisions: ReadRevisions = {}
+    session: SessionUpdate | UnsetType = UNSET
 
 
 class FailBody(Struct, forbid_unknown_fields=True):

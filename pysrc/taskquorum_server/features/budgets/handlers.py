@@ -47,6 +47,9 @@ class SpendingLimits:
             self.show(call, 201 if outcome.key_version == 1 else 200)
 
         fields = msgspec.structs.asdict(body)
+        if isinstance(body, BudgetPut):
+            _check_has_limits(body)
+            fields |= {"limits": body.limits or {}, "each": body.each or {}}
         if fields.pop("when_exhausted", None) == "ask":
             fields["asks"] = True
         period, timezone = fields.pop("period", None), fields.pop("timezone", None)
@@ -86,6 +89,12 @@ class SpendingLimits:
         """Lists a tenant's budgets or quotas, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT)
         lists.answer(call, call.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
+
+
+def _check_has_limits(body: BudgetPut) -> None:
+    if not body.limits and not body.each:
+        code = "missing_field" if body.limits is msgspec.UNSET else "invalid"
+        raise InvalidError("a budget needs 'limits' with at least one unit, or 'each'", code=code, field="/limits")
 
 
 class _Limit(msgspec.Struct):

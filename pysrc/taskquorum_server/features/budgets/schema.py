@@ -27,13 +27,17 @@ class BudgetPut(Struct, forbid_unknown_fields=True):
     `"5.00 USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides
     whether tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
     With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
+
+    With `each`, every name that continues the budget's id with a slash is a budget too, such as `support/42` for `support`. It
+    has those limits, this budget as its parent, and the same period. `limits` may then be left out.
     """
 
-    limits: Limits
+    limits: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX), MONEY_AS_TEXT] | UnsetType = UNSET
     parent: Name | UnsetType = UNSET
     when_exhausted: Literal["fail", "ask"] = "fail"
     period: Literal["day", "week", "month"] | UnsetType = UNSET
     timezone: Name | UnsetType = UNSET
+    each: Limits | UnsetType = UNSET
 
 
 class BudgetAnswer(Struct, forbid_unknown_fields=True):
@@ -89,6 +93,9 @@ class BudgetShown(Struct, kw_only=True):
     tenant: str
     parent: str | None
     units: dict[str, BudgetUnit]
+    each: dict[str, int] | UnsetType = UNSET
+    automatic: bool | UnsetType = UNSET
+    """True if the budget follows the `each` of its parent. Its `version` is 0 until it is used."""
     currency: str | UnsetType = UNSET
     """The cluster's currency. Present only if the budget limits money."""
     when_exhausted: Literal["fail", "ask"]

@@ -43,7 +43,8 @@ class Retention(Struct, forbid_unknown_fields=True, omit_defaults=True):
     reached.
 
     `tasks` are finished tasks, `keys` are idempotency keys, `events` are the history that a watch can replay, `agents` are agents
-    that were lost or have left, and `audits` are records of operators' requests.
+    that were lost or have left, and `audits` are records of operators' requests. `sessions_ms` counts from the end of a
+    session's last turn. Without it, sessions are kept until they are deleted.
     """
 
     tasks_ms: Age | UnsetType = UNSET
@@ -56,6 +57,7 @@ class Retention(Struct, forbid_unknown_fields=True, omit_defaults=True):
     agents_ms: Age | UnsetType = UNSET
     audits_ms: Age | UnsetType = UNSET
     audits_max: Amount | UnsetType = UNSET
+    sessions_ms: Age | UnsetType = UNSET
 
 
 class Limits(Struct, forbid_unknown_fields=True, omit_defaults=True):

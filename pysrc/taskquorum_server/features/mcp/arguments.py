@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
-from taskquorum.common.protocol import STATUSES
+from taskquorum.common.protocol import STATUSES, WhenBusy
 from taskquorum_server.http.field_types import Name, Priority, TaskType, empty_object
 
 GRAPH_TASKS_MAX: Final = 1_000
@@ -57,6 +57,10 @@ class TaskArguments(Arguments):
         Annotated[list[str], Meta(description="What the task changes, such as repo/src/*. Tasks that overlap run in turn.")]
         | UnsetType
     ) = UNSET
+    session: Annotated[Name, Meta(description="A conversation. Its tasks run in order and share its history.")] | UnsetType = (
+        UNSET
+    )
+    when_busy: WhenBusy | UnsetType = UNSET
 
 
 class GraphTask(Arguments):
@@ -89,6 +93,7 @@ class ListArguments(Arguments):
     task_type: TaskType | UnsetType = UNSET
     parent: Annotated[str, Meta(description="The id of a graph or a parent task.")] | UnsetType = UNSET
     label: Annotated[str, Meta(max_length=511, pattern="^[^=]+=", description="key=value")] | UnsetType = UNSET
+    session: Name | UnsetType = UNSET
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 20
     cursor: Annotated[str, Meta(max_length=2048, description="The next_cursor of the previous page.")] | UnsetType = UNSET
 

@@ -197,6 +197,7 @@ class Tools:
             status=_or_none(arguments.status),
             task_type=_or_none(arguments.task_type),
             parent=parent,
+            session=_or_none(arguments.session),
             label=None if label is None else (label.partition("=")[0], label.partition("=")[2]),
             limit=arguments.limit,
             cursor=_or_none(arguments.cursor),

@@ -20,6 +20,7 @@ from cronsim import CronSim, CronSimError
 
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.documents.schema import Schedule
+from taskquorum_server.http import rejection_text
 from taskquorum_server.http.problems import from_decode
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.turns import paced
@@ -97,6 +98,8 @@ def task_body(schedule: Schedule, tenant: str, own_id: str | None) -> bytes:
             "a schedule's task cannot have dependencies. Remove the field, or schedule a graph that contains them",
             field="/task/dependencies",
         )
+    if "session" in task:
+        raise InvalidError(rejection_text.of_reason("scheduled_turn", ()), field="/task/session")
     task.setdefault("tenant", tenant)
     if own_id is not None:
         task["id"] = own_id

@@ -202,6 +202,10 @@ class Task(Struct):
     cost: dict[str, int]
     due_at: datetime | UnsetType = UNSET
     """The time for which a schedule has submitted the task or its ancestor."""
+    session: str | UnsetType = UNSET
+    """The session of which the task is a turn."""
+    forked_session: str | UnsetType = UNSET
+    """The session of the turn from which the task was forked. A fork cannot read or change it."""
     budget: str | UnsetType | None = UNSET
     max_cost: dict[str, int] | UnsetType = UNSET
     quotas: list[str] | UnsetType = UNSET

@@ -6,11 +6,17 @@ Each way to create a task declares the fields that it applies, so a new field of
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from typing import Final
 
 from msgspec import UNSET
 
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.tasks.schema import TaskSubmit
+
+ONLY_ON_TURNS: Final = {
+    name: f"a graph or a child task cannot set {name}. Submit a single task as the turn, and let it await the others"
+    for name in ("session", "when_busy")
+}
 
 
 class AppliedFields:

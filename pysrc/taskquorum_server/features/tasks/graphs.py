@@ -14,7 +14,7 @@ from msgspec import UNSET
 from taskquorum.common.ids import is_uuid, new_task_id
 from taskquorum.common.protocol import DAG_EDGES_MAX, DAG_TASKS_MAX
 from taskquorum.errors import InvalidError
-from taskquorum_server.features.tasks.fields import AppliedFields
+from taskquorum_server.features.tasks.fields import ONLY_ON_TURNS, AppliedFields
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.features.tasks.specs import SPEC_FIELDS
 from taskquorum_server.turns import paced, pause
@@ -29,7 +29,7 @@ COST_MAX: Final = (1 << 63) - 1
 _IN_GRAPH: Final = AppliedFields(
     SPEC_FIELDS | {"id", "tenant"},
     "a task inside a graph cannot use {name}. Submit it as a separate task",
-    {"idempotency_key": "a task inside a graph cannot have an idempotency_key. Set the key on the graph instead"},
+    ONLY_ON_TURNS | {"idempotency_key": "a task inside a graph cannot have an idempotency_key. Set the key on the graph instead"},
 )
 
 

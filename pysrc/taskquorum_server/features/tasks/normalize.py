@@ -28,9 +28,10 @@ from taskquorum.common.protocol import (
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._http import json_digest, pack_uuids
 from taskquorum_server.auth.tenancy import wrong_tenant
+from taskquorum_server.features.sessions.commands import turn_of
 from taskquorum_server.features.tasks.allowance import DEPENDENCY_BYTES, EXPANDED_BYTES_MAX, TASK_BYTES, Allowance
 from taskquorum_server.features.tasks.decompose import Decomposed, PlanningContext, decompose
-from taskquorum_server.features.tasks.fields import AppliedFields
+from taskquorum_server.features.tasks.fields import ONLY_ON_TURNS, AppliedFields
 from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph, too_many_dependencies
 from taskquorum_server.features.tasks.idempotency import body_hash as body_hash
 from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, TaskSubmit
@@ -287,7 +288,8 @@ def tenant_of(name: str | UnsetType, base: str = "", caller_tenant: str | None =
 
 
 _SINGLE: Final = AppliedFields(
-    SPEC_FIELDS | {"id", "tenant", "idempotency_key", "decompose"}, "{name} cannot be set on a single task. Remove the field"
+    SPEC_FIELDS | {"id", "tenant", "idempotency_key", "decompose", "session", "when_busy"},
+    "{name} cannot be set on a single task. Remove the field",
 )
 
 
@@ -301,7 +303,8 @@ def _single_task(task: TaskSubmit, body: bytes, header_key: str, base: str, cont
     if context is not None and spec.deadline_wall_us:
         _predict([spec], single_task_graph(task, task_id, base), tenant, context)
     key = _idempotency_key(task.idempotency_key, header_key, base)
-    return Submit(cmd.Submit(tenant, [spec], key, body_hash(body)), task_id, None, base, tenant, task=task, text=body)
+    command = cmd.Submit(tenant, [spec], key, body_hash(body), turn_of(task, base))
+    return Submit(command, task_id, None, base, tenant, task=task, text=body)
 
 
 def _predict(specs: Sequence[cmd.TaskSpec], graph: Graph, tenant: str, context: PlanningContext) -> None:
@@ -357,6 +360,7 @@ _COPIED_TO_PARENT: Final = (
 _DECOMPOSED: Final = AppliedFields(
     {*_COPIED_TO_GRAPH, *_COPIED_TO_PARENT, "id", "task_data", "dependencies", "tenant", "idempotency_key", "decompose"},
     "{name} cannot be set on a task with decompose. Set it on the generated graph's tasks instead",
+    ONLY_ON_TURNS,
 )
 
 

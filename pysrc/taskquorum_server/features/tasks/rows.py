@@ -28,6 +28,7 @@ class TaskRow(Struct, frozen=True):
     retry_count: int
     tenant: str
     steps: StepCount | None = None
+    session: str | None = None
 
 
 class LogRow(Struct, frozen=True):

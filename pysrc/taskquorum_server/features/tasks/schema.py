@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from taskquorum.common.protocol import DAG_TASKS_MAX
+from taskquorum.common.protocol import DAG_TASKS_MAX, WhenBusy
 from taskquorum_server._native import GANG_SIZE_MAX, ROUND_MS_MAX, ROUND_MS_MIN
 from taskquorum_server.features.conflicts.schema import ConflictPolicy, Patterns
 from taskquorum_server.http.field_types import (
@@ -120,6 +120,9 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
 
     `max_cost` limits the spending of the task and all its children. It is an amount of money such as `"0.50 USD"`, an integer
     number of millionths, or an object with a limit for each unit (docs/reference/budgets.md).
+
+    With `session`, the task is the next turn of that session. If an earlier turn is unfinished, `when_busy` decides whether the
+    task waits, is rejected, cancels the turn that has started, or cancels those that have not (docs/guides/conversations.md).
     """
 
     task_type: TaskType
@@ -157,6 +160,8 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     labels: Labels | UnsetType = UNSET
     idempotency_key: Name | UnsetType = UNSET
     max_cost: MaxCost | UnsetType = UNSET
+    session: Name | UnsetType = UNSET
+    when_busy: WhenBusy = "queue"
     parent_task_id: None = None
     """Only null is accepted. A running task adds children with `expand`."""
 

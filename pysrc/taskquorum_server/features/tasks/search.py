@@ -43,6 +43,7 @@ FILTERS: Final = (
     query.text("name", 255, "A part of the task's name, in any case."),
     query.text("text", 255, "The beginning or end of the id, or a part of the name or type in any case."),
     query.text("budget", 255, "The task's budget, or an ancestor of that budget."),
+    query.text("session", 255, "Return only the turns of this session."),
     query.text("error_code", 255, "The code of the task's error.", length_min=0),
     query.text("error_message", 4096, "The whole message of the task's error, or the pattern of a group of failures.", 0),
     query.boolean("top_level", "Return only tasks that have no parent."),
@@ -83,6 +84,7 @@ class TaskFilter(Struct, forbid_unknown_fields=True):
     has_children: bool = False
     has_warnings: bool = False
     budget: Name | UnsetType = UNSET
+    session: Name | UnsetType = UNSET
 
 
 class FailureExample(Struct):

@@ -19,6 +19,7 @@ const FILTERS = new Map([
   ["error", ["error_code", "", "The exact error code"]],
   ["message", ["error_message", "", "The exact error message"]],
   ["budget", ["budget", "", "A budget, including the budgets below it"]],
+  ["session", ["session", "", "The turns of a session"]],
   ["id", ["id", "", "The start or end of an id"]],
   ["parent", ["parent", "", "The whole id of the parent"]],
   ["after", ["created_after", "", "A local date, such as 2026-05-31 or 2026-05-31T14:00"]],

@@ -24,6 +24,7 @@ const LABELS = {
   error_code: "Error code",
   error_message: "Error message",
   budget: "Budget",
+  session: "Session",
   has_warnings: "Has warnings",
   parent: "Parent",
   created_after: "Submitted after",

@@ -16,7 +16,7 @@ export async function load({ query: { cursor } }, signal) {
   return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
 }
 
-const amount = (row, name) => quantity(row.of[name], row.unit, row.currency, row.unit === "money" ? row.currency : "");
+const amount = (row, name) => name in row.of && quantity(row.of[name], row.unit, row.currency, row.unit === "money" ? row.currency : "");
 const runs = ({ id }) => h("a.wrapped", { href: href("tasks", { budget: id, tenant: tenant() }), title: "Show its tasks" }, h("b", null, id));
 const period = (budget) => h(
   "span.wrapped.note",
@@ -26,9 +26,10 @@ const period = (budget) => h(
 const used = ({ spent, reserved, limit }) => (limit > 0 ? (spent + reserved) / limit : 1);
 
 export function draw({ budgets, next, quotas }, { query: { cursor } }) {
-  const rows = budgets.flatMap(
-    (budget) => Object.entries(budget.units).map(([unit, of], at) => ({ ...budget, unit, of, first: at === 0 })),
-  );
+  const rows = budgets.flatMap((budget) => {
+    const each = Object.entries(budget.each ?? {}).map(([unit, limit]) => [unit, { limit }, true]);
+    return [...Object.entries(budget.units), ...each].map(([unit, of, isEach], at) => ({ ...budget, unit, of, isEach, first: at === 0 }));
+  });
   const tone = ({ of }) => (of.left <= 0 ? "bad" : of.left < of.limit / 10 ? "wait" : "");
   const columns = [
     { name: "Budget", fill: true, cell: (row) => row.first && [runs(row), period(row)] },
@@ -36,7 +37,9 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
     { name: "Unit", cell: (row) => row.unit },
     {
       name: "Used",
-      cell: (row) => bar(used(row.of), `${Math.round(used(row.of) * 100)} %`, tone(row)),
+      cell: (row) => (row.isEach
+        ? h("span.wrapped.note", null, amount(row, "limit"), " for each budget below it")
+        : bar(used(row.of), `${Math.round(used(row.of) * 100)} %`, tone(row))),
     },
     { name: "Spent", num: true, from: "s", cell: (row) => amount(row, "spent") },
     { name: "Reserved", num: true, from: "s", cell: (row) => amount(row, "reserved") },
@@ -67,7 +70,7 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
           caption: "Budgets",
           columns,
           rows,
-          key: (row) => `${row.id} ${row.unit}`,
+          key: (row) => `${row.id} ${row.unit} ${row.isEach}`,
           empty: `The tenant ${tenant()} has no budgets.`,
         },
       ),

@@ -1,0 +1,54 @@
+"""Request and response schemas for sessions."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Annotated, Any
+
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
+
+from taskquorum.common.protocol import TURN_ITEMS_MAX
+from taskquorum_server.http.field_types import Amount
+
+
+class SessionUpdate(Struct, forbid_unknown_fields=True):
+    """A turn's changes to its session, which are committed with its result.
+
+    `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+    is added. The state and the new items may take 1 MiB together.
+    """
+
+    state: Raw | UnsetType = UNSET
+    append: Annotated[list[Raw], Meta(max_length=TURN_ITEMS_MAX)] = []
+    drop_last: Amount = 0
+    keep_last: Amount | UnsetType = UNSET
+
+
+class SessionShown(Struct, kw_only=True):
+    """A session. A list of sessions leaves out the states.
+
+    Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
+    `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended.
+    """
+
+    id: str
+    tenant: str
+    item_count: int
+    last_number: int
+    bytes: int
+    turns: int
+    unfinished_turns: int
+    current_turn: str | None
+    newest_turn: str
+    created_at: datetime
+    used_at: datetime
+    deleting: bool
+    state: Any = UNSET
+
+
+class SessionItems(Struct):
+    """Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones."""
+
+    items: list[Any]
+    last_number: int
+    more: bool
