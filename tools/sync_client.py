@@ -33,6 +33,7 @@ CALLS = {
     "operations": "OperatorCalls",
     "budgets": "BudgetCalls",
     "schedules": "ScheduleCalls",
+    "sessions": "SessionCalls",
     "reports": "ReportCalls",
     "demand": "DemandCalls",
     "task_types": "TaskTypeCalls",

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from taskquorum.agent.steps.decorator import step as step
     from taskquorum.agent.steps.open_step import OpenStep as OpenStep
     from taskquorum.agent.steps.retry import Retry as Retry
+    from taskquorum.agent.steps.session import Session as Session
     from taskquorum.agent.steps.state_log import StateLog as StateLog
     from taskquorum.agent.sync_context import SyncContext as SyncContext
     from taskquorum.client.async_client import AsyncClient as AsyncClient
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from taskquorum.client.transaction import Transaction as Transaction
     from taskquorum.common.blob import Blob as Blob
     from taskquorum.common.json_values import NotJsonError as NotJsonError
+    from taskquorum.common.session_items import SessionItems as SessionItems
     from taskquorum.errors import BusyError as BusyError
     from taskquorum.errors import ConflictError as ConflictError
     from taskquorum.errors import ForbiddenError as ForbiddenError
@@ -107,6 +109,8 @@ _HOMES = {
     "ProblemError": "errors",
     "Retry": "agent.steps.retry",
     "ServerUnreachableError": "errors",
+    "Session": "agent.steps.session",
+    "SessionItems": "common.session_items",
     "StaleAgentError": "errors",
     "StaleEpochError": "errors",
     "StaleToken": "client.fencing_token",
@@ -167,6 +171,8 @@ __all__ = [
     "ProblemError",
     "Retry",
     "ServerUnreachableError",
+    "Session",
+    "SessionItems",
     "StaleAgentError",
     "StaleEpochError",
     "StaleToken",

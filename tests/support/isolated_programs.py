@@ -88,3 +88,10 @@ async def overrun(ctx: Context, is_stuck: bool) -> None:
     if is_stuck:
         time.sleep(60)
     await asyncio.sleep(60)
+
+
+async def turn(ctx: Context, size: int) -> Any:
+    earlier = await ctx.session.items(last=1)
+    ctx.session.append({"file": await ctx.upload_blob(b"content"), "text": "x" * size, "big": 2**63})
+    ctx.session.set_state(len(earlier))
+    return ctx.session.id

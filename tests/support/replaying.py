@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from taskquorum import Agent, ConflictError, Task, TaskState
+from taskquorum import Agent, ConflictError, NotFoundError, Task, TaskState
 from taskquorum.testing import LocalCluster
 from tests.support.cluster import LONG_LEASE_S
 from tests.support.waiting import POLL_S, TIMEOUT_S
@@ -120,7 +120,7 @@ class Site:
 
     def close(self) -> None:
         for task_id in self._task_ids:
-            with contextlib.suppress(ConflictError):  # The task has already finished.
+            with contextlib.suppress(ConflictError, NotFoundError):  # The task has finished or has been deleted.
                 self.client.cancel(task_id, kill=True)
         self.stop_agents()
 

@@ -33,6 +33,7 @@ from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.steps import entries, key_reads
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
+from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
@@ -155,6 +156,11 @@ class Context:
         """The time in UTC for which a schedule has submitted this task or its ancestor, or None if no schedule has."""
         due_at = self._state.assignment.get("due_at")
         return None if due_at is None else datetime.fromisoformat(due_at)
+
+    @functools.cached_property
+    def session(self) -> Session:
+        """The session of which this task is a turn. It is false if the task was submitted without one."""
+        return Session(self._state)
 
     @property
     def run_ms(self) -> int:
@@ -987,6 +993,9 @@ class Context:
             TooLargeError: The value is larger than 64 MiB.
         """
         state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", OFFLOADED_BYTES_MAX)
+        if state.session_changes is not None:
+            reason = "an attempt that resumes from this checkpoint would lack the turn's earlier changes to its session"
+            raise TaskFailed("session_in_checkpoint", f"{reason}. Change the session after the last checkpoint.", retryable=False)
         self._warn_of_loss(checkpoint, raw, "the checkpoint")
         if not forget_steps:
             state.check_not_ending()

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 
 from taskquorum.agent.context import Context
+from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog
 from taskquorum.client.task import Task
 from taskquorum.common.blob import Blob
@@ -18,10 +19,27 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 
+if TYPE_CHECKING:
+
+    class SyncSession(Session):
+        @overload  # type: ignore[override,no-overload-impl]
+        def items(self, last: int | None = None, *, returns: type[T], with_changes: bool = False) -> T: ...
+
+        @overload
+        def items(self, last: int | None = None, *, with_changes: bool = False) -> list[Any]: ...
+
+        @overload  # type: ignore[override,no-overload-impl]
+        def state(self, *, returns: type[T], with_changes: bool = False) -> T | None: ...
+
+        @overload
+        def state(self, *, with_changes: bool = False) -> Any: ...
+
+
 class SyncContext(Context):
     """The type annotation for `ctx` in a plain (non-async) task function. It differs from `Context` only for type checkers."""
 
     if TYPE_CHECKING:
+        session: SyncSession
 
         @overload  # type: ignore[override,no-overload-impl]
         def step(

@@ -23,14 +23,15 @@ from taskquorum.client.sync_client import Client
 from taskquorum.common.money import MONEY
 
 _NO_UNITS: Final = ("parent", "when_exhausted")
-_PERIOD_FIELDS: Final = ("period", "timezone")
+_OPTION_TYPES: Final = {"period": str, "timezone": str, "each": dict}
+"""With a value of another type, these names are units."""
 
 
 def _budget(body: Any) -> Any:
     """Moves the `UNIT=LIMIT` arguments into `limits`. A body with `limits`, or one from `get`, is sent unchanged."""
     if not isinstance(body, dict) or "limits" in body or isinstance(body.get("units"), dict):
         return body
-    options = [name for name, one in body.items() if name in _NO_UNITS or (name in _PERIOD_FIELDS and isinstance(one, str))]
+    options = [name for name, one in body.items() if name in _NO_UNITS or isinstance(one, _OPTION_TYPES.get(name, ()))]
     limits = {unit: limit for unit, limit in body.items() if unit not in options}
     return {"limits": limits} | {name: body[name] for name in options}
 
@@ -41,10 +42,11 @@ def _readable(budget: Mapping[str, Any]) -> Mapping[str, Any]:
         return budget
     shown = dict(budget)
     currency, question = shown.pop("currency"), budget.get("question")
-    money = {name: amount_text(MONEY, amount, currency) for name, amount in budget["units"][MONEY].items()}
-    shown["units"] = {**budget["units"], MONEY: money}
-    if MONEY in (spent := budget.get("previous_spent", {})):
-        shown["previous_spent"] = {**spent, MONEY: amount_text(MONEY, spent[MONEY], currency)}
+    if money := budget["units"].get(MONEY):
+        shown["units"] = {**budget["units"], MONEY: {name: amount_text(MONEY, one, currency) for name, one in money.items()}}
+    for name in ("previous_spent", "each"):
+        if MONEY in (amounts := budget.get(name, {})):
+            shown[name] = {**amounts, MONEY: amount_text(MONEY, amounts[MONEY], currency)}
     if question and question["unit"] == MONEY:
         shown["question"] = {**question, "missing": amount_text(MONEY, question["missing"], currency)}
     return shown
@@ -60,7 +62,7 @@ budgets = commands(
     "Fields: one UNIT=LIMIT for each unit (tokens, calls, money, or a name of your own), parent (a budget that is also "
     "charged), and when_exhausted (fail, the default, or ask to make tasks wait for `budget answer`). Write money as in "
     "money='5.00 USD'. A plain integer is a number of millionths. With period (day, week or month) and timezone, the "
-    "budget renews.",
+    "budget renews. With each (a JSON object of limits), every name such as NAME/42 is a budget with those limits.",
     ("id", "parent", "units", "question"),
     _budget,
     cells={"question": _question},

@@ -25,6 +25,7 @@ _SOURCES: Final = {
     "human_input": "inbox approve deny input signal",
     "cluster.app": "cluster",
     "agents.app": "agents",
+    "sessions.app": "session",
     "kv": "txn kv",
     "blobs.app": "blob",
     "lock.app": "lock",

@@ -14,7 +14,7 @@ SECTIONS: Final = {
     "Control tasks": ("inbox", "approve", "deny", "input", "signal", "cancel", "retry", "fork", "reschedule", "delete"),
     "Connect other tools": ("exec", "pool", "demand", "mcp", "types"),
     "Schedules, graphs and limits": ("schedule", "template", "import", "budget", "quota", "tenant", "pause"),
-    "Shared state": ("kv", "txn", "blob", "lock", "conflicts"),
+    "Shared state": ("session", "kv", "txn", "blob", "lock", "conflicts"),
     "Run a cluster": ("serve", "cluster", "settings", "token", "certs", "backup", "restore", "inspect", "mirror"),
 }
 """The top-level commands, in the order in which `taskquorum --help` lists them."""
@@ -81,7 +81,14 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "template delete": ("taskquorum template delete weekly",),
     "import": ("taskquorum import workflow.json --dry-run",),
     "agents versions": ("taskquorum agents versions",),
-    "budget put": ("taskquorum budget put research tokens=100000 when_exhausted=ask",),
+    "session list": ("taskquorum session list",),
+    "session get": ("taskquorum session get user-42",),
+    "session items": ("taskquorum session items user-42 --last 10",),
+    "session delete": ("taskquorum session delete user-42",),
+    "budget put": (
+        "taskquorum budget put research tokens=100000 when_exhausted=ask",
+        """taskquorum budget put support each='{"tokens": 50000}' period=month""",
+    ),
     "budget get": ("taskquorum budget get research",),
     "budget list": ("taskquorum budget list",),
     "budget reset": ("taskquorum budget reset research",),

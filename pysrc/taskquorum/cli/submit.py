@@ -70,21 +70,31 @@ def submit(
             "A max_cost in the file takes precedence.",
         ),
     ] = None,
+    session: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Make each task a turn of this session, unless the file names one.")
+    ] = None,
+    when_busy: Annotated[
+        str | None,
+        typer.Option(
+            metavar="POLICY", help="What to do if the session has an unfinished turn: queue, reject, interrupt or replace."
+        ),
+    ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
     """Submit tasks from a JSON file or from standard input."""
     text = read_text(file)
-    limits = read_max_cost(max_cost or ())
+    defaults = {"max_cost": read_max_cost(max_cost or ()) or None, "session": session, "when_busy": when_busy}
     with Client(server) as client:
         if dry_run:
             print_plan(client.plan(text), json)
             return
         items = split(text)
-        if limits and items is None:
-            text = _with_default(text, "max_cost", limits)
-        elif limits and items is not None:
-            items = [Item(item.place, _with_default(item.text, "max_cost", limits)) for item in items]
+        for name, value in defaults.items():
+            if value is not None and items is None:
+                text = _with_default(text, name, value)
+            elif value is not None and items is not None:
+                items = [Item(item.place, _with_default(item.text, name, value)) for item in items]
         if key:
             _check_same_form(client, items[0].text if items else text, key, is_list=bool(items))
         if items is None:

@@ -35,6 +35,7 @@ _OPTIONS: Final = {
     "has_children": ("--has-children", "Only tasks that have children."),
     "has_warnings": ("--has-warnings", "Only tasks that have warnings."),
     "charged_to": ("--charged-to", "Only tasks that are charged to this budget or to one below it."),
+    "session": ("--session", "Only the turns of this session."),
 }
 """The flag and the help text of each filter."""
 _SWITCHES: Final = ("top_level", "has_children", "has_warnings")

@@ -33,6 +33,7 @@ from taskquorum.client.output import OutputChunk, follow_output
 from taskquorum.client.reports import ReportCalls
 from taskquorum.client.schedules import ScheduleCalls
 from taskquorum.client.search import SearchCalls, filter_params
+from taskquorum.client.sessions import SessionCalls
 from taskquorum.client.state import StateCalls
 from taskquorum.client.steps import StepCalls
 from taskquorum.client.task import (
@@ -74,6 +75,7 @@ class AsyncClient(
     HumanInputCalls,
     BudgetCalls,
     ScheduleCalls,
+    SessionCalls,
     DemandCalls,
     TaskTypeCalls,
     OperatorCalls,
@@ -462,6 +464,7 @@ class AsyncClient(
         has_children: bool = False,
         has_warnings: bool = False,
         budget: str | None = None,
+        session: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -487,6 +490,7 @@ class AsyncClient(
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
             budget: Only tasks that are charged to this budget or to one below it.
+            session: Only the turns of this session.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -507,6 +511,7 @@ class AsyncClient(
             "has_children": has_children,
             "has_warnings": has_warnings,
             "budget": budget,
+            "session": session,
         }
         given = {"cursor": cursor, "tenant": self.tenant, "count": "true" if count else None, "limit": str(limit)}
         params = filter_params(filters) | {key: value for key, value in given.items() if value is not None}

@@ -37,12 +37,13 @@ class BudgetCalls(ClientBase):
     async def put_budget(
         self,
         budget_id: str,
-        limits: Mapping[str, int | str],
+        limits: Mapping[str, int | str] | None = None,
         *,
         parent: str | None = None,
         when_exhausted: str = "fail",
         period: str | None = None,
         timezone: str | None = None,
+        each: Mapping[str, int | str] | None = None,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -54,8 +55,11 @@ class BudgetCalls(ClientBase):
                 `question` until `answer_budget` is called.
             period: With `day`, `week` or `month`, spending returns to zero at each midnight, Monday or first of the month.
             timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
+            each: The limits of a budget for each customer. `support/42` then needs no call of its own: it has these limits, and
+                the period and `when_exhausted` of its parent `support`. `limits` is optional in that case.
         """
-        given = {"limits": dict(limits), "parent": parent, "period": period, "timezone": timezone}
+        given = {"limits": dict(limits or {}), "parent": parent, "period": period, "timezone": timezone}
+        given["each"] = None if each is None else dict(each)
         body: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         return await self._documents().put(
             "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})

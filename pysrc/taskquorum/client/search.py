@@ -49,6 +49,8 @@ class TaskFilter(TypedDict, total=False):
     """Selects only tasks that have warnings."""
     budget: str
     """The task's budget, or an ancestor of that budget."""
+    session: str
+    """The session of which the task is a turn."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ _READS_MAX: Final = 3
 """How often a history is read again because the task has changed in the meantime."""
 _TASK_FIELDS: Final = (
     *("id", "task_type", "tenant", "status", "attempts", "task_data", "checkpoint", "result", "error"),
-    *("deadline", "quotas", "cancel_requested", "join"),
+    *("deadline", "quotas", "cancel_requested", "join", "due_at", "session", "forked_session"),
 )
 
 

@@ -24,6 +24,7 @@ from taskquorum.client.transaction import ATTEMPTS, Transaction, pause_s, too_ma
 from taskquorum.common.blob import Blob
 from taskquorum.common.offloading import Source
 from taskquorum.common.protocol import DEFAULT_TENANT
+from taskquorum.common.session_items import SessionItems
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.errors import ProblemError
 
@@ -782,12 +783,13 @@ class Client(SyncBase):
     def put_budget(
         self,
         budget_id: str,
-        limits: Mapping[str, int | str],
+        limits: Mapping[str, int | str] | None = None,
         *,
         parent: str | None = None,
         when_exhausted: str = "fail",
         period: str | None = None,
         timezone: str | None = None,
+        each: Mapping[str, int | str] | None = None,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -799,9 +801,13 @@ class Client(SyncBase):
                 `question` until `answer_budget` is called.
             period: With `day`, `week` or `month`, spending returns to zero at each midnight, Monday or first of the month.
             timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
+            each: The limits of a budget for each customer. `support/42` then needs no call of its own: it has these limits, and
+                the period and `when_exhausted` of its parent `support`. `limits` is optional in that case.
         """
         return self._run(
-            self.aio.put_budget(budget_id, limits, parent=parent, when_exhausted=when_exhausted, period=period, timezone=timezone)
+            self.aio.put_budget(
+                budget_id, limits, parent=parent, when_exhausted=when_exhausted, period=period, timezone=timezone, each=each
+            )
         )
 
     def reset_budget(self, budget_id: str) -> Mapping[str, Any]:
@@ -897,6 +903,40 @@ class Client(SyncBase):
             due_at: The time that the run receives as `ctx.due_at`, to make up for a missed run. The default is now.
         """
         return self._run(self.aio.run_schedule(name, due_at=due_at))
+
+    def session(self, session_id: str) -> Mapping[str, Any]:
+        """Returns a session with its `state`, its `item_count`, and the id of its `current_turn`, which is None while it is idle.
+
+        Raises:
+            NotFoundError: The session has had no turn, or has been deleted.
+        """
+        return self._run(self.aio.session(session_id))
+
+    def session_items(self, session_id: str, *, last: int | None = None, after: int = 0) -> SessionItems:
+        """Returns a session's items as a list, oldest first.
+
+        Args:
+            session_id: The session's name.
+            last: Return at most this many of the newest items.
+            after: Return only the items that follow this number, such as the `last_number` of an earlier list.
+
+        Raises:
+            NotFoundError: The session has had no turn, or has been deleted.
+        """
+        return self._run(self.aio.session_items(session_id, last=last, after=after))
+
+    def sessions(self) -> Iterator[Mapping[str, Any]]:
+        """Yields all sessions in the order of their names, without their states. Pages are requested as they are needed."""
+        return self._iterate(self.aio.sessions())
+
+    def delete_session(self, session_id: str) -> None:
+        """Deletes a session with its state and items, and its turns with their steps and children.
+
+        Raises:
+            NotFoundError: The session does not exist.
+            ConflictError: A turn has not finished. The code is `session_busy`.
+        """
+        self._run(self.aio.delete_session(session_id))
 
     def usage(self, *, tenant: str | None = None) -> Mapping[str, Any]:
         """Returns a tenant's outcomes, times and costs since midnight UTC (docs/reference/metrics.md).
@@ -1259,6 +1299,7 @@ class Client(SyncBase):
         has_children: bool = False,
         has_warnings: bool = False,
         budget: str | None = None,
+        session: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
@@ -1284,6 +1325,7 @@ class Client(SyncBase):
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
             budget: Only tasks that are charged to this budget or to one below it.
+            session: Only the turns of this session.
             limit: The page size, at most 1,000.
             cursor: The `next_cursor` of the previous page.
             count: Whether to return the number of matching tasks in `Page.count`.
@@ -1305,6 +1347,7 @@ class Client(SyncBase):
                 has_children=has_children,
                 has_warnings=has_warnings,
                 budget=budget,
+                session=session,
                 limit=limit,
                 cursor=cursor,
                 count=count,

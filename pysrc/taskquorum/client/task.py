@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
 
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
-from taskquorum.common.protocol import END_STATUSES
+from taskquorum.common.protocol import END_STATUSES, WhenBusy
 
 T = TypeVar("T")
 MaxCost = int | str | Mapping[str, int | str]
@@ -242,6 +242,12 @@ class Task:
     """The most that the task and all its children may spend: an amount such as `"0.50 USD"`, an integer number of millionths, or
     a limit for each unit, such as `{"tokens": 50_000}` (docs/reference/budgets.md).
     """
+    session: str | None = None
+    """Makes the task the next turn of this session. Turns run one at a time and in order (docs/guides/conversations.md)."""
+    when_busy: WhenBusy = "queue"
+    """What happens if the session has an unfinished turn. The task waits (`queue`), is rejected (`reject`), cancels the turn that
+    has started (`interrupt`), or cancels the turns that have not (`replace`).
+    """
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
@@ -346,11 +352,13 @@ class Task:
             "negotiate": _mapping(self, "negotiate"),
             "tenant": self.tenant,
             "labels": _mapping(self, "labels"),
+            "when_busy": self.when_busy != "queue" and self.when_busy,
         }
         opt_out = {} if self.hold_while_waiting else {"hold_while_waiting": False}
         return (
             {key: value for key, value in optional.items() if value}
             | opt_out
+            | ({} if self.session is None else {"session": self.session})
             | max_cost_to_wire(self.max_cost)
             | dict(self.extra)
         )

@@ -20,11 +20,13 @@ if TYPE_CHECKING:
     from taskquorum.testing.history_replay import ReplayReport as ReplayReport
     from taskquorum.testing.history_replay import replay as replay
     from taskquorum.testing.local_cluster import LocalCluster as LocalCluster
+    from taskquorum.testing.memory_session import MemorySession as MemorySession
 
 _HOMES = {
     "Crashed": "exceptions",
     "InputRequired": "exceptions",
     "LocalCluster": "local_cluster",
+    "MemorySession": "memory_session",
     "ReplayMismatch": "exceptions",
     "ReplayReport": "history_replay",
     "TaskEnvironment": "environment",
@@ -36,6 +38,7 @@ __all__ = [
     "Crashed",
     "InputRequired",
     "LocalCluster",
+    "MemorySession",
     "ReplayMismatch",
     "ReplayReport",
     "TaskEnvironment",

@@ -11,6 +11,7 @@ import os
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from copy import deepcopy
 from datetime import timedelta
 from itertools import islice, tee
 from typing import Any, Final, NamedTuple, cast, get_args
@@ -38,6 +39,7 @@ from taskquorum.testing.interference import AtNames, Interference
 from taskquorum.testing.loops import background_loop, run_on_shared_loop
 from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.memory_blobs import MemoryBlobs
+from taskquorum.testing.memory_session import MemorySession
 from taskquorum.testing.memory_task import to_show
 from taskquorum.testing.scheduler import Scheduler
 from taskquorum.testing.simulated_task import SimulatedTask, labels_of
@@ -96,6 +98,7 @@ class TaskEnvironment:
         strict_replay: bool = False,
         fail_on_warnings: bool = False,
         check_replay: bool = False,
+        session: MemorySession | None = None,
     ) -> None:
         """Sets up the task's inputs and its simulated surroundings.
 
@@ -116,6 +119,7 @@ class TaskEnvironment:
             strict_replay: Whether a replay that may be incorrect fails the task, as in `Agent`.
             fail_on_warnings: Whether every replay warning fails the task, as in `Agent`.
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
+            session: Makes the task a turn of this session, which changes when `run` completes.
         """
         self.inputs, self.answers, self.keys = dict(inputs or {}), dict(answers or {}), dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})
@@ -146,6 +150,9 @@ class TaskEnvironment:
         self._options: dict[str, Any] = {"attempt": attempt, "quota": quota, "task_type": task_type, "typed": typed}
         self._has_typed_children = typed and not isinstance(children, Agent)
         self._task = SimulatedTask(self, task_type, quota, attempt)
+        self.session = session
+        if session is not None:
+            self._task.assigned = {"session": session.id}
         self._signals: list[tuple[str, Any]] = []
         self._patience_s = 0.0
         self._history: TaskHistory | None = None
@@ -179,7 +186,8 @@ class TaskEnvironment:
         for content in history.blobs.values():
             self.blobs.add(content)
         self._task.memory.restore(task, history.journal)
-        self._task.assigned = {name: task[name] for name in ("tenant", "deadline", "due_at") if name in task}
+        names = ("tenant", "deadline", "due_at", "session", "forked_session")
+        self._task.assigned = {**self._task.assigned, **{name: task[name] for name in names if name in task}}
 
     # ---- what the task has done -------------------------------------------------------------------
 
@@ -411,7 +419,8 @@ class TaskEnvironment:
             raise RuntimeError(
                 "run_with_crashes starts the task from the beginning, so it cannot use a history. Use run instead."
             )
-        copy = self._relative(inputs=self.inputs, checkpoint=self.checkpoint, max_cost=self.max_cost, **self._options)
+        options = self._options | {"session": deepcopy(self.session)}
+        copy = self._relative(inputs=self.inputs, checkpoint=self.checkpoint, max_cost=self.max_cost, **options)
         copy.answers, copy._patience_s = dict(self.answers), self._patience_s
         for name, given in copy.answers.items():
             if isinstance(given, Iterator):

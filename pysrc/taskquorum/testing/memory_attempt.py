@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from taskquorum.agent.context import Context
-from taskquorum.agent.exceptions import BudgetExhausted, Suspended
+from taskquorum.agent.exceptions import BudgetExhausted, Suspended, TaskFailed
 from taskquorum.agent.replay.call import THREAD
 from taskquorum.agent.replay.history import HistoryCache, StepId
 from taskquorum.agent.replay.ledger import Life, Phase
@@ -27,6 +27,7 @@ from taskquorum.common.output import Event
 from taskquorum.common.protocol import DOUBTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
+from taskquorum.testing import memory_session
 from taskquorum.testing.clock import Clock
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.roles import TestedTask
@@ -171,11 +172,16 @@ class MemoryAttempt:
         return True
 
     async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
-        """Handles a request whose path starts with `/tasks/{id}/steps`."""
+        """Handles a request whose path starts with `/tasks/{id}/steps` or `/sessions`."""
         if self.is_over:
             raise StaleEpochError(
                 "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
             )
+        if path.startswith("/sessions/"):
+            if self.environment.session is None:
+                reason = "the history has no record of this read. Pass session=MemorySession(...) to from_history."
+                raise TaskFailed("no_session", reason, retryable=False)
+            return memory_session.read(self.environment.session, query)
         self.task.on_request()
         if not self.may_suspend:
             self.state.ensure_replay().waits._suspend = lambda: None  # type: ignore[method-assign]

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.testing.memory_blobs import MemoryBlobs
+from taskquorum.testing.memory_session import MemorySession
 from taskquorum.testing.memory_task import MemoryTask
 
 
@@ -24,6 +25,7 @@ class Scenario(Protocol):
     check_replay: bool
     checkpoint: Any
     blobs: MemoryBlobs
+    session: MemorySession | None
     attempts: int
     logs: list[str]
     progress: list[tuple[float, str | None]]

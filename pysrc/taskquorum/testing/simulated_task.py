@@ -18,7 +18,9 @@ from taskquorum.agent.runner.results import completed
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode
+from taskquorum.common.offloading import load
 from taskquorum.common.wrapped_floats import encode_wrapped
+from taskquorum.testing import memory_session
 from taskquorum.testing.clock import Clock
 from taskquorum.testing.exceptions import Crashed
 from taskquorum.testing.interference import Interference
@@ -98,7 +100,10 @@ class SimulatedTask:
             try:
                 call = invoke_and_check if attempt.state.checks_replay else invoke
                 result = await call(attempt.context, self.function, decode(self.data))
-                return (await completed(attempt.state, result)).result
+                ended = await completed(attempt.state, result)
+                if ended.session is not None and self.environment.session is not None and not attempt.crashed:
+                    memory_session.apply(self.environment.session, await load(self.environment.blobs, decode(ended.session)))
+                return ended.result
             finally:
                 attempt.end()
                 if attempt.crashed:

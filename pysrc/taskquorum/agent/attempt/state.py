@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 from taskquorum.agent.attempt.emitting import Emitter
 from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.attempt.release import release_steps
+from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.replay.call import Activity, Stage
 from taskquorum.agent.replay.engine import Replay
@@ -145,6 +146,7 @@ class AttemptState:
     """True if the task function has awaited its own I/O or timer since it last received the outcome of a step or wait."""
     saved_checkpoint: bytes | None = None
     has_read_checkpoint = False
+    session_changes: SessionChanges | None = None
     resumed_from: str | None = None
     """The digest of the checkpoint saved by an earlier attempt. Set when the function first reads that checkpoint."""
 
@@ -240,6 +242,7 @@ class AttemptState:
         if self.replay is not None or self._emitter is not None:
             small = {name: one for name, one in self.assignment.items() if name not in ("task_data", "inputs", "checkpoint")}
             self.assignment = self._first_assignment = small
+            self.session_changes = None
             if self.saved_checkpoint is not None and not keeps_checkpoint:
                 self.saved_checkpoint = b"null"
         if self.replay is not None:

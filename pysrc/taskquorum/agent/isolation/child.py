@@ -241,6 +241,7 @@ class _Child:
         # overwriting it with an older checkpoint.
         fields["checkpoint_is_saved"] = state.saved_checkpoint is not None and not state.progress.has_saved
         fields |= {"ended": ended.wire, "is_lost": ended.is_lost, "question": ended.question}
+        fields["session"] = ended.session and ended.session.decode()
         # The agent may kill this process as soon as it has the outcome, so the effects are published first.
         self._publish_effects()
         self._loop.call_soon(self._send, fields, ended.result or b"")

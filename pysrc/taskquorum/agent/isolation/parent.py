@@ -266,7 +266,8 @@ class ChildProcess:
             if message["checkpoint_is_saved"]:
                 state.saved_checkpoint = None
             result = value if message["ended"].get("status") == "completed" else None
-            return Ended(message["ended"], result, message["is_lost"], message["question"], message["trace"])
+            session = message["session"] and message["session"].encode()
+            return Ended(message["ended"], result, message["is_lost"], message["question"], message["trace"], session)
         return None
 
     def _saved(self, number: int, error: BaseException | None) -> None:

@@ -295,18 +295,17 @@ class Executor:
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
-    async def _offload_result(self, attempt: Attempt, result: bytes) -> None:
+    async def _offload_result(self, attempt: Attempt, ended: Ended, result: bytes) -> None:
         try:
             state = attempt.context._state
-            reference = await persist(state, lambda: offload(state.blobs, result, "result"))
-            ended = Ended({"status": "completed"}, reference)
+            ended.result = await persist(state, lambda: offload(state.blobs, result, "result"))
         except BaseException as error:  # noqa: BLE001 — as for a function.
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)
 
     def _end(self, attempt: Attempt, ended: Ended) -> None:
         if ended.result is not None and len(ended.result) > PAYLOAD_BYTES_MAX and attempt.stop is not Stop.LOST:
-            self._spawn(attempt, self._offload_result(attempt, ended.result))
+            self._spawn(attempt, self._offload_result(attempt, ended, ended.result))
             return
         self.working.discard(attempt.key)
         if self._all_stopped is not None and not self.working:

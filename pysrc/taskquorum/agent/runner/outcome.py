@@ -51,6 +51,8 @@ class Ended:
     """Describes what the task is waiting for, if the attempt was suspended rather than finished."""
     trace: str = ""
     """Traceback of an unexpected exception, for the logs."""
+    session: bytes | None = None
+    """A completed turn's changes to its session, in the API's format."""
 
     @property
     def reason(self) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runner.outcome import Ended
+from taskquorum.agent.runtime.persistence import persist
 from taskquorum.client.task import Dag
 from taskquorum.common import value_losses
 from taskquorum.common.json_values import encode_bounded
@@ -36,7 +37,13 @@ async def completed(state: AttemptState, result: Any) -> Ended:
         await _warn(state, "result_not_finite", _describe(lost))
     if loss := value_losses.of_json(value, raw, "the result"):
         await _warn(state, value_losses.CODE, loss)
-    return Ended({"status": "completed"}, raw)
+    ended = Ended({"status": "completed"}, raw)
+    if (changes := state.session_changes) is not None:
+        if "session" in state.assignment:
+            ended.session = await persist(state, lambda: changes.encode(state.blobs))
+        else:
+            await _warn(state, "session_not_changed", "the task is a fork, so its changes to the session were dropped")
+    return ended
 
 
 def _describe(lost: list[tuple[float, str]]) -> str:

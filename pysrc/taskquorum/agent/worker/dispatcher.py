@@ -401,18 +401,20 @@ class Dispatcher:
 
     def _settle(self, attempt: Attempt, ended: Ended) -> None:
         del self._attempts[attempt.key]
-        context, wire = attempt.context, ended.wire
+        context, wire, size = attempt.context, ended.wire, len(ended.result or b"")
         if wire["status"] == "failed":
             self._counts.failed += 1
             self._log_failure(attempt, ended)
         else:
             self._counts.completed += 1
             wire["result"] = orjson.Fragment(ended.result or b"null")
+            if ended.session is not None:
+                wire["session"], size = orjson.Fragment(ended.session), size + len(ended.session)
         context._state.account(wire)
         wire["task_id"], wire["epoch"] = attempt.key
         if context._state.trace is not None:
             attempt.entry.delivered = delivering(context)
-        self._outbox.end(attempt.entry, wire, len(ended.result or b""))
+        self._outbox.end(attempt.entry, wire, size)
         if self._prefetched:
             self._start_prefetched()
         self._wake()

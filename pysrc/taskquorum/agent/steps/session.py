@@ -1,0 +1,188 @@
+"""Defines `Session`, through which a turn reads and changes its conversation."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+
+from taskquorum.agent.attempt.requests import for_attempt
+from taskquorum.agent.attempt.session_changes import SessionChanges
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.agent.replay.call import Work, skippable
+from taskquorum.agent.runtime.callers import await_from
+from taskquorum.agent.steps import entries
+from taskquorum.common import value_losses
+from taskquorum.common.json_values import decode, encode_bounded
+from taskquorum.common.offloading import load
+from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
+from taskquorum.common.session_items import item_count, read_items
+from taskquorum.common.urls import segment
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt.state import AttemptState
+
+T = TypeVar("T")
+
+_NOT_A_TURN: Final = (
+    "the task is not a turn of a session. Submit it with Task(..., session=NAME). A child task has no session, so pass it the "
+    "items that it needs."
+)
+_FORKED: Final = "a fork cannot read its session, except by replaying a read that the turn has recorded. Fork from a later step."
+
+
+class Session:
+    """The session of which the task is a turn (see docs/guides/conversations.md). It is false if the task is not a turn.
+
+    Reads are recorded as steps. Changes are committed together with the turn's result, so a turn that fails changes nothing.
+    """
+
+    def __init__(self, state: AttemptState) -> None:
+        self._attempt = state
+
+    def __bool__(self) -> bool:
+        return self.id is not None
+
+    @property
+    def id(self) -> str | None:
+        """The name of the session, or None if the task is not a turn."""
+        assignment = self._attempt.assignment
+        name: str | None = assignment.get("session") or assignment.get("forked_session")
+        return name
+
+    # ---- reading ----------------------------------------------------------------------------------
+
+    @overload
+    def items(self, last: int | None = None, *, returns: type[T], with_changes: bool = False) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def items(self, last: int | None = None, *, with_changes: bool = False) -> Coroutine[Any, Any, list[Any]]: ...
+
+    def items(self, last: int | None = None, *, returns: Any = None, with_changes: bool = False) -> Any:
+        """Returns the items that the session had before this turn, oldest first.
+
+        Args:
+            last: The number of newest items to return. Without it, every turn copies the whole conversation into its journal.
+            returns: The type to convert the list to, such as `list[Message]`.
+            with_changes: Whether to apply this turn's changes so far.
+
+        Raises:
+            TaskFailed: The task is not a turn. The code is `no_session`.
+        """
+        changes, convert = self._changes(with_changes), entries.converter_for(returns)
+        if last is not None:
+            changes.keep(item_count(last, "last"))
+        wanted = None if changes.keep_last is None else changes.keep_last + changes.drop_last
+
+        async def read() -> Any:
+            return list(await read_items(lambda query: self._get("/items", query), wanted, 0))
+
+        def finish(earlier: list[Any], what: str) -> Any:
+            items = [*earlier[: max(0, len(earlier) - changes.drop_last)], *map(decode, changes.appended)]
+            return items if convert is None else convert(items, "items")
+
+        return self._recorded("items", {"last": wanted}, read, finish)
+
+    @overload
+    def state(self, *, returns: type[T], with_changes: bool = False) -> Coroutine[Any, Any, T | None]: ...
+
+    @overload
+    def state(self, *, with_changes: bool = False) -> Coroutine[Any, Any, Any]: ...
+
+    def state(self, *, returns: Any = None, with_changes: bool = False) -> Any:
+        """Returns the state that the session had before this turn. It is None until a turn sets it.
+
+        Args:
+            returns: The type to convert the state to, unless it is None.
+            with_changes: Whether to return the state that this turn has set, if it has set one.
+
+        Raises:
+            TaskFailed: The task is not a turn. The code is `no_session`.
+        """
+        changes, convert = self._changes(with_changes), entries.converter_for(returns)
+
+        async def read() -> Any:
+            return (await self._get("", {}))["state"]
+
+        def finish(earlier: Any, what: str) -> Any:
+            state = earlier if changes.state is None else decode(changes.state)
+            return state if convert is None or state is None else convert(state, "state")
+
+        return self._recorded("state", None, read, finish)
+
+    def _changes(self, are_wanted: bool) -> SessionChanges:
+        self._check_is_turn()
+        with self._attempt.lock:
+            changes = self._attempt.session_changes
+            return changes.copy() if are_wanted and changes is not None else SessionChanges()
+
+    def _recorded(self, name: str, match: Any, read: Callable[[], Awaitable[Any]], finish: Callable[[Any, str], Any]) -> Any:
+        call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read))
+        return entries.perform_one(self._attempt, call, finish)
+
+    async def _get(self, part: str, query: Mapping[str, str]) -> Mapping[str, Any]:
+        attempt = self._attempt
+        if "session" not in attempt.assignment:
+            raise TaskFailed("no_session", _FORKED, retryable=False)
+        path, query = f"/sessions/{segment(attempt.assignment['session'])}{part}", {**query, "tenant": attempt.tenant}
+
+        async def get() -> Mapping[str, Any]:
+            body: Mapping[str, Any] = await load(attempt.blobs, await attempt.requests.request("GET", path, None, query))
+            return body
+
+        return await await_from(attempt.requests.loop, for_attempt(attempt, get))
+
+    # ---- changing ---------------------------------------------------------------------------------
+
+    def append(self, *items: Any) -> None:
+        """Adds items to the end of the session. Do not await this method or the other changes, and do not call them in a step.
+
+        Args:
+            *items: JSON values of up to 64 MiB each. A turn can add at most 1,000.
+
+        Raises:
+            NotJsonError: An item cannot be stored as JSON.
+            TaskFailed: The turn has added too many items. The code is `session_too_large`.
+        """
+        changes, encoded = self._editable("append"), [self._encoded(item, "an item of the session") for item in items]
+        with self._attempt.lock:
+            if (count := len(changes.appended) + len(encoded)) > TURN_ITEMS_MAX:
+                reason = f"a turn can append at most {TURN_ITEMS_MAX} items, and this one would append {count}"
+                raise TaskFailed("session_too_large", f"{reason}. Put several values into one item.", retryable=False)
+            changes.appended += encoded
+
+    def set_state(self, state: Any) -> None:
+        """Replaces the session's state with a JSON value of up to 64 MiB. Raises NotJsonError for any other value."""
+        self._editable("set_state").state = self._encoded(state, "the state of the session")
+
+    def keep(self, last: int) -> None:
+        """Removes all items except the `last` newest ones, counting those that this turn has appended so far."""
+        changes, count = self._editable("keep"), item_count(last, "last")
+        with self._attempt.lock:
+            changes.keep(count)
+
+    def drop_last(self, count: int = 1) -> None:
+        """Removes the `count` newest items, for example to replace a reply."""
+        changes, count = self._editable("drop_last"), item_count(count, "count")
+        with self._attempt.lock:
+            changes.drop(count)
+
+    def _editable(self, method: str) -> SessionChanges:
+        attempt = self._attempt
+        self._check_is_turn()
+        if attempt.step is not None or skippable.get() is not None:
+            where = "a step" if attempt.step is not None else "a node of a graph"
+            reason = f"ctx.session.{method} was called inside {where}, which a replay skips"
+            raise TaskFailed("session_in_step", f"{reason}. Return the value, and call {method} afterwards.", retryable=False)
+        with attempt.lock:
+            attempt.session_changes = attempt.session_changes or SessionChanges()
+            return attempt.session_changes
+
+    def _encoded(self, value: Any, title: str) -> bytes:
+        raw = encode_bounded(value, "session", OFFLOADED_BYTES_MAX)
+        if loss := value_losses.of_json(value, raw, title):
+            self._attempt.warn(value_losses.CODE, loss)
+        return raw
+
+    def _check_is_turn(self) -> None:
+        if not self:
+            raise TaskFailed("no_session", _NOT_A_TURN, retryable=False)
