@@ -30,6 +30,7 @@ from taskquorum.integrations.models import ModelCalls
 from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
 from taskquorum.integrations.openai_agents.sessions import RecordedSession
+from taskquorum.integrations.openai_agents.task_session import TaskSession
 from taskquorum.integrations.openai_agents.tools import recorded_tool
 
 _ORIGINAL = "_taskquorum_original"
@@ -82,7 +83,7 @@ class DurableRun:
         context = context.context if isinstance(context, RunContextWrapper) else context
         # `run_streamed` is not async and cannot await the run's id. The id is therefore a future, which each step awaits.
         self.id = asyncio.ensure_future(begin_run(ctx, agent.name, given, context, is_unique=is_streamed))
-        if (session := options.get("session")) is not None:
+        if (session := options.get("session")) is not None and not _is_in_task(session):
             self.options["session"] = cast(Session, RecordedSession(ctx, self.id, session))
 
     @property
@@ -154,6 +155,13 @@ class _Provider(ModelProvider):
 
     def get_model(self, model_name: str | None) -> Model:
         return self._run.model(self._provider.get_model(model_name))
+
+
+def _is_in_task(session: Any) -> bool:
+    """Returns whether the session is a `TaskSession`, possibly wrapped. Its writes must be repeated in a replay, not recorded."""
+    while hasattr(session, "underlying_session"):
+        session = session.underlying_session
+    return isinstance(session, TaskSession)
 
 
 def _original(value: Any) -> Any:

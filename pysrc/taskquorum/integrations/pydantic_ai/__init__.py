@@ -1,5 +1,6 @@
 """Makes Pydantic AI agents durable (see docs/integrations/pydantic-ai.md). It needs the extra `pydantic-ai`."""
 
 from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
+from taskquorum.integrations.pydantic_ai.session_history import SessionHistory
 
-__all__ = ["TaskquorumDurability"]
+__all__ = ["SessionHistory", "TaskquorumDurability"]

@@ -1,0 +1,73 @@
+"""The capability that keeps a Pydantic AI agent's messages in the session of the current turn."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from pydantic_ai import AgentRunResult, RunContext
+from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler
+from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter, ModelRequest, SystemPromptPart, UserPromptPart
+from pydantic_ai.models import ModelRequestContext
+
+from taskquorum import current_or_none
+
+
+@dataclass
+class SessionHistory(AbstractCapability[Any]):
+    """Gives the model the session's earlier messages, and appends those of the run (see docs/guides/conversations.md).
+
+    System prompts and instructions are not stored, so every turn uses the agent's current ones. Outside a turn, the agent works
+    as if it did not have the capability.
+
+    Example:
+        ```python
+        agent = Agent("openai:gpt-4o", capabilities=[TaskquorumDurability(), SessionHistory(last=40)])
+        ```
+
+    Args:
+        last: The number of newest messages to give to the model. The history then starts at the first user prompt among them, so
+            that no tool result lacks its call. Without it, the model gets the whole conversation.
+    """
+
+    last: int | None = None
+    _earlier: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
+
+    async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
+        return replace(self)
+
+    async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if (task := current_or_none()) is None or not task.session:
+            return await handler()
+        # A run that is given a history continues an earlier run of this turn, whose messages it must not get twice.
+        items = await task.session.items(self.last, with_changes=not ctx.messages)
+        self._earlier = ModelMessagesTypeAdapter.validate_python(items)
+        if len(items) == self.last:
+            del self._earlier[: next((at for at, one in enumerate(self._earlier) if _begins_run(one)), len(items))]
+        result = await handler()
+        task.session.append(*ModelMessagesTypeAdapter.dump_python(_without_system(result.new_messages()), mode="json"))
+        return result
+
+    async def before_model_request(self, ctx: RunContext[Any], request_context: ModelRequestContext) -> ModelRequestContext:
+        if not self._earlier:
+            return request_context
+        first, *rest = request_context.messages
+        if isinstance(first, ModelRequest) and (system := [part for part in first.parts if isinstance(part, SystemPromptPart)]):
+            others = [part for part in first.parts if not isinstance(part, SystemPromptPart)]
+            request_context.messages = [ModelRequest(system), *self._earlier, replace(first, parts=others), *rest]
+        else:
+            request_context.messages = [*self._earlier, first, *rest]
+        return request_context
+
+
+def _begins_run(message: ModelMessage) -> bool:
+    return isinstance(message, ModelRequest) and bool(message.parts) and isinstance(message.parts[0], UserPromptPart)
+
+
+def _without_system(messages: list[ModelMessage]) -> list[ModelMessage]:
+    return [
+        replace(one, parts=[part for part in one.parts if not isinstance(part, SystemPromptPart)], instructions=None)
+        if isinstance(one, ModelRequest)
+        else one
+        for one in messages
+    ]
