@@ -48,6 +48,7 @@ nav:
       - guides/model-calls.md
       - guides/approvals.md
       - guides/streaming.md
+      - guides/conversations.md
       - guides/types.md
       - guides/task-types.md
       - guides/files.md
