@@ -40,6 +40,9 @@ pub struct ConversationRow {
     pub used_wall_us: u64,
     #[prost(bool, tag = "14")]
     pub is_deleting: bool,
+    /// Number of items that have ever been removed from the end. Their numbers are used again.
+    #[prost(uint64, tag = "15")]
+    pub dropped: u64,
 }
 
 impl ConversationRow {

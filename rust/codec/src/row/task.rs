@@ -422,10 +422,10 @@ impl ScheduledRun {
 }
 
 impl TaskRow {
-    /// Returns the name of the session of which the task is a turn. The descendants of a turn are not turns.
+    /// Returns the name of the session of which the task is a turn. The descendants of a turn and their clones are not turns.
     #[inline]
     pub fn session(&self) -> Option<&str> {
-        self.run.as_ref().filter(|_| self.parent_id.is_empty())?.session()
+        self.run.as_ref().filter(|_| self.parent_id.is_empty() && self.clone_of.is_empty())?.session()
     }
 
     /// Returns whether the task may have used its inputs. A fork has steps before its first attempt.

@@ -45,6 +45,7 @@ pub fn samples() -> Vec<Sample> {
         created_wall_us: 12,
         used_wall_us: 13,
         is_deleting: true,
+        dropped: 15,
     };
     let rows = [
         row_sample("conversation", conversation),

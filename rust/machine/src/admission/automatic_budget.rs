@@ -4,11 +4,13 @@
 
 use std::sync::Arc;
 
+use codec::command::Amount;
 use codec::row::{BudgetId, BudgetRow, EventKind, HeldBack, TaskRow, key};
 
-use crate::admission::budget::{budget_of, with_period_of};
+use crate::admission::budget::{amount_of, budget_of, with_period_of};
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::ApplyResult;
+use crate::core::limits::AMOUNT_MAX;
 use crate::core::state_context::StateContext;
 use crate::state::entities::entity_name;
 
@@ -50,12 +52,24 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// Gives a budget's automatic children its current `each`, period and behaviour when exhausted.
-    pub(super) fn update_automatic_budgets(&mut self, tenant: &str, id: &str, template: &BudgetRow) -> ApplyResult {
+    /// Gives a budget's automatic children its current `each`, period and behaviour when exhausted. A child whose limit differs
+    /// from the earlier `each`, because it has been raised, keeps the difference.
+    pub(super) fn update_automatic_budgets(
+        &mut self,
+        tenant: &str,
+        id: &str,
+        before: &[Amount],
+        template: &BudgetRow,
+    ) -> ApplyResult {
         for (child, row) in self.automatic_budgets(tenant, id) {
             let renewal = with_period_of(row.renewal.as_ref(), template.renewal.as_ref());
             let mut row = BudgetRow { asks: template.asks, renewal, ..BudgetRow::clone(&row) };
-            row.set_limits(&template.each, self.revision);
+            let with_raise = |new: &Amount| {
+                let limits = amount_of(&row.limits(), &new.name).zip(amount_of(before, &new.name));
+                let raise = limits.map_or(0, |(own, usual)| own.saturating_sub(usual));
+                Amount { name: new.name.clone(), amount: new.amount.saturating_add(raise).min(AMOUNT_MAX) }
+            };
+            row.set_limits(&template.each.iter().map(with_raise).collect::<Vec<_>>(), self.revision);
             if row.question.take().is_some() {
                 self.budget_event(EventKind::BudgetPut, tenant, child.clone());
             }

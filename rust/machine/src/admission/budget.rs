@@ -154,19 +154,23 @@ impl StateContext<'_> {
         if !row.each.is_empty() && (&row.each, row.asks, &row.renewal) != (&before.each, before.asks, &before.renewal) {
             check_limits(&command.each, "/each")?;
             self.check_parent(tenant, &row.parent, 2)?;
-            self.update_automatic_budgets(tenant, id, &row)?;
+            self.update_automatic_budgets(tenant, id, &before.each, &row)?;
         }
         self.write_limits(tenant, id, row)
     }
 
     /// A budget that takes the place of an automatic one has the same parent and period, unless the command names others.
     fn parent_and_period(&self, command: &PutBudget, found: Option<&BudgetRow>) -> (String, Option<Renewal>) {
-        let named = found.map(|row| row.parent.as_str()).or(Some(command.parent.as_str()).filter(|parent| !parent.is_empty()));
-        let template = self.template_of(&command.tenant, &command.id).filter(|(parent, _)| named.is_none_or(|id| id == *parent));
-        match template.filter(|(parent, _)| command.parent.is_empty() || command.parent == *parent) {
-            Some((parent, template)) => (parent.to_owned(), command.renewal.clone().or_else(|| template.renewal.clone())),
-            None => (command.parent.clone(), command.renewal.clone()),
-        }
+        let PutBudget { tenant, id, .. } = command;
+        let implied = match found {
+            Some(row) => BudgetId(id).templates().find(|parent| *parent == row.parent && self.knows_automatic_budgets()),
+            None => self.template_of(tenant, id).map(|(parent, _)| parent),
+        };
+        let Some(parent) = implied.filter(|parent| command.parent.is_empty() || command.parent == *parent) else {
+            return (command.parent.clone(), command.renewal.clone());
+        };
+        let template = self.named_budget(tenant, parent).filter(|row| !row.each.is_empty());
+        (parent.to_owned(), command.renewal.clone().or_else(|| template?.renewal.clone()))
     }
 
     pub(crate) fn reset_budget(&mut self, command: &ResetBudget) -> ApplyResult<Outcome> {

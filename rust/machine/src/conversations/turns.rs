@@ -7,6 +7,7 @@ use codec::{Refusal, TaskId};
 use super::rows::Name;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse_for};
 use crate::state::entities::entity_name;
+use crate::tasks::reopen::is_graph;
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
@@ -44,8 +45,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let machine = self.machine;
-        let mut unfinished = machine.roots_of_runs(row_key).skip_while(|id| !self.is_live(*id)).peekable();
-        let Some(&oldest) = unfinished.peek() else { return Ok(()) };
+        let Some(oldest) = self.oldest_turn(row_key)? else { return Ok(()) };
         // Only the oldest unfinished turn can have started.
         let has_started = self.task(oldest)?.attempts > 0;
         match policy {
@@ -58,7 +58,18 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Rejects the retry of an ended turn if its session may have changed since, because its recorded reads would be stale.
+    fn oldest_turn(&mut self, row_key: &[u8]) -> ApplyResult<Option<TaskId>> {
+        for id in self.machine.roots_of_runs(row_key) {
+            // The clone of a descendant has no parent either.
+            if self.is_live(id) && self.task(id)?.session().is_some() {
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Rejects the retry of an ended turn if its session may have changed since, because its recorded reads would be stale. A
+    /// turn that only waits for the children that it has added does not run again, so it can be resumed.
     pub(crate) fn check_turn_for_retry(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         let Some(session) = row.session() else { return Ok(()) };
@@ -66,7 +77,9 @@ impl ApplyContext<'_> {
         let code = match () {
             () if conversation.is_deleting => "session_deleting",
             () if conversation.newest_turn != id.0 => "turn_superseded",
-            () if conversation.newest_has_returned && !mutant::active("returned-turn-retried") => "turn_returned",
+            () if conversation.newest_has_returned && !is_graph(row) && !mutant::active("returned-turn-retried") => {
+                "turn_returned"
+            }
             () => return Ok(()),
         };
         refuse_for(Refusal::Conversation, "", code, &[&id])

@@ -29,6 +29,7 @@ impl StateContext<'_> {
     fn apply_update(&mut self, name: Name<'_>, update: &ConversationUpdate) -> ApplyResult {
         let row = self.conversation(name)?;
         let kept_until = row.next_item.saturating_sub(update.drop_last).max(row.first_item);
+        row.dropped += row.next_item - kept_until;
         row.first_item = row.first_item.max(kept_until.saturating_sub(update.keep_last.unwrap_or(u64::MAX)));
         row.next_item = kept_until + update.append.len() as u64;
         let stored_until = row.stored_until;

@@ -104,6 +104,10 @@ impl StateContext<'_> {
         self.machine.meta().machine_version >= DOUBTS_VERSION
     }
 
+    pub(crate) fn knows_automatic_budgets(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
     pub(crate) fn records_due_times(&self) -> bool {
         self.machine.meta().machine_version >= DOUBTS_VERSION
     }

@@ -19,7 +19,7 @@ use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, stat
 
 /// Returns whether a task is only the parent of a graph. Either it has no function of its own, or its function has returned and
 /// only its children remained to finish.
-pub(super) fn is_graph(row: &TaskRow) -> bool {
+pub(crate) fn is_graph(row: &TaskRow) -> bool {
     let stopped_early = row.timeline.last().is_some_and(|event| event.reason == "agent_stopped");
     row.join.is_some() && (row.attempts == 0 || (row.result_bytes > 0 && !stopped_early))
 }

@@ -83,6 +83,7 @@ pub fn conversation_items(
     }
     items.push(b']');
     object.number("last_number", next - 1);
+    object.number("dropped", row.dropped);
     object.boolean("more", next < row.next_item);
     object.end();
     Ok(Some(out))

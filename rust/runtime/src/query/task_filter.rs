@@ -142,7 +142,7 @@ pub(super) struct Searched {
 
 impl Searched {
     fn session(&self) -> Option<&str> {
-        self.run.as_ref().filter(|_| self.parent_id.is_empty())?.session()
+        self.run.as_ref().filter(|_| self.parent_id.is_empty() && self.clone_of.is_empty())?.session()
     }
 
     pub fn budget(&self) -> &str {

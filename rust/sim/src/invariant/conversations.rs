@@ -84,7 +84,8 @@ impl Conversations {
             let value = |number| rows.get(Cf::Key, &key::conversation_value(TENANT, name, number)).ok().flatten();
             let items: Option<Vec<_>> = (row.first_item..row.next_item).map(value).collect();
             if items.as_ref() != Some(&session.items) || value(ConversationRow::STATE) != session.state {
-                return broken(UPDATE, format!("the session {name} differs from the updates of its accepted results"));
+                let (found, expected) = ((items, value(ConversationRow::STATE)), (&session.items, &session.state));
+                return broken(UPDATE, format!("the session {name} holds {found:?}, but its accepted results give {expected:?}"));
             }
         }
         Ok(())

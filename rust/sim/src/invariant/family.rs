@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
-use codec::command::{Body, Plan};
+use codec::command::{Body, Plan, Submit};
 use codec::row::{EventKind, Status};
 
 use super::replay::Executed;
@@ -37,7 +37,8 @@ impl Family {
         {
             self.completed.extend(TaskId::from_slice(&complete.task_id).map(|id| (id, complete.epoch)));
         }
-        let is_cancel = matches!(executed.command.body, Some(Body::Cancel(_)));
+        // The submit of a turn can cancel an earlier turn.
+        let is_cancel = matches!(executed.command.body, Some(Body::Cancel(_) | Body::Submit(Submit { turn: Some(_), .. })));
         for event in executed.events.iter().filter(|event| event.kind().aggregate() == "task") {
             let Ok(id) = TaskId::from_slice(&event.id) else { continue };
             match event.kind() {
