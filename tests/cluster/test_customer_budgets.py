@@ -61,3 +61,12 @@ def test_other_names_are_still_unknown(site):
         site.client.submit(Task("job", budget=f"{plan}/1"))
     with pytest.raises(InvalidError, match="'each'"):
         site.client.put_budget(plan)
+
+
+def test_a_waiting_task_continues_when_each_is_raised(site):
+    plan = site.prefix + "support"
+    site.client.put_budget(plan, each={"tokens": 5}, when_exhausted="ask")
+    task_id = site.submit(spends, 10, budget=f"{plan}/acme")
+    until(lambda: "question" in site.client.budget(f"{plan}/acme"), "the budget asks")
+    site.client.put_budget(plan, each={"tokens": 10}, when_exhausted="ask")
+    assert site.finish(task_id).succeeded

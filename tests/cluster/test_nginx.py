@@ -43,6 +43,11 @@ async def echo(ctx: Context, data: Any) -> Any:
     return data
 
 
+async def remember(ctx: Context, texts: list[str]) -> bool:
+    ctx.session.append(*texts)
+    return await ctx.session.items() == texts
+
+
 async def collect(ctx: Context, data: Any) -> Any:
     return dict(ctx.inputs)
 
@@ -65,7 +70,7 @@ async def send_everything(ctx: Context, text: str) -> str:
 
 def agent_at(url: str) -> Agent:
     agent = Agent(url, slots=8, drain_grace_s=0)
-    for function in (echo, collect, send_everything):
+    for function in (echo, collect, remember, send_everything):
         agent.add(function.__name__, function)
     return agent
 
@@ -91,6 +96,9 @@ def test_values_pass_a_limit_on_request_bodies(node: Node, tmp_path: Path, setti
         lines = b"\n".join(json.dumps({"task_type": "echo", "task_data": data}).encode() for data in batch[:-1])
         ids = [item["id"] for item in client.submit_raw(lines, "application/x-ndjson")["items"]]
         assert [task.result for task in client.wait_many(ids, timeout_s=60)] == batch[:-1]
+
+        turn = Task("remember", batch, session=f"session-{limit}")
+        assert [client.submit(turn, wait=True, timeout_s=60).result for _ in range(2)] == [False, True]
 
         task = client.submit(Task("send_everything", text, retry={"backoff_ms": 1}), wait=True, timeout_s=60)
         assert task.succeeded and task["retry_count"] == 1, task.error

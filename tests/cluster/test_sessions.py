@@ -1,9 +1,11 @@
 """Tests sessions on a real node: the order of turns, their state and items, and deletion."""
 
 import asyncio
+import contextlib
 import dataclasses
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -137,8 +139,39 @@ def test_a_limit_on_items_counts_those_of_the_same_turn(site, name):
         assert site.client.session_items(name) == memory.items == expected
 
 
+def test_a_client_can_tell_that_a_reply_was_replaced(site, name):
+    async def regenerate(ctx, text):
+        ctx.session.drop_last()
+        ctx.session.append(text)
+
+    lists = []
+    for text in "ab":
+        site.run(regenerate, text, session=name)
+        lists.append(site.client.session_items(name))
+    assert [(items, items.last_number, items.dropped) for items in lists] == [(["a"], 1, 0), (["b"], 1, 1)]
+
+
+def test_the_deepest_item_is_read_in_a_loop_and_in_threads_without_a_warning(site, name):
+    deep = json.loads("[" * 58 + "]" * 58)
+
+    def loops(ctx, data):
+        for number in range(ctx.checkpoint or 0, 2):
+            with ThreadPoolExecutor() as pool:
+                found = list(pool.map(ctx.session.items, [1, 1]))
+            ctx.save_checkpoint(number + 1).wait()
+        ctx.session.append(deep)
+        return found == [[deep]] * 2
+
+    assert [result_of(site.run(loops, session=name)) for _ in range(2)] == [False, True]
+
+
 async def in_step(ctx, data):
-    await ctx.step("append", ctx.session.append, 1)
+    with contextlib.suppress(Exception):
+        await ctx.step("append", ctx.session.append, 1)
+
+
+async def too_deep(ctx, data):
+    ctx.session.append(json.loads("[" * 59 + "]" * 59))
 
 
 async def before_checkpoint(ctx, data):
@@ -161,6 +194,7 @@ async def not_json(ctx, data):
         (before_checkpoint, "session_in_checkpoint"),
         (too_many, "session_too_large"),
         (not_json, "session_not_json"),
+        (too_deep, "session_not_json"),
     ],
 )
 def test_a_change_that_cannot_be_kept_fails_the_turn(site, name, function, code):
@@ -295,7 +329,8 @@ def test_only_idle_sessions_expire(site, name):
     site.run(chat, "a", session=name)
     site.reach(site.submit(waits, "a", session=name + "busy"), "input_required")
     settings = site.client.document("settings", "")
-    site.client.put_document("settings", "", {"retention": {"sessions_ms": 1}})
+    # With a lower `tasks_bytes_max`, a new leader starts deleting at once.
+    site.client.put_document("settings", "", {"retention": {"sessions_ms": 1, "tasks_bytes_max": 1 << 30}})
     try:
         until(lambda: name not in [one["id"] for one in site.client.sessions()], "the idle session has expired")
         assert site.client.session(name + "busy")["unfinished_turns"] == 1

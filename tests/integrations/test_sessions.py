@@ -1,5 +1,7 @@
 """Tests that the frameworks keep their history in a turn's session, against the fake provider."""
 
+import asyncio
+import contextlib
 import json
 
 import agents
@@ -94,11 +96,35 @@ def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider,
     assert sent.count(RULE) == 1 and RULE not in json.dumps(session.items)
 
 
-def test_outside_a_turn_a_pydantic_agent_has_no_history(provider):
+def test_a_pydantic_agent_needs_a_session_only_inside_a_task(provider):
     async def task(ctx, text):
         return (await pydantic(None)(ctx, text)).output
 
-    assert TaskEnvironment().run(task, "Why?") == TEXT
+    assert asyncio.run(task(None, "Why?")) == TEXT
+    with pytest.raises(TaskFailed, match="no_session"):
+        TaskEnvironment().run(task, "Why?")
+
+
+@pytest.mark.parametrize(("ending", "kept"), [("break", ["user-prompt"]), ("error", ["user-prompt", "tool-call", "tool-return"])])
+def test_a_pydantic_run_that_ends_early_keeps_its_prompt_and_finished_tool_calls(provider, ending, kept):
+    calls, session = iter([lambda: "sunny", lambda: 1 / 0]), MemorySession()
+    assistant = pydantic_ai.Agent("openai-chat:gpt-4o", capabilities=[TaskquorumDurability(), SessionHistory()])
+
+    @assistant.tool_plain
+    def forecast() -> str:
+        return next(calls)()
+
+    async def turn(ctx, _):
+        if ending == "error":
+            with contextlib.suppress(ZeroDivisionError):
+                await assistant.run("Why? [turns=3]")
+            return
+        async with assistant.run_stream("Why? [turns=1]") as stream:
+            async for _ in stream.stream_text(debounce_by=None):
+                break
+
+    TaskEnvironment(session=session).run(turn)
+    assert [part["part_kind"] for item in session.items for part in item["parts"]] == kept
 
 
 def test_a_node_of_a_graph_cannot_change_the_session():

@@ -261,7 +261,7 @@ MEANINGS: Final = {
         "The Python client gave up on a transaction, because the keys that it read changed during every attempt. Retry later."
     ),
     "transaction_too_large": "The transaction reads or compares too many bytes. Split it into several transactions.",
-    "turn_returned": "The turn cannot be retried, because its session already has its changes. Submit a new turn.",
+    "turn_returned": "The turn cannot be retried, because its function has already returned. Submit a new turn.",
     "turn_superseded": "The turn cannot be retried, because its session has a newer turn. Submit a new turn.",
     "two_producers": "An artefact in the graph has two sources. Give each artefact only one source.",
     "unauthorized": "The request has no token. Send one in the header `Authorization: Bearer TOKEN`.",

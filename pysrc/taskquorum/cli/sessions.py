@@ -59,7 +59,7 @@ def items(
     with Client(server, tenant=tenant) as client:
         found = client.session_items(name, last=last, after=after)
     if json:
-        print_json({"items": list(found), "last_number": found.last_number})
+        print_json({"items": list(found), "last_number": found.last_number, "dropped": found.dropped})
     else:
         print_rows(("number", "item"), list(enumerate(map(stored_text, found), found.last_number - len(found) + 1)))
 

@@ -52,11 +52,12 @@ class SessionCalls(ClientBase):
 
         Raises:
             NotFoundError: The session does not exist.
-            ConflictError: A turn has not finished. The code is `session_busy`.
+            ConflictError: A turn has not finished, or an unfinished task needs the result of one.
         """
-        if ".." in session_id:
+        path = f"/sessions/{segment(session_id)}"
+        if ".." in path:
             await self.session(session_id)  # This fails if a proxy resolves the `..`, which would delete something else.
-        await self.link.call("DELETE", f"/sessions/{segment(session_id)}", params=self._tenant_params(None))
+        await self.link.call("DELETE", path, params=self._tenant_params(None))
 
     async def _read_session(self, path: str, query: dict[str, str]) -> Mapping[str, Any]:
         answer = await self.link.call("GET", path, params=query | self._tenant_params(None))

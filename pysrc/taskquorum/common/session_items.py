@@ -16,9 +16,12 @@ class SessionItems(list[Any]):
 
     Attributes:
         last_number: The number of the last item. Pass it as `after` to get only the items that were added since.
+        dropped: The number of items that turns have ever removed with `drop_last`. Their numbers are used again, so if this
+            differs from an earlier list's, read the items without `after`.
     """
 
     last_number: int = 0
+    dropped: int = 0
 
 
 def item_count(count: int, name: str) -> int:
@@ -32,12 +35,16 @@ def item_count(count: int, name: str) -> int:
 
 async def read_items(get: Callable[[dict[str, str]], Awaitable[Mapping[str, Any]]], last: int | None, after: int) -> SessionItems:
     """Returns the selected items. `get` requests one page with the given query parameters."""
-    found, page = SessionItems(), await get({"after": str(after)} | ({} if last is None else {"last": str(last)}))
+    found = SessionItems()
     while True:
+        query = {"after": str(found.last_number if found else after)}
+        if last is not None:
+            query |= {"limit": str(min(last - len(found), LIST_LIMIT_MAX))} if found else {"last": str(last)}
+        page = await get(query)
+        if found and (page["dropped"], page["last_number"] - len(page["items"])) != (found.dropped, found.last_number):
+            found.clear()  # A turn has removed items since the previous page.
+            continue
         found.extend(page["items"])
-        found.last_number = page["last_number"]
-        if not page["more"] or (last is not None and len(found) >= last):
+        found.last_number, found.dropped = page["last_number"], page["dropped"]
+        if not page["more"] or len(found) == last:
             return found
-        page = await get(
-            {"after": str(found.last_number)} | ({} if last is None else {"limit": str(min(last - len(found), LIST_LIMIT_MAX))})
-        )

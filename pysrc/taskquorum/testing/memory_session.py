@@ -32,7 +32,8 @@ class MemorySession:
 def read(session: MemorySession, query: Mapping[str, str]) -> Any:
     """Answers a request for the session or for its items, which always fit into one page."""
     items = session.items[max(0, len(session.items) - int(query.get("last", len(session.items)))) :]
-    return decode(encode({"state": session.state, "items": items, "last_number": len(session.items), "more": False}, "session"))
+    page = {"items": items, "last_number": len(session.items), "dropped": 0, "more": False}
+    return decode(encode({"state": session.state, **page}, "session"))
 
 
 def apply(session: MemorySession, update: Mapping[str, Any]) -> None:

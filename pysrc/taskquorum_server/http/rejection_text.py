@@ -21,7 +21,7 @@ REASONS: dict[str, str] = {
     "unknown_session": "the session was not found. Check the name and the tenant. A session is created by its first turn.",
     "turn_superseded": "the turn {0} cannot be retried, because its session has a newer turn. Submit a new one, or fork it.",
     "turn_returned": (
-        "the turn {0} cannot be retried, because its session already has its changes. Submit a new turn, or fork this one."
+        "the turn {0} cannot be retried, because its function has already returned. Submit a new turn, or fork this one."
     ),
     "two_turns": "a transaction can submit only one turn for each session. Submit the others separately.",
     "turn_field": "a turn of a session cannot have {0}. Remove the field, and let the turn await the other tasks.",
@@ -534,8 +534,8 @@ MESSAGES: dict[str, str] = {
         "finished, or raise max_bytes."
     ),
     "the tenant stores {} bytes and may store {}": (
-        "the request would exceed the tenant's limit of {1} bytes; its keys and the data and steps of its live tasks use {0}. "
-        "Retry after some tasks have finished, delete keys, or raise max_bytes."
+        "the request would exceed the tenant's limit of {1} bytes; its keys, its sessions and the data and steps of its live "
+        "tasks use {0}. Retry after some tasks have finished, delete keys or sessions, or raise max_bytes."
     ),
     "the tenant's steps exceed twice {} bytes": (
         "the steps, checkpoints and queued signals of the tenant's live tasks exceed twice its limit of {0} bytes. Raise "

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 import orjson
 
+from taskquorum.client.body_limits import UPLOADS_AT_ONCE
+from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import BlobAccess, offload
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
 INLINE_BYTES_MAX: Final = PAYLOAD_BYTES_MAX // 2
 """The largest values are moved into blobs until the others take at most this much. The rest leaves room for their references."""
+MOVED_BYTES_MIN: Final = 512
+"""Smaller values are never moved. A turn's 1,000 items then still fit."""
 
 
 @dataclass(slots=True)
@@ -38,17 +43,33 @@ class SessionChanges:
     def copy(self) -> SessionChanges:
         return SessionChanges(self.state, list(self.appended), self.drop_last, self.keep_last)
 
-    async def encode(self, blobs: BlobAccess) -> bytes:
+    async def encode(self, blobs: BlobAccess, inline_bytes_max: int = INLINE_BYTES_MAX) -> bytes:
         """Returns the update in the API's format, after uploading the values that do not fit into it."""
-        values = [self.state or b"", *self.appended]
+        values, moved = [self.state or b"", *self.appended], []
         size = sum(map(len, values))
-        for at in sorted(range(len(values)), key=lambda at: -len(values[at])) if size > INLINE_BYTES_MAX else ():
-            if size > INLINE_BYTES_MAX:
+        for at in sorted(range(len(values)), key=lambda at: -len(values[at])):
+            if size > inline_bytes_max and len(values[at]) >= MOVED_BYTES_MIN:
                 size -= len(values[at])
-                values[at] = await offload(blobs, values[at], "session", 0)
+                moved.append(at)
+        for first in range(0, len(moved), UPLOADS_AT_ONCE):
+            group = moved[first : first + UPLOADS_AT_ONCE]
+            references = await asyncio.gather(*(offload(blobs, values[at], "session", 0) for at in group))
+            for at, reference in zip(group, references, strict=True):
+                values[at] = reference
         wire: dict[str, Any] = {"append": [orjson.Fragment(item) for item in values[1:]], "drop_last": self.drop_last}
         if self.state is not None:
             wire["state"] = orjson.Fragment(values[0])
         if self.keep_last is not None:
             wire["keep_last"] = self.keep_last
         return orjson.dumps(wire)
+
+
+async def shrink_update(blobs: BlobAccess, raw: bytes) -> bytes | None:
+    """Moves more of an encoded update into blobs, for a proxy that has rejected it. Returns None if that saves nothing."""
+    wire = decode(raw)
+    state = encode(wire["state"], "session") if "state" in wire else None
+    changes = SessionChanges(
+        state, [encode(item, "session") for item in wire["append"]], wire["drop_last"], wire.get("keep_last")
+    )
+    smaller = await changes.encode(blobs, len(raw) // 4)
+    return smaller if len(smaller) < len(raw) else None

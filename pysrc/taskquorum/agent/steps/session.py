@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
@@ -9,12 +10,12 @@ from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.replay.call import Work, skippable
-from taskquorum.agent.runtime.callers import await_from
+from taskquorum.agent.runtime.callers import await_from, call_on
 from taskquorum.agent.steps import entries
 from taskquorum.common import value_losses
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.offloading import load
-from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
+from taskquorum.common.protocol import JSON_DEPTH_MAX, OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
 from taskquorum.common.session_items import item_count, read_items
 from taskquorum.common.urls import segment
 
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_ENCLOSING_LEVELS: Final = 6
+"""The levels of JSON around a value when it is sent, or when a later turn records it."""
 _NOT_A_TURN: Final = (
     "the task is not a turn of a session. Submit it with Task(..., session=NAME). A child task has no session, so pass it the "
     "items that it needs."
@@ -116,7 +119,7 @@ class Session:
             return changes.copy() if are_wanted and changes is not None else SessionChanges()
 
     def _recorded(self, name: str, match: Any, read: Callable[[], Awaitable[Any]], finish: Callable[[Any, str], Any]) -> Any:
-        call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read))
+        call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read), is_constant=True)
         return entries.perform_one(self._attempt, call, finish)
 
     async def _get(self, part: str, query: Mapping[str, str]) -> Mapping[str, Any]:
@@ -172,13 +175,17 @@ class Session:
         if attempt.step is not None or skippable.get() is not None:
             where = "a step" if attempt.step is not None else "a node of a graph"
             reason = f"ctx.session.{method} was called inside {where}, which a replay skips"
-            raise TaskFailed("session_in_step", f"{reason}. Return the value, and call {method} afterwards.", retryable=False)
+            error = TaskFailed("session_in_step", f"{reason}. Return the value, and call {method} afterwards.", retryable=False)
+            call_on(attempt.requests.loop, attempt.ensure_replay().end, error)  # A framework may catch the exception.
+            raise error
         with attempt.lock:
             attempt.session_changes = attempt.session_changes or SessionChanges()
             return attempt.session_changes
 
     def _encoded(self, value: Any, title: str) -> bytes:
         raw = encode_bounded(value, "session", OFFLOADED_BYTES_MAX)
+        if raw.count(b"[") + raw.count(b"{") > JSON_DEPTH_MAX - _ENCLOSING_LEVELS:
+            encode_bounded(functools.reduce(lambda inner, _: [inner], range(_ENCLOSING_LEVELS), value), "session", 2 * len(raw))
         if loss := value_losses.of_json(value, raw, title):
             self._attempt.warn(value_losses.CODE, loss)
         return raw

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import aiohttp
 import orjson
 
+from taskquorum.agent.attempt.session_changes import shrink_update
 from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
 from taskquorum.agent.exceptions import LeaseLost
@@ -190,7 +191,8 @@ class Reporter:
     async def _shrink(self, entry: OutboxItem) -> bool:
         """Makes an attempt's report smaller, and returns False if that is not possible.
 
-        Depending on which part is largest, it drops half of the log lines, or moves the checkpoint or the result into a blob.
+        Depending on which part is largest, it drops half of the log lines, or moves the checkpoint, the result or a turn's
+        items into blobs.
         """
         report, result = entry.report, entry.result
         values: dict[str, Any] = {"result": result["result"]} if result is not None and "result" in result else {}
@@ -202,6 +204,8 @@ class Reporter:
             if report.checkpoint is not None:
                 values["checkpoint"] = orjson.Fragment(report.checkpoint)
         try:
+            if result is not None and "session" in result and await self._shrink_update(entry, result):
+                return True
             smaller = await shrink(self._blobs(entry.tenant), values)
         except TooLargeError:  # The cluster runs a release that does not support blobs.
             return False
@@ -216,6 +220,11 @@ class Reporter:
         if report is not None and "checkpoint" in smaller:
             report.checkpoint = orjson.dumps(smaller["checkpoint"])
         return True
+
+    async def _shrink_update(self, entry: OutboxItem, result: dict[str, Any]) -> bool:
+        if smaller := await shrink_update(self._blobs(entry.tenant), orjson.dumps(result["session"])):
+            result["session"] = orjson.Fragment(smaller)
+        return smaller is not None
 
     def _refused(self, batch: Batch, problem: ProblemError) -> bool:
         """Handles the rejection of a whole request. Returns False if the caller should resend the batch unchanged."""

@@ -7,7 +7,13 @@ from typing import Any
 
 from pydantic_ai import AgentRunResult, RunContext
 from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler
-from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter, ModelRequest, SystemPromptPart, UserPromptPart
+from pydantic_ai.messages import (
+    ModelMessage,
+    ModelMessagesTypeAdapter,
+    ModelRequest,
+    SystemPromptPart,
+    UserPromptPart,
+)
 from pydantic_ai.models import ModelRequestContext
 
 from taskquorum import current_or_none
@@ -17,8 +23,8 @@ from taskquorum import current_or_none
 class SessionHistory(AbstractCapability[Any]):
     """Gives the model the session's earlier messages, and appends those of the run (see docs/guides/conversations.md).
 
-    System prompts and instructions are not stored, so every turn uses the agent's current ones. Outside a turn, the agent works
-    as if it did not have the capability.
+    System prompts and instructions are not stored, so every turn uses the agent's current ones. Outside a task, the agent works
+    as if it did not have the capability. A task that is not a turn fails with `no_session`.
 
     Example:
         ```python
@@ -32,23 +38,32 @@ class SessionHistory(AbstractCapability[Any]):
 
     last: int | None = None
     _earlier: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
+    _requested: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
+    """The run's messages up to its latest request."""
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
         return replace(self)
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        if (task := current_or_none()) is None or not task.session:
+        if (task := current_or_none()) is None:
             return await handler()
         # A run that is given a history continues an earlier run of this turn, whose messages it must not get twice.
         items = await task.session.items(self.last, with_changes=not ctx.messages)
         self._earlier = ModelMessagesTypeAdapter.validate_python(items)
         if len(items) == self.last:
             del self._earlier[: next((at for at, one in enumerate(self._earlier) if _begins_run(one)), len(items))]
-        result = await handler()
-        task.session.append(*ModelMessagesTypeAdapter.dump_python(_without_system(result.new_messages()), mode="json"))
+        given = len(ctx.messages)
+        try:
+            result = await handler()
+        except BaseException:
+            # The function may handle the error and return. Later messages could have a tool call without a result.
+            task.session.append(*_as_items(self._requested[given:]))
+            raise
+        task.session.append(*_as_items(result.new_messages()))
         return result
 
     async def before_model_request(self, ctx: RunContext[Any], request_context: ModelRequestContext) -> ModelRequestContext:
+        self._requested = list(ctx.messages)
         if not self._earlier:
             return request_context
         first, *rest = request_context.messages
@@ -64,10 +79,12 @@ def _begins_run(message: ModelMessage) -> bool:
     return isinstance(message, ModelRequest) and bool(message.parts) and isinstance(message.parts[0], UserPromptPart)
 
 
-def _without_system(messages: list[ModelMessage]) -> list[ModelMessage]:
-    return [
+def _as_items(messages: list[ModelMessage]) -> list[Any]:
+    stored = [
         replace(one, parts=[part for part in one.parts if not isinstance(part, SystemPromptPart)], instructions=None)
         if isinstance(one, ModelRequest)
         else one
         for one in messages
     ]
+    items: list[Any] = ModelMessagesTypeAdapter.dump_python(stored, mode="json")
+    return items

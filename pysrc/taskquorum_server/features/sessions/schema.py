@@ -47,8 +47,13 @@ class SessionShown(Struct, kw_only=True):
 
 
 class SessionItems(Struct):
-    """Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones."""
+    """Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones.
+
+    `dropped` counts the items that turns have ever removed from the end. Their numbers are used again, so read from the start
+    when it has changed.
+    """
 
     items: list[Any]
     last_number: int
+    dropped: int
     more: bool
