@@ -231,6 +231,11 @@ impl Consensus {
         self.raw.mut_store().evict(index, self.tail_bytes_max);
     }
 
+    /// Makes Raft read the entries below `index` from disk when it needs them. They must have been applied.
+    pub fn unload_below(&mut self, index: u64) {
+        self.raw.mut_store().evict(index, 0);
+    }
+
     /// Returns the ranges of entries that Raft needs from disk, as `(fetch, low, high, bytes_max)`. Pass the entries to
     /// `fetched`.
     pub fn wanted_entries(&mut self) -> Vec<(u64, u64, u64, u64)> {

@@ -26,6 +26,19 @@ use pyo3::prelude::*;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Returns the memory that has been freed to the system. An idle process would otherwise keep it.
+fn release_free_memory() {
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+        #[cfg(all(target_os = "linux", target_env = "gnu"))]
+        safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+    }
+    mi_collect(true);
+    // RocksDB uses the system's allocator.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    malloc_trim(0);
+}
+
 /// Configures Rust logging for a node. `level` is the minimum level. If `json_of` holds the node id, lines are written as JSON.
 #[pyfunction]
 #[pyo3(signature = (level, json_of=None))]

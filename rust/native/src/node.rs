@@ -48,6 +48,7 @@ impl Node {
     fn new(py: Python<'_>, config: &[u8]) -> PyResult<PyClassInitializer<Self>> {
         let config = Config::from_json(config).map_err(failed)?;
         let service = released(py, || Service::open(config)).map_err(failed)?;
+        crate::release_free_memory();
         let node_id = service.handle().node_id().to_owned();
         let handle = Arc::new(OnceLock::new());
         let reader = PyClassInitializer::from(StateReader::new(handle.clone()));

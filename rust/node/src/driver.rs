@@ -18,7 +18,7 @@ pub(crate) mod view;
 use std::collections::BTreeSet;
 
 use codec::command::Command;
-use codec::log::{ConfState, HardState, Identity, LogBase, LogEntry};
+use codec::log::{ConfState, HardState, Identity, LogBase};
 use consensus::{Consensus, ConsensusError};
 
 use crate::clock::{ClusterClock, WallJump};
@@ -37,6 +37,7 @@ use crate::membership::peers::Peers;
 use crate::membership::{Membership, MembershipHandler};
 use crate::observers::{Observers, ObserversHandler};
 use crate::reads::Reads;
+use crate::saved_entries::SavedEntries;
 use crate::sessions::Sessions;
 use crate::transfer::Transfers;
 
@@ -46,7 +47,7 @@ pub struct Start {
     pub hard_state: HardState,
     pub base: LogBase,
     /// All log entries after `base`, the point up to which the log has been truncated.
-    pub entries: Vec<LogEntry>,
+    pub entries: SavedEntries,
     pub configuration: ConfState,
     /// The apply side's report after loading the state, or `None` if the node has no cluster or no usable state.
     pub loaded: Option<InstalledReport>,
@@ -147,15 +148,17 @@ impl Driver {
         hard_state: HardState,
         configuration: ConfState,
         base: (u64, u64),
-        entries: Vec<LogEntry>,
+        entries: SavedEntries,
         loaded: InstalledReport,
     ) -> Result<(), ConsensusError> {
         let applied_index = loaded.report.index;
         let mut compaction = Compaction::new(applied_index, base.0);
-        entries.iter().for_each(|e| compaction.appended(e.index, e.data.len() as u64));
+        entries.count_in(&mut compaction);
+        let SavedEntries { entries, loaded_from, .. } = entries;
         let start =
             consensus::Start { raft_id: self.node.identity.raft_id, hard_state, configuration, base, entries, applied_index };
         let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
+        consensus.unload_below(loaded_from);
         // The only voter of a cluster becomes leader immediately.
         if consensus.configuration().voters == [self.node.identity.raft_id] {
             consensus.campaign()?;
@@ -178,14 +181,16 @@ impl Driver {
         &mut self,
         hard_state: HardState,
         base: (u64, u64),
-        entries: Vec<LogEntry>,
+        entries: SavedEntries,
     ) -> Result<(), ConsensusError> {
         let raft_id = self.node.identity.raft_id;
         let configuration = ConfState::default();
         let mut compaction = Compaction::new(base.0, base.0);
-        entries.iter().for_each(|e| compaction.appended(e.index, e.data.len() as u64));
+        entries.count_in(&mut compaction);
+        let SavedEntries { entries, loaded_from, .. } = entries;
         let start = consensus::Start { raft_id, hard_state, configuration, base, entries, applied_index: base.0 };
         let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
+        consensus.unload_below(loaded_from);
         consensus.set_fenced(true);
         self.node.consensus = Some(consensus);
         self.compaction = compaction;

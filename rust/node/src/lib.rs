@@ -28,6 +28,7 @@ mod leases;
 mod membership;
 mod observers;
 mod reads;
+mod saved_entries;
 mod sessions;
 mod transfer;
 mod version;
@@ -44,3 +45,4 @@ pub use event::{AppliedBatch, AppliedReport, ApplyInput, CheckApplied, Event, In
 pub use integrity::verification::VerifyRound;
 pub use observers::observer::{ObserverDriver, ObserverStart};
 pub use observers::tree::CHILDREN_MAX;
+pub use saved_entries::SavedEntries;

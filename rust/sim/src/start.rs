@@ -112,11 +112,13 @@ impl World {
             duplex: host.observer,
             ..Hello::default()
         };
+        let mut entries = node::SavedEntries::default();
+        entries.extend(found.entries, apply.as_ref().map_or(0, |apply| apply.loaded_report().report.index));
         let start = Start {
             identity: found.identity,
             hard_state: found.hard_state,
             base: found.base,
-            entries: found.entries,
+            entries,
             configuration: apply.as_ref().map(|a| a.machine().configuration()).unwrap_or_default(),
             loaded: apply.as_ref().map(ApplyDriver::loaded_report),
             now_us: host.clock.mono_us(now),

@@ -264,7 +264,7 @@ impl Driver {
         }
         (report.index, report.term) = base;
         let loaded = InstalledReport { report, session_known: false };
-        self.start_consensus(hard_state, configuration, base, Vec::new(), loaded)
+        self.start_consensus(hard_state, configuration, base, crate::SavedEntries::default(), loaded)
     }
 }
 

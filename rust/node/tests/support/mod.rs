@@ -229,7 +229,7 @@ impl Cluster {
             identity: identity.clone(),
             hard_state: hard_state.clone(),
             base: base.clone(),
-            entries: log.clone(),
+            entries: log.clone().into(),
             configuration: apply.as_ref().map(|a| a.machine().configuration()).unwrap_or_default(),
             loaded: apply.as_ref().map(ApplyDriver::loaded_report),
             now_us: self.now_us,

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use codec::log::{ConfState, HardState, Identity, LogBase, LogEntry};
+use codec::log::{ConfState, HardState, Identity, LogBase};
 use codec::peer::Hello;
 use crossbeam_channel::{Receiver, Sender};
 use loops::{ApplyLoop, Fetch};
-use node::{ApplyDriver, Driver, InstalledReport, NodeDriver, NodeView, ObserverDriver, ObserverStart};
+use node::{ApplyDriver, Driver, InstalledReport, NodeDriver, NodeView, ObserverDriver, ObserverStart, SavedEntries};
 use store::rocks::{DataDirectory, Opened, OpenedObserver, RocksState};
 use store::{LogReader, LogStore, StateStore, meta_of};
 use transport::{Net, NetConfig, NetHandle, PeerAddress};
@@ -57,7 +57,6 @@ struct Ready {
     driver: Option<ApplyDriver>,
     loaded: Option<InstalledReport>,
     configuration: ConfState,
-    entries: Vec<LogEntry>,
     identity: Identity,
     hard_state: HardState,
     base: LogBase,
@@ -118,7 +117,6 @@ impl Parts {
         }
         let mut ready = Ready::of(Box::new(log), &config.node_id)?;
         ready.without_state = report.without_state;
-        ready.read_entries()?;
         Ok((ready, state, state_dir, directory))
     }
 
@@ -130,7 +128,6 @@ impl Parts {
         let mut ready = Ready::of(Box::new(record), &config.node_id)?;
         if meta_of(state.as_ref()).map_err(other)?.is_some() {
             ready.load(state.as_ref(), incarnation)?;
-            ready.read_entries()?;
         }
         let state_dir = ready.base.state_dir.clone();
         Self::build(config, incarnation, ready, state, state_dir, directory)
@@ -195,7 +192,8 @@ impl Parts {
                 NodeDriver::Observer(ObserverDriver::new(settings, start))
             }
             NodeRole::Voter => {
-                let (hard_state, base, entries) = (ready.hard_state, ready.base, ready.entries);
+                let (hard_state, base, entries) =
+                    (ready.hard_state, ready.base, read_entries(ready.log.as_ref(), loaded.as_ref())?);
                 let start = node::Start { identity, hard_state, base, entries, configuration, loaded, now_us, wall_us };
                 let mut driver = Driver::new(settings, start).map_err(other)?;
                 if let Some(reason) = &ready.without_state {
@@ -244,7 +242,6 @@ impl Ready {
             driver: None,
             loaded: None,
             configuration: ConfState::default(),
-            entries: Vec::new(),
             hard_state: log.hard_state().clone(),
             base: log.base().clone(),
             identity,
@@ -276,15 +273,16 @@ impl Ready {
         self.driver = Some(driver);
         Ok(())
     }
+}
 
-    fn read_entries(&mut self) -> Result<(), OpenError> {
-        let (low, high) = (self.base.index + 1, self.log.last_index() + 1);
-        while self.base.index + 1 + (self.entries.len() as u64) < high {
-            let low = low + self.entries.len() as u64;
-            self.entries.extend(self.log.entries(low, high, 64 << 20)?);
-        }
-        Ok(())
+fn read_entries(log: &dyn LogStore, loaded: Option<&InstalledReport>) -> Result<SavedEntries, OpenError> {
+    let (mut saved, mut low, high) = (SavedEntries::default(), log.base().index + 1, log.last_index() + 1);
+    while low < high {
+        let entries = log.entries(low, high, 1 << 20)?;
+        low += entries.len() as u64;
+        saved.extend(entries, loaded.map_or(0, |loaded| loaded.report.index));
     }
+    Ok(saved)
 }
 
 fn identity_of(log: &mut dyn LogStore, node_id: &str) -> Result<Identity, OpenError> {

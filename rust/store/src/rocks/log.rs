@@ -130,9 +130,15 @@ pub(super) fn write_first_base(files: &LogFiles, base: &LogBase) -> Result<(), S
     files.write(batch, true)
 }
 
-fn scan_options() -> ReadOptions {
+/// Entries are read in order and rarely twice, so they are kept out of the block cache.
+fn read_once() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
+    options
+}
+
+fn scan_options() -> ReadOptions {
+    let mut options = read_once();
     options.set_readahead_size(1 << 20);
     options
 }
@@ -168,7 +174,8 @@ impl LogFiles {
     fn record_position(&self, index: u64) -> Result<Option<Position>, StoreError> {
         let path = self.db.path();
         let entries = family(&self.db, keys::ENTRIES);
-        let value = self.db.get_pinned_cf(entries, keys::entry(index)).map_err(|e| record::unreadable(path, e))?;
+        let value =
+            self.db.get_pinned_cf_opt(entries, keys::entry(index), &read_once()).map_err(|e| record::unreadable(path, e))?;
         let Some(value) = value else { return Ok(None) };
         let (entry, chain) = record::decode(path, index, &value)?;
         Ok(Some(Position { index, term: entry.term, chain }))
@@ -206,7 +213,7 @@ impl LogFiles {
             },
         };
         let Some(before) = before else { return Err(self.outside(low, high)?) };
-        let mut options = ReadOptions::default();
+        let mut options = read_once();
         options.set_iterate_upper_bound(keys::entry(high));
         let mut entries = Vec::new();
         let mut bytes = 0u64;
