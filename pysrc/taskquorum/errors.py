@@ -155,14 +155,14 @@ class OutcomeUnknownError(UnavailableError):
 class StillBusyError(BusyError, ServerUnreachableError):
     """A limit has rejected the request until the client's timeout, and the request had no effect (status 429).
 
-    It is also a ServerUnreachableError, which handlers of a client's timeout expect.
+    It is a subclass of ServerUnreachableError, so code that catches that error after a timeout catches this one too.
     """
 
 
 class StillUnavailableError(UnavailableError, ServerUnreachableError):
     """The cluster has rejected the request until the client's timeout, and the request had no effect (status 503).
 
-    It is also a ServerUnreachableError, which handlers of a client's timeout expect.
+    It is a subclass of ServerUnreachableError, so code that catches that error after a timeout catches this one too.
     """
 
 

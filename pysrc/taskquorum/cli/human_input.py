@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated
 
 import typer
@@ -59,26 +60,23 @@ def inbox(
     print_rows(["task or budget", "type", "question", "asked", "prompt", "schema"], rows)
 
 
-def approve(
-    task_id: TaskArgument,
-    by: ByOption = None,
-    tenant: TenantOption = None,
-    server: ServerOption = SERVER,
-    json: JsonOption = False,
-) -> None:
-    """Answer a task's only question with true."""
-    _decide(task_id, True, by, Client(server, tenant=tenant), json)
+def _decision(name: str, value: bool) -> Callable[..., None]:
+    """Returns the command that answers a task's only question with `value`."""
+
+    def command(
+        task_id: TaskArgument,
+        by: ByOption = None,
+        tenant: TenantOption = None,
+        server: ServerOption = SERVER,
+        json: JsonOption = False,
+    ) -> None:
+        _decide(task_id, value, by, Client(server, tenant=tenant), json)
+
+    command.__name__, command.__doc__ = name, f"Answer a task's only question with {str(value).lower()}."
+    return command
 
 
-def deny(
-    task_id: TaskArgument,
-    by: ByOption = None,
-    tenant: TenantOption = None,
-    server: ServerOption = SERVER,
-    json: JsonOption = False,
-) -> None:
-    """Answer a task's only question with false."""
-    _decide(task_id, False, by, Client(server, tenant=tenant), json)
+approve, deny = _decision("approve", True), _decision("deny", False)
 
 
 def _decide(task_id: str, value: bool, by: str | None, client: Client, json: bool) -> None:

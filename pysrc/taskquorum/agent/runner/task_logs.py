@@ -27,7 +27,10 @@ class _TaskLog(logging.Handler):
 
 
 def _is_captured(logger: logging.Logger, level: int) -> bool:
-    """Returns whether the current task's log takes such a record. The task's level replaces only that of the root logger."""
+    """Returns whether a record of this logger and level is copied to the current task's log.
+
+    The agent's `log_level` overrides the root logger's level. A logger that has a level of its own keeps it.
+    """
     context = current.get()
     if context is None or (least := context._state.log_level) is None or level < least:
         return False

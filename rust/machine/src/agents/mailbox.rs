@@ -78,8 +78,8 @@ impl ApplyContext<'_> {
         self.queue_signal(id, Replacement::SIGNAL, sequence, value.clone())
     }
 
-    /// Rejects a new signal if the task's queue or its tenant is now over its limit. A signal that the task was already waiting
-    /// for is never queued, so it is accepted even if the queue is full of other signals.
+    /// Rejects the command if the signal that it has just queued puts the task's queue or its tenant over a limit.
+    /// A signal that the task is waiting for skips the queue, so a full queue does not block it.
     fn check_queue(&mut self, id: TaskId, tenant: &str, command: &SignalTask) -> ApplyResult {
         let dialogue = self.dialogue_of(id)?;
         if !dialogue.queues.iter().any(|queue| queue.name == command.name) {
