@@ -352,6 +352,15 @@ class FakeNative:
     def lock_turn(self, tenant: str, name: str, asked: int) -> int:
         return self.turn
 
+    def session(self, tenant: str, id: str, with_state: bool) -> tuple[int, bytes | None]:
+        return 1, None
+
+    def session_items(self, tenant: str, id: str, after: int, last: int | None, limit: int) -> tuple[int, bytes | None]:
+        return 1, None
+
+    def sessions(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        return 1, b"[]", None, 0
+
     def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
         """Returns the most recently proposed version of the budget or quota, if there is one."""
         for command, fields in reversed(self.proposed):

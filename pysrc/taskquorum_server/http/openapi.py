@@ -74,7 +74,7 @@ def _complete(types: Sequence[Any], schemas: Sequence[Any], components: Mapping[
             match one:
                 case inspect.DateTimeType():
                     parts["string"]["format"] = "date-time"
-                case inspect.ListType(item_type=item) if "items" in parts["array"]:
+                case inspect.ListType(item_type=item):
                     mark_times(item, parts["array"]["items"])
                 case inspect.DictType(value_type=value) if "additionalProperties" in parts["object"]:
                     mark_times(value, parts["object"]["additionalProperties"])

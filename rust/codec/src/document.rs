@@ -143,6 +143,7 @@ pub struct Retention {
     /// Maximum number of audit records. Each takes at most 1.3 kB.
     pub audits_max: u64,
     /// How long a session is kept after its last turn has ended, in wall time. `None` keeps it until it is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_ms: Option<u64>,
 }
 

@@ -58,7 +58,7 @@ def delete(call: Call) -> None:
             # Retention also works on a deletion that has begun, and may finish it first.
             if outcome.refusal and not (create_revision and outcome.refusal == Refusal.NOT_FOUND):
                 raise problems.from_outcome(outcome)
-            if outcome.refusal or (outcome.of_transaction and outcome.of_transaction[0]):
+            if outcome.refusal or call.state.session(tenant, name, False)[1] is None:
                 call.object({"revision": outcome.revision}, outcome.revision)
             else:
                 call.is_audited = False  # The first proposal has written the audit record.

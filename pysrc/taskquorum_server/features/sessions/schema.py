@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from taskquorum.common.protocol import TURN_ITEMS_MAX
 from taskquorum_server.http.field_types import Amount
+
+_ANY_ITEMS: Final = Meta(extra_json_schema={"items": {}})
+"""Client generators leave out an array that has no item type."""
 
 
 class SessionUpdate(Struct, forbid_unknown_fields=True):
@@ -19,7 +22,7 @@ class SessionUpdate(Struct, forbid_unknown_fields=True):
     """
 
     state: Raw | UnsetType = UNSET
-    append: Annotated[list[Raw], Meta(max_length=TURN_ITEMS_MAX)] = []
+    append: Annotated[list[Raw], Meta(max_length=TURN_ITEMS_MAX), _ANY_ITEMS] = []
     drop_last: Amount = 0
     keep_last: Amount | UnsetType = UNSET
 
@@ -53,7 +56,7 @@ class SessionItems(Struct):
     when it has changed.
     """
 
-    items: list[Any]
+    items: Annotated[list[Any], _ANY_ITEMS]
     last_number: int
     dropped: int
     more: bool

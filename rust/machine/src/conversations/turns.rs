@@ -74,15 +74,13 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         let Some(session) = row.session() else { return Ok(()) };
         let conversation = state.conversation(Name { tenant: &row.tenant, id: session })?;
-        let code = match () {
-            () if conversation.is_deleting => "session_deleting",
-            () if conversation.newest_turn != id.0 => "turn_superseded",
-            () if conversation.newest_has_returned && !is_graph(row) && !mutant::active("returned-turn-retried") => {
-                "turn_returned"
-            }
-            () => return Ok(()),
-        };
-        refuse_for(Refusal::Conversation, "", code, &[&id])
+        let would_run_again = conversation.newest_has_returned && !is_graph(row) && !mutant::active("returned-turn-retried");
+        match () {
+            () if conversation.is_deleting => refuse_for(Refusal::Conversation, "", "session_deleting", &[]),
+            () if conversation.newest_turn != id.0 => refuse_for(Refusal::Conversation, "", "turn_superseded", &[&id]),
+            () if would_run_again => refuse_for(Refusal::Conversation, "", "turn_returned", &[&id]),
+            () => Ok(()),
+        }
     }
 
     /// Updates each session whose turns the command has changed, and writes the rows of the sessions.
