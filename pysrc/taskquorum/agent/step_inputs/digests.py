@@ -17,6 +17,7 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from taskquorum.agent.step_inputs.fingerprint import new_hash
+from taskquorum.agent.step_inputs.growing_lists import ITEMS_MIN, GrowingList, GrowingLists, NotIncrementalError
 from taskquorum.agent.step_inputs.prefix_hash import PrefixHash
 from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured
 
@@ -33,6 +34,8 @@ FIRST_BYTES, BYTES_PER_STEP = 48 << 20, 256 << 10
 
 _SMALL_BYTES: Final = 64 << 10
 _HOLDERS_MAX: Final = 1_000
+_COMPARED_ITEM_BYTES: Final = 64
+"""The cost of finding an item of a growing list unchanged."""
 
 
 Traits = dict[str, str]
@@ -68,9 +71,10 @@ class Digests:
         """The cost of each large value that has been digested, by id."""
         self._own_modules: set[str] = set()
         self._hashes, self.fingerprints, self.shapes = PrefixHash(sha256), PrefixHash(new_hash), PrefixHash(new_hash)
+        self.lists = GrowingLists()
 
     def release(self) -> None:
-        for part in (self.changed, self._hashes, self.fingerprints, self.shapes):
+        for part in (self.changed, self._hashes, self.fingerprints, self.shapes, self.lists):
             part.clear()
 
     @functools.cached_property
@@ -131,11 +135,23 @@ class Digests:
             return ""
         if (name := _name_in_own_module(value)) is not None:
             return short_digest(name.encode())
+        is_long_list = type(value) is list and len(value) >= ITEMS_MIN and id(value) not in self._shared
+        if is_long_list and (digest := self.lists.digest(value, functools.partial(self._of_growing_list, walk))):
+            return digest
         try:
             text, state = walk.text(value), b"".join(walk.state)
         except Exception:  # noqa: BLE001 — the value is too large or too deep, or a method of a foreign object has raised.
             return ANY
         return (self._hashes.hexdigest(text)[:8] if text else "") + (f"~{short_digest(state)}" if state else "")
+
+    def _of_growing_list(self, walk: Walk, known: GrowingList, items: list[Any]) -> str:
+        own = Walk(self.shared_name, self._own_modules, FIRST_BYTES)  # A walk that has failed cannot be used again.
+        try:
+            digest = _of_new_items(own, known, items)
+        finally:
+            walk.cost += own.cost
+        walk.defaults |= own.defaults
+        return digest
 
     def of(self, function: Any, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> tuple[list[Value], list[Any], Traits]:
         """Returns the inputs of a step that have a digest, the objects that no digest covers, and the call's traits."""
@@ -183,6 +199,28 @@ class Digests:
 
     def lost_by(self, value: Value) -> str:
         return (self.changed.get(id(value.value)) or self.changed.get(id(value.cell)) or (None, ""))[1]
+
+
+def _of_new_items(walk: Walk, known: GrowingList, items: list[Any]) -> str:
+    """Returns the digest of `walk.text(items)`, and reads only the items that are new."""
+    walk.cost += _COMPARED_ITEM_BYTES * len(items)
+    if known.is_json:
+        whole = known.hash(sha256, "json")
+        try:
+            if added := items[whole.count :]:
+                whole.add(len(added), walk.json_of_items(added))
+            return str(whole.finish().hexdigest()[:8])
+        except TypeError:
+            known.is_json = False
+    parts = known.hash(sha256, "parts", extra=set)
+    if added := items[parts.count :]:
+        text = b",".join([walk.text(item) for item in added])
+        if walk.opaque or walk.state:
+            raise NotIncrementalError
+        parts.add(len(added), text)
+        parts.extra |= walk.defaults
+    walk.defaults |= parts.extra
+    return short_digest(parts.finish().digest())
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -64,15 +64,17 @@ class Stable(NamedTuple):
 class Inputs:
     """The inputs of one call, as they were at the moment of the call."""
 
-    __slots__ = ("_is_plain", "_values", "left_out", "text")
+    __slots__ = ("_is_plain", "is_json", "left_out", "text", "values")
 
     def __init__(self, values: Any, function: Callable[..., Any] | None = None) -> None:
         self.left_out: list[Any] = []
         """The objects, such as clients, that were left out of the hash of the inputs."""
         if function is not None:
             values = (values, self._captured(function))
-        self._values, self._is_plain = values, True
-        self.text = self._json(values) or self._written(values, frozenset()).encode(errors="backslashreplace")
+        self.values, self._is_plain = values, True
+        text = self._json(values)
+        self.is_json = text is not None
+        self.text = text or self._written(values, frozenset()).encode(errors="backslashreplace")
 
     @property
     def fingerprint(self) -> str:
@@ -83,12 +85,16 @@ class Inputs:
         return digest(without_volatile(self.text))
 
     @property
+    def may_have_stable(self) -> bool:
+        return not self._is_plain or with_plain_exponents(self.text) != self.text
+
+    @property
     def stable(self) -> Stable | None:
         """A second digest that ordinary upgrades do not change. It is None if it would equal the fingerprint."""
         if self._is_plain:
             text, defaults = with_plain_exponents(self.text), ""
         else:
-            lean = _LeanInputs(self._values, set(), [])
+            lean = LeanInputs(self.values, set(), [])
             text, defaults = lean.text, lean.defaults
         return None if text == self.text else Stable(_digest(text), defaults)
 
@@ -181,7 +187,7 @@ class Inputs:
         return _digest(self._written(self._plain(value), outer).encode(errors="backslashreplace"))
 
 
-class _LeanInputs(Inputs):
+class LeanInputs(Inputs):
     """The inputs of a call without the fields that have their default values."""
 
     __slots__ = ("_classes", "_omitted")
@@ -193,22 +199,26 @@ class _LeanInputs(Inputs):
 
     @property
     def defaults(self) -> str:
-        # The classes count because two of them may differ only in a default, such as `kind="approve"` and `kind="reject"`.
-        parts = [" ".join(self._classes).encode(), *sorted(self._omitted)] if self._omitted else []
-        if len(parts) > _DEFAULTS_MAX:
-            parts = [b"".join(parts)]
-        return "".join(_digest(part)[:_MARK_LENGTH] for part in parts)
+        return marks_of_defaults(self._classes, self._omitted)
 
     def _plain(self, value: Any) -> Any:
         if isinstance(value, set | frozenset):
-            return sorted(_LeanInputs(one, self._omitted, []).fingerprint for one in value)
+            return sorted(LeanInputs(one, self._omitted, []).fingerprint for one in value)
         plain = super()._plain(value)
         if type(plain) is dict:
             self._classes.append(type(value).__name__)
             for name in fields_at_default(value):
                 default = plain.pop(name, None)
-                self._omitted.add(name.encode() + (b"" if default is None else _LeanInputs(default, self._omitted, []).text))
+                self._omitted.add(name.encode() + (b"" if default is None else LeanInputs(default, self._omitted, []).text))
         return plain
+
+
+def marks_of_defaults(classes: list[str], omitted: set[bytes]) -> str:
+    # The classes count because two of them may differ only in a default, such as `kind="approve"` and `kind="reject"`.
+    parts = [" ".join(classes).encode(), *sorted(omitted)] if omitted else []
+    if len(parts) > _DEFAULTS_MAX:
+        parts = [b"".join(parts)]
+    return "".join(_digest(part)[:_MARK_LENGTH] for part in parts)
 
 
 def without_volatile(text: bytes) -> bytes:

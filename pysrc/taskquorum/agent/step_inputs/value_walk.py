@@ -72,6 +72,12 @@ class Walk:
         self.cost += len(text)
         return text
 
+    def json_of_items(self, items: list[Any]) -> bytes:
+        """Returns the text of a list without its brackets. Raises TypeError unless it is plain JSON."""
+        text = with_plain_exponents(orjson.dumps(items, option=_OPTIONS))
+        self.cost += len(text)
+        return text[1:-1]
+
     def _once(self, value: Any) -> bytes:
         if id(value) not in self._seen:
             if self.cost + PART_BYTES * (len(value) if type(value) in (list, dict) else 1) > self._allowance:

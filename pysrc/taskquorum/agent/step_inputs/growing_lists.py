@@ -1,0 +1,161 @@
+"""Remembers the lists that grow from step to step, such as conversations, so that only their new items are digested.
+
+An edit of an old item is noticed by comparing the list with a copy of its containers. The copy shares the strings, so that
+comparison does not read them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+from collections.abc import Callable, Hashable
+from datetime import date, datetime
+from enum import Enum
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+from taskquorum.agent.step_inputs.value_walk import slots_of
+
+T = TypeVar("T")
+
+ITEMS_MIN: Final = 16
+"""A shorter list is digested whole, which is faster."""
+LISTS_MAX, HASHES_MAX = 2, 8
+_DEPTH_MAX: Final = 20
+_UNCHANGING: Final = frozenset({int, bool, float, bytes, datetime, date, UUID})
+
+
+class NotIncrementalError(Exception):
+    """The list has an item whose text may depend on the others, or whose changes a copy would not show."""
+
+
+class _Exactly:
+    """An immutable value that equals only one with the same text, unlike 1, 1.0 and True."""
+
+    __slots__ = ("value",)
+    __hash__ = None  # type: ignore[assignment]
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __eq__(self, other: object) -> bool:
+        return other is self.value or (type(other) is type(self.value) and repr(other) == repr(self.value))
+
+
+class _Fields:
+    """The attributes of a dataclass or a Pydantic model."""
+
+    __slots__ = ("attributes", "kind", "slots")
+    __hash__ = None  # type: ignore[assignment]
+
+    def __init__(self, value: Any, depth: int) -> None:
+        kind: Any = type(value)
+        self.kind = kind
+        self.attributes = _copy(vars(value), depth) if self.kind.__dictoffset__ else None
+        self.slots = [(name, _copy(getattr(value, name), depth)) for name, _ in slots_of(self.kind)]
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is not self.kind or (self.attributes is not None and self.attributes != other.__dict__):
+            return False
+        for name, copy in self.slots:  # noqa: SIM110 — a generator would double the time.
+            if copy != getattr(other, name):
+                return False
+        return True
+
+
+def _copy(value: Any, depth: int = 0) -> Any:
+    kind = type(value)
+    if kind is str or value is None:
+        return value
+    if kind in _UNCHANGING or isinstance(value, Enum):
+        return _Exactly(value)
+    if depth < _DEPTH_MAX:
+        if kind is dict and {str}.issuperset(map(type, value)):
+            return {key: one if type(one) is str else _copy(one, depth + 1) for key, one in value.items()}
+        if kind is list or kind is tuple:
+            return kind([_copy(one, depth + 1) for one in value])
+        if dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"):
+            return _Fields(value, depth + 1)
+    raise NotIncrementalError
+
+
+class ListHash:
+    """The hash of a text in which a list's items follow a head. `extra` is for what else its user collects from the items."""
+
+    __slots__ = ("_state", "count", "extra")
+
+    def __init__(self, state: Any, extra: Any) -> None:
+        self._state, self.count, self.extra = state, 0, extra
+
+    def add(self, count: int, text: bytes | memoryview) -> None:
+        """Adds the text of the next items, which are separated by commas."""
+        self._state.update(b"," if self.count else b"[")
+        self._state.update(text)
+        self.count += count
+
+    def finish(self, tail: bytes = b"") -> Any:
+        whole = self._state.copy()
+        whole.update(b"]" + tail)
+        return whole
+
+
+class GrowingList:
+    """A list as it was last seen, with the hashes of its items."""
+
+    def __init__(self, first: Any, length: int) -> None:
+        self.first, self.length = first, length
+        """The list is copied once it has more items than `length`."""
+        self.copies: list[Any] = []
+        self.is_json = True
+        """False once an item has turned out to be a model or another object."""
+        self._hashes: dict[Hashable, ListHash] = {}
+
+    def hash(self, new: Callable[[bytes], Any], name: str, head: bytes = b"", extra: Callable[[], Any] = tuple) -> ListHash:
+        if (found := self._hashes.get((name, head))) is None:
+            if len(self._hashes) >= HASHES_MAX:
+                del self._hashes[next(iter(self._hashes))]
+            found = ListHash(new(head), extra())
+        self._hashes.pop((name, head), None)
+        self._hashes[name, head] = found
+        return found
+
+
+class GrowingLists:
+    """The long lists that one run of a task function has last passed to steps. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._known: list[GrowingList] = []
+        self._lock = threading.Lock()
+
+    def clear(self) -> None:
+        self._known = []
+
+    def digest(self, value: list[Any], compute: Callable[[GrowingList, list[Any]], T]) -> T | None:
+        """Calls `compute` if the list continues a known one. Returns None if the caller must digest the whole list.
+
+        Copying is slower than digesting, so it starts only when a list has been seen to grow.
+        """
+        if not self._lock.acquire(blocking=False):
+            return None
+        try:
+            items = value.copy()
+            known = self._continued_by(items)
+            if known is None or not (known.copies or len(items) > known.length):
+                return None
+            for item in items[len(known.copies) :]:
+                known.copies.append(_copy(item))
+            return compute(known, items)
+        except Exception:  # noqa: BLE001 — a foreign object can raise anything, and the whole list is digested instead.
+            return None
+        finally:
+            self._lock.release()
+
+    def _continued_by(self, items: list[Any]) -> GrowingList | None:
+        for known in self._known:
+            if known.copies == items[: len(known.copies)] if known.copies else known.first is items[0]:
+                return known
+        others = [one for one in self._known if one.first is not items[0]]
+        # A list whose old items were edited must double first, so that editing it in every turn does not cause many copies.
+        length = len(items) * (1 if len(others) == len(self._known) else 2)
+        self._known = [GrowingList(items[0], length), *others][:LISTS_MAX]
+        return None
