@@ -424,10 +424,15 @@ bench-sdk: build .venv/.peers
 	$(BIN)/python -m bench.sdk --out bench/out/sdk.json $(if $(SYSTEMS),--systems $(SYSTEMS)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(if $(RUN_S),--seconds $(RUN_S))
 
-##: bench-durable	Compare steps, signals and streams with DBOS (under ten minutes; needs PostgreSQL and Linux namespaces)
+##: bench-durable	Compare steps, signals and streams with DBOS and Restate (under ten minutes; needs PostgreSQL, npm and Linux namespaces)
 .PHONY: bench-durable
-bench-durable: build .venv/.peers
+bench-durable: build .venv/.peers build/restate
 	$(BIN)/python -m bench.sdk.durable
+
+build/restate:
+	@mkdir -p $@.new
+	cd $@.new && tar -xzf $$(npm pack --silent @restatedev/restate-server-linux-$(if $(filter aarch64,$(shell uname -m)),arm64,x64)@1.7.12) --strip-components=1 && rm *.tgz
+	@mv $@.new $@
 
 ##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (about 7 hours) [ONLY="a b" MINUTES_MAX=n]
 .PHONY: bench-all

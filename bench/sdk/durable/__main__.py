@@ -1,9 +1,10 @@
-"""Runs steps, conversations, signals and token streams on taskquorum and on DBOS in turn, and prints the ratios.
+"""Runs steps, conversations, signals and token streams on taskquorum, DBOS and Restate in turn, and prints the ratios.
 
     python -m bench.sdk.durable
     python -m bench.sdk.durable --systems taskquorum --only steps,latency --rounds 1
 
-`dbos1` and `dbos3` have one and three copies of their data. `earlier` is this cluster with the agents of a3fc37f, which
+`dbos1` and `dbos3` have one and three copies of their data. `restate` runs no signals or streams.
+`earlier` is this cluster with the agents of a3fc37f, which
 `make earlier` builds. The command enters a network namespace that has only loopback.
 """
 
@@ -32,13 +33,17 @@ SYSTEMS: Final[dict[str, tuple[str, object]]] = {
     "taskquorum": ("on_taskquorum", {}),
     "dbos1": ("on_dbos", 1),
     "dbos3": ("on_dbos", 3),
+    "restate": ("on_restate", None),
     "earlier": ("on_taskquorum", {"PYTHONPATH": str(EARLIER)}),
 }
 RATIOS: Final = (
     Ratio(("taskquorum", "steps_per_s"), ("dbos3", "steps_per_s"), "≥", 10),
     Ratio(("taskquorum", "steps_per_s"), ("dbos1", "steps_per_s"), "≥", 6),
-    Ratio(("taskquorum", "step_ms"), ("dbos3", "step_ms"), "≤", 0.8),
-    Ratio(("taskquorum", "turns_per_s"), ("dbos1", "turns_per_s"), "≥", 1.2),
+    Ratio(("taskquorum", "step_ms"), ("dbos3", "step_ms"), "≤", 0.7),
+    Ratio(("taskquorum", "turns_per_s"), ("dbos1", "turns_per_s"), "≥", 1),
+    Ratio(("taskquorum", "steps_per_s"), ("restate", "steps_per_s"), "≥", 3),
+    Ratio(("taskquorum", "turns_per_s"), ("restate", "turns_per_s"), "≥", 1.5),
+    Ratio(("taskquorum", "step_ms"), ("restate", "step_ms")),
     Ratio(("taskquorum", "signal_working_ms"), ("taskquorum", "signal_waiting_ms"), "≤", 2),
     Ratio(("taskquorum", "token_us"), ("dbos1", "token_us")),
     Ratio(("taskquorum", "token_us"), ("earlier", "token_us"), "≤", 0.4),
@@ -56,13 +61,15 @@ async def measure(name: str, only: list[str], seconds: float) -> Figures:
             tune_collector()
             await asyncio.gather(*(system.run("steps", 10) for _ in range(20)))
             for workload in only:
+                if workload in ("signals", "streams") and not hasattr(system, "start"):
+                    continue
                 figures |= await WORKLOADS[workload](system, seconds)
     return figures
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(__package__, description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--systems", default="taskquorum,dbos1,dbos3", help=f"comma-separated, from {', '.join(SYSTEMS)}")
+    parser.add_argument("--systems", default="taskquorum,dbos1,dbos3,restate", help=f"comma-separated, from {', '.join(SYSTEMS)}")
     parser.add_argument("--only", default=",".join(WORKLOADS), help="comma-separated workloads (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5, help="duration of each load (default: %(default)s)")

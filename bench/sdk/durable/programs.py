@@ -1,4 +1,4 @@
-"""The step functions that both systems run."""
+"""The step functions that all systems run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The loads that one client puts on either system."""
+"""The loads that one client puts on each system."""
 
 from __future__ import annotations
 
