@@ -934,7 +934,7 @@ class Client(SyncBase):
 
         Raises:
             NotFoundError: The session does not exist.
-            ConflictError: A turn has not finished. The code is `session_busy`.
+            ConflictError: A turn has not finished, or an unfinished task needs the result of one.
         """
         self._run(self.aio.delete_session(session_id))
 
