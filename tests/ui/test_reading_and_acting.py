@@ -386,3 +386,14 @@ def test_an_expected_duration_is_shown_only_for_a_type_that_has_run(node, client
         details = select(page, name)
         page.see("Now:")
         assert details.locator("[data-key=Expected]").count() == shown, name
+
+
+def test_a_budget_for_each_customer_and_the_turns_of_a_session_are_listed(client, page):
+    client.put_budget("support", each={"tokens": 500})
+    turn = client.submit(Task("spender", budget="support/acme", session="kim")).id
+    client.submit(Task("spender", session="other"))
+    page.open("budgets")
+    assert "for each budget below it" in page.page.locator("tr[data-key='support tokens each']").inner_text()
+    assert "500" in page.page.locator("tr[data-key='support/acme tokens']").inner_text()
+    page.open("tasks?session=kim")
+    shows_tasks(page, turn)

@@ -70,7 +70,7 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
           caption: "Budgets",
           columns,
           rows,
-          key: (row) => `${row.id} ${row.unit} ${row.isEach}`,
+          key: (row) => `${row.id} ${row.unit}${row.isEach ? " each" : ""}`,
           empty: `The tenant ${tenant()} has no budgets.`,
         },
       ),
