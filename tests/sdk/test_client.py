@@ -226,3 +226,16 @@ def test_importing_the_package_loads_nothing_heavy() -> None:
         "sys.exit(str(heavy) if heavy else 0)"
     )
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_no_module_of_the_sdk_loads_numpy_when_it_is_imported() -> None:
+    # orjson loads numpy as soon as it encodes an object of an unknown class, so a constant in a module can cause this.
+    code = """if True:
+        import importlib, pkgutil, sys
+        for package in ("agent", "client", "common", "testing"):
+            path = importlib.import_module(f"taskquorum.{package}").__path__
+            for module in pkgutil.walk_packages(path, f"taskquorum.{package}."):
+                importlib.import_module(module.name)
+                assert "numpy" not in sys.modules, module.name
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)

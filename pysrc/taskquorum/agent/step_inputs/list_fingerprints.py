@@ -20,7 +20,7 @@ class _Gap:
 
 
 _GAP: Final = _Gap(os.urandom(16).hex())
-_GAP_TEXT: Final = Inputs(_GAP).text
+_GAP_TEXT: Final = Inputs(vars(_GAP)).text
 
 
 class Fingerprints(NamedTuple):
