@@ -24,7 +24,7 @@ from taskquorum.common.money import MONEY
 
 _NO_UNITS: Final = ("parent", "when_exhausted")
 _OPTION_TYPES: Final = {"period": str, "timezone": str, "each": dict}
-"""With a value of another type, these names are units."""
+"""Each name is an option only if its value has this type. Otherwise it is a unit, so `period=5` limits a unit called `period`."""
 
 
 def _budget(body: Any) -> Any:

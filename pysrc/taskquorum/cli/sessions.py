@@ -18,7 +18,7 @@ from taskquorum.cli.output import (
 )
 from taskquorum.client.sync_client import Client
 
-app = typer.Typer(help="Read and delete the sessions that conversations are stored in.", no_args_is_help=True)
+app = typer.Typer(help="List, read and delete sessions. A session stores one conversation.", no_args_is_help=True)
 
 SessionArgument = Annotated[str, typer.Argument(metavar="NAME", help="The session's name.")]
 

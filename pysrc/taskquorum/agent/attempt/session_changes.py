@@ -16,7 +16,7 @@ from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 INLINE_BYTES_MAX: Final = PAYLOAD_BYTES_MAX // 2
 """The largest values are moved into blobs until the others take at most this much. The rest leaves room for their references."""
 MOVED_BYTES_MIN: Final = 512
-"""Smaller values are never moved. A turn's 1,000 items then still fit."""
+"""A value below this size is never moved into a blob. Even 1,000 such items, a turn's maximum, fit into the request."""
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ from taskquorum.agent.step_inputs.growing_lists import ITEMS_MIN, GrowingList, G
 
 @dataclasses.dataclass
 class _Gap:
-    """Takes the list's place among the arguments, and marks that place among their classes."""
+    """Replaces the list while the other arguments are encoded, so that its position in their text and classes can be found."""
 
     gap: str
 

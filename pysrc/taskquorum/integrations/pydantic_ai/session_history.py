@@ -39,7 +39,7 @@ class SessionHistory(AbstractCapability[Any]):
     last: int | None = None
     _earlier: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
     _requested: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
-    """The run's messages up to its latest request."""
+    """The run's messages at the time of its latest model request. They are stored in the session if the run raises an error."""
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
         return replace(self)

@@ -11,7 +11,7 @@ from taskquorum.common.protocol import TURN_ITEMS_MAX
 from taskquorum_server.http.field_types import Amount
 
 _ANY_ITEMS: Final = Meta(extra_json_schema={"items": {}})
-"""Client generators leave out an array that has no item type."""
+"""Gives an array of any JSON values an `items` schema. Without one, OpenAPI client generators skip the field."""
 
 
 class SessionUpdate(Struct, forbid_unknown_fields=True):
