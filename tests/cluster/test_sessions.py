@@ -170,6 +170,31 @@ async def in_step(ctx, data):
         await ctx.step("append", ctx.session.append, 1)
 
 
+def append_in_thread(ctx):
+    def append():
+        with contextlib.suppress(Exception):
+            ctx.session.append(1)
+
+    thread = threading.Thread(target=append)
+    thread.start()
+    thread.join()
+
+
+def in_thread_of_step(ctx, data):
+    ctx.step("append", lambda: append_in_thread(ctx))
+
+
+def in_thread(ctx, data):
+    append_in_thread(ctx)
+
+
+async def in_executor_of_step(ctx, data):
+    async def append():
+        await asyncio.get_running_loop().run_in_executor(None, ctx.session.append, 1)
+
+    await ctx.step("append", append)
+
+
 async def too_deep(ctx, data):
     ctx.session.append(json.loads("[" * 59 + "]" * 59))
 
@@ -191,6 +216,9 @@ async def not_json(ctx, data):
     ("function", "code"),
     [
         (in_step, "session_in_step"),
+        (in_thread_of_step, "session_in_step"),
+        (in_executor_of_step, "session_in_step"),
+        (in_thread, "session_in_step"),
         (before_checkpoint, "session_in_checkpoint"),
         (too_many, "session_too_large"),
         (not_json, "session_not_json"),
@@ -200,6 +228,14 @@ async def not_json(ctx, data):
 def test_a_change_that_cannot_be_kept_fails_the_turn(site, name, function, code):
     assert_failed(site.run(function, session=name), code)
     assert site.client.session_items(name) == []
+
+
+def test_a_thread_that_has_the_context_of_the_task_can_change_the_session(site, name):
+    async def turn(ctx, data):
+        await asyncio.to_thread(ctx.session.append, 1)
+
+    result_of(site.run(turn, session=name))
+    assert site.client.session_items(name) == [1]
 
 
 def test_a_task_without_a_session_is_told_so_and_may_use_the_attribute_itself(site):

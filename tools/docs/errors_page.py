@@ -413,7 +413,8 @@ TASK_ERRORS: Final = {
     ),
     "session_in_step": (
         "no",
-        "The turn changed its session inside a step or a graph's node. Return the value, and make the change afterwards.",
+        "The turn changed its session inside a step, a graph's node or a thread without the task's context. Return the value, "
+        "and make the change in the task function.",
     ),
     "session_too_large": ("no", "The turn appended more than 1,000 items, or a value over 64 MiB. Combine or split the items."),
     "stale_read": (

@@ -160,7 +160,7 @@ class Context:
     @functools.cached_property
     def session(self) -> Session:
         """The session of which this task is a turn. It is false if the task was submitted without one."""
-        return Session(self._state)
+        return Session(self._state, current.get)
 
     @property
     def run_ms(self) -> int:

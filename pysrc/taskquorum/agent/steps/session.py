@@ -39,8 +39,8 @@ class Session:
     Reads are recorded as steps. Changes are committed together with the turn's result, so a turn that fails changes nothing.
     """
 
-    def __init__(self, state: AttemptState) -> None:
-        self._attempt = state
+    def __init__(self, state: AttemptState, current_task: Callable[[], object | None]) -> None:
+        self._attempt, self._current_task = state, current_task
 
     def __bool__(self) -> bool:
         return self.id is not None
@@ -172,15 +172,24 @@ class Session:
     def _editable(self, method: str) -> SessionChanges:
         attempt = self._attempt
         self._check_is_turn()
-        if attempt.step is not None or skippable.get() is not None:
-            where = "a step" if attempt.step is not None else "a node of a graph"
-            reason = f"ctx.session.{method} was called inside {where}, which a replay skips"
-            error = TaskFailed("session_in_step", f"{reason}. Return the value, and call {method} afterwards.", retryable=False)
+        if (place := self._skipped_place()) is not None:
+            reason = f"ctx.session.{method} was called {place}. Return the value, and call {method} in the task function."
+            error = TaskFailed("session_in_step", reason, retryable=False)
             call_on(attempt.requests.loop, attempt.ensure_replay().end, error)  # A framework may catch the exception.
             raise error
         with attempt.lock:
             attempt.session_changes = attempt.session_changes or SessionChanges()
             return attempt.session_changes
+
+    def _skipped_place(self) -> str | None:
+        """Describes where the caller runs if a replay might skip it, which would lose its change. Returns None otherwise."""
+        if self._attempt.step is not None:
+            return "inside a step, which a replay skips"
+        if skippable.get() is not None:
+            return "inside a node of a graph, which a replay skips"
+        if self._current_task() is None:
+            return "in a thread without the task's context, so it may be inside a step, which a replay skips"
+        return None
 
     def _encoded(self, value: Any, title: str) -> bytes:
         raw = encode_bounded(value, "session", OFFLOADED_BYTES_MAX)
