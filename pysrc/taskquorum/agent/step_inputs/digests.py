@@ -202,7 +202,7 @@ class Digests:
 
 
 def _of_new_items(walk: Walk, known: GrowingList, items: list[Any]) -> str:
-    """Returns the digest of `walk.text(items)`, and reads only the items that are new."""
+    """Returns the digest of the whole list, but encodes only the items that were added since the previous call."""
     walk.cost += _COMPARED_ITEM_BYTES * len(items)
     if known.is_json:
         whole = known.hash(sha256, "json")

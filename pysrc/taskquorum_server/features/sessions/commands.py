@@ -22,7 +22,7 @@ def checked_name(name: str, field: str) -> str:
     if _CONTROL.search(name):
         raise InvalidError(f"the name of a session must not contain control characters, got {name!r}", field=field)
     if name in (".", ".."):
-        raise InvalidError(f"a session cannot be named {name!r}, because HTTP clients remove it from a path", field=field)
+        raise InvalidError(f"a session cannot be named {name!r}, because HTTP clients drop that segment from a URL", field=field)
     return name
 
 

@@ -44,7 +44,8 @@ impl StateContext<'_> {
         self.delete_removed_items(name, rows_max, bytes_max).map(drop)
     }
 
-    /// Deletes rows of removed items until either limit is reached. Returns the number of rows and their size.
+    /// Deletes the rows that still store items which a turn has removed, and stops at `rows_max` or `bytes_max`.
+    /// Returns the number of deleted rows and their size in bytes.
     pub(super) fn delete_removed_items(
         &mut self,
         name: Name<'_>,
