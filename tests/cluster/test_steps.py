@@ -12,6 +12,8 @@ import pytest
 import taskquorum
 from taskquorum import Dag, StepFailed, TaskFailed
 from taskquorum.agent.replay import values
+from taskquorum.agent.worker import dispatcher
+from tests.sdk.test_cost_per_task import sdk_calls
 from tests.support.cluster import Cluster
 from tests.support.fleet import double, fleet_of, sibling, supervise
 from tests.support.waiting import until
@@ -384,3 +386,52 @@ async def test_a_task_with_steps_is_not_assigned_to_an_agent_without_step_suppor
     later = node.call("POST", "/tasks/distributed", {"task_type": kind}).body["id"]
     until(lambda: node.call("GET", f"/tasks/distributed/{later}").body["attempts"], "the later task is assigned")
     assert node.call("GET", f"/tasks/distributed/{task.id}").body["attempts"] == 1
+
+
+async def test_a_step_does_not_start_under_a_timeout_that_has_expired(shared):
+    ran = []
+
+    async def send():
+        ran.append("sent")
+
+    async def work(ctx, data):
+        await ctx.step("first", int)
+        for _ in range(2):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await ctx.step("send", send)
+            await ctx.step("next", int)
+
+    async with fleet_of(shared, work) as fleet:
+        assert (await fleet.run("work")).succeeded and ran == []
+
+
+@pytest.mark.parametrize(("first", "reports"), [("step", 1), ("effect", 0)])
+async def test_a_first_step_runs_after_the_start_is_stored_and_a_write_of_its_own_counts(shared, monkeypatch, first, reports):
+    monkeypatch.setattr(dispatcher, "REPORT_START_S", 600.0)
+    report, reported = dispatcher.Dispatcher._report_start, []
+    monkeypatch.setattr(dispatcher.Dispatcher, "_report_start", lambda *given: reported.append(report(*given)))
+
+    async def status():
+        return (await fleet.client.get(taskquorum.current().task_id)).status
+
+    async def work(ctx, data):
+        return [await getattr(ctx, first)("look", status), await ctx.step("again", status)]
+
+    async with fleet_of(shared, work) as fleet:
+        assert (await fleet.run("work")).result == ["running"] * 2 and len(reported) == reports
+
+
+async def test_a_lone_step_takes_few_calls(shared):
+    async def add(number):
+        return number + 1
+
+    async def work(ctx, data):
+        await ctx.step("add", add, 0)
+        with sdk_calls() as calls:
+            for number in range(200):
+                await ctx.step("add", add, number)
+        return len([name for name in calls if not name.startswith(("guard.", "observe.", "_own_timers"))]) / 200
+
+    async with fleet_of(shared, work) as fleet:
+        assert (await fleet.run("work")).result < 145

@@ -15,6 +15,9 @@ from types import SimpleNamespace
 from typing import Any, Protocol
 from unittest import mock
 
+from taskquorum.agent.replay import execution
+from taskquorum.agent.replay.engine import Replay
+from taskquorum.agent.runtime.callers import spawn
 from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
@@ -77,7 +80,7 @@ class Sdk:
     def __init__(self, modules: SimpleNamespace) -> None:
         self.modules = modules
         held = modules.lease.LeaseState.HELD
-        self.lease = SimpleNamespace(state=lambda key, now: held, remaining_s=lambda now: math.inf)
+        self.lease = SimpleNamespace(state=lambda *_: held, is_held=lambda *_: True, remaining_s=lambda now: math.inf)
 
     @property
     def caller_module(self) -> Any:
@@ -127,7 +130,34 @@ class Sdk:
             raise self.modules.errors.ServerUnreachableError(str(error)) from None
 
 
+class _RecordSender:
+    """Takes the place of the agent's `StepSender`."""
+
+    def __init__(self, link: Connection) -> None:
+        self._link = link
+
+    def add(self, source: Any) -> None:
+        spawn(self._link.loop, self._send(source))
+
+    async def _send(self, source: Any) -> None:
+        if (body := source.take_records()) is not None:
+            try:
+                response = await self._link.request("POST", f"/tasks/{source.task_id}/steps", body, {})
+            except (ProblemError, ServerUnreachableError):
+                response = None
+            source.on_response(response)
+
+
+@contextlib.contextmanager
+def without_shortcuts() -> Iterator[None]:
+    """Sends every step through `Pace`, and every record through the journal's own asyncio task."""
+    with mock.patch.object(Replay, "_is_alone", lambda *_: False), mock.patch.object(CurrentSdk, "has_record_sender", False):
+        yield
+
+
 class CurrentSdk(Sdk):
+    has_record_sender = True
+
     def __init__(self, mode: str, moved: Mapping[str, str] = _MOVED) -> None:
         steps = ("agent.steps.failures", "agent.steps.replay", "agent.steps.waits")
         super().__init__(_modules(*_SHARED, "agent.invocation", "agent.callers", "agent.locks", *steps, moved=moved))
@@ -140,6 +170,8 @@ class CurrentSdk(Sdk):
     def forget(self, loop: asyncio.AbstractEventLoop) -> None:
         tasks = self.modules.callers._background
         tasks -= {task for task in tasks if task.get_loop() is loop}
+        for task in [task for task in execution._running if task.get_loop() is loop]:
+            del execution._running[task]
         contexts = self.modules.invocation.running
         contexts -= {context for context in contexts if renamed(context._state, "requests", "calls").loop is loop}
 
@@ -167,6 +199,7 @@ class CurrentSdk(Sdk):
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
         calls.machine_version, calls.has_stream = CONSTRAINTS_VERSION, False
+        calls.steps = _RecordSender(link) if self.has_record_sender else None
         calls.emit = lambda *event: None  # Steps report their waits to followers.
         context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")
         context._state.fails_on_warnings = self._mode == "failing"

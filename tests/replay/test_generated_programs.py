@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.replay.campaign import Setup, run_campaign, runs_of
-from tests.replay.driver import Run
+from tests.replay.driver import Plan, Run
 from tests.replay.explain import explain
 from tests.replay.planted_bugs import BUGS, Bug, finding
 from tests.replay.programs import FEATURES, HARD_CASES, MIXES, Mix, generate
+from tests.replay.sdks import without_shortcuts
 from tests.replay.verdicts import CAUTIONED, REFUSED, RIGHT, SILENTLY_WRONG, STUCK, WARNED
 from tests.replay.virtual_loop import abandoning_coroutines
 
@@ -39,6 +40,24 @@ def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() 
 def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
     tally = run_campaign(Setup("default", MIXES["prototype"]), range(20), runs=300)
     assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode default\n{tally}"
+
+
+def test_the_shortcuts_for_a_lone_step_change_no_journal():
+    setup = Setup("strict", MIXES["full"])
+    with abandoning_coroutines():
+        for seed in range(150):
+            program = generate(seed, setup.mix)
+            short = setup.finish(Run(program, Plan()))
+            with without_shortcuts():
+                long = setup.finish(Run(program, Plan()))
+            assert (short.observed, short.world.task.store.rows) == (long.observed, long.world.task.store.rows), seed
+
+
+def test_no_run_is_wrong_without_the_shortcuts():
+    setup = Setup("strict", MIXES["full"])
+    with without_shortcuts():
+        tally = run_campaign(setup, range(20), runs=300)
+    assert tally.count(RIGHT) >= 100 and tally.count(*setup.faults) == 0, tally
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=[f"rule {bug.rule}: {bug.description}" for bug in BUGS])

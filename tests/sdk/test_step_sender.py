@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from taskquorum.agent.attempt.requests import AgentRequests
+from taskquorum.agent.attempt.step_sender import BATCH_BYTES, StepSender
 from taskquorum.client.transport import Credentials, Link
 
 
@@ -25,22 +26,27 @@ async def recording(answer_batch):
     app.router.add_post("/{path:.*}", handle)
     async with TestServer(app) as server:
         link = Link(str(server.make_url("/prefix")), credentials=Credentials("secret"))
-        calls = AgentRequests(link, "a b", print)
+        sender = StepSender(link, "a b")
 
-        async def record(count):
-            sent = (calls.request("POST", f"/tasks/{at}/steps", b'{"epoch":%d}' % at, {}) for at in range(count))
-            assert [one["epoch"] for one in await asyncio.gather(*sent)] == list(range(count))
-            return paths
+        async def send(task_id, body):
+            response = asyncio.Future()
+            sender.add(SimpleNamespace(task_id=task_id, take_records=lambda: body, on_response=response.set_result))
+            return (found := await response) and found["epoch"]
+
+        async def record(count, padding=0):
+            bodies = [b'{"epoch":%d%b}' % (at, b" " * padding) for at in range(count)]
+            return await asyncio.gather(*(send(str(at), body) for at, body in enumerate(bodies))), paths
 
         yield record
-        calls.steps.close()
+        sender.close()
         await link.close()
 
 
-async def test_records_share_a_request_and_a_rejected_one_is_sent_again():
+async def test_records_share_a_request_and_a_rejected_or_large_one_goes_back_to_its_journal():
     async with recording(lambda _, items: web.json_response({"items": [*items[:-1], None]})) as record:
-        assert await record(1) == ["/tasks/0/steps"]
-        assert (await record(50))[1:] == ["/agents/a b/steps", "/tasks/49/steps"]
+        assert await record(1) == ([0], ["/tasks/0/steps"])
+        assert await record(50) == ([*range(49), None], paths := ["/tasks/0/steps", "/agents/a b/steps"])
+        assert await record(1, BATCH_BYTES) == ([None], paths)
 
 
 def chunked(request, items):
@@ -58,6 +64,7 @@ def chunked(request, items):
         lambda request, _: request.transport.abort() or web.Response(),
     ],
 )
-async def test_records_are_sent_singly_after_any_other_response(answer):
+async def test_records_go_back_to_their_journals_for_a_while_after_any_other_response(answer):
     async with recording(answer) as record:
-        assert sorted(await record(3)) == ["/agents/a b/steps", *(f"/tasks/{at}/steps" for at in range(3))]
+        for _ in range(2):
+            assert await record(3) == ([None] * 3, ["/agents/a b/steps"])

@@ -348,9 +348,8 @@ class Context:
             Exception: The exception that the function raised, in this attempt or in an earlier one.
         """
         _check_name_is_first("step", name)
-        work = entries.make_work(
-            function, arguments, {**keywords, **(kwargs or {})}, quota, estimate, retry, timeout, self.currency
-        )
+        keywords, currency = {**keywords, **kwargs} if kwargs else keywords, "" if estimate is None else self.currency
+        work = entries.make_work(function, arguments, keywords, quota, estimate, retry, timeout, currency)
         return self._work("step", name, key, work, match, returns)
 
     @overload
@@ -461,7 +460,7 @@ class Context:
         return self._work("effect", name, key, work._replace(verify=verify), match, returns)
 
     def _work(self, kind: Kind, name: str, key: Key, work: Work, match: Any, returns: Any, *, blocks: bool | None = None) -> Any:
-        convert = entries.converter_for(returns)
+        convert = None if returns is None else entries.converter_for(returns)
         call = entries.draw(self._state, kind, name, key, (work.arguments, work.keywords), match, work)
         return entries.perform_one(self._state, call, convert, blocks=blocks)
 

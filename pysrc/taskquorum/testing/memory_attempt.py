@@ -86,7 +86,7 @@ class MemoryAttempt:
             as_json(self.environment.inputs, "inputs"),
             self.environment.strict_replay or self.environment.fail_on_warnings,
         )
-        self.machine_version, self.has_stream = DOUBTS_VERSION, False
+        self.machine_version, self.has_stream, self.steps = DOUBTS_VERSION, False, None
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)
         self.state = self.context._state
         self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay

@@ -11,8 +11,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from taskquorum.agent.replay.history import History
-
 if TYPE_CHECKING:
     from taskquorum.agent.replay.engine import Replay
 
@@ -22,15 +20,15 @@ def release_steps(replay: Replay) -> None:
     if replay.ledger.running or replay.journal.is_busy:
         replay.execution.spawn(_release_later(replay))
         return
-    errors = [replay.ledger.ending, *(outcome.exception for outcome in replay.ledger.outcomes)]
+    errors = [replay.ledger.ending, *[outcome.exception for outcome in replay.ledger.outcomes]]
     for call in replay.ledger.calls:
+        if call.is_delivered_at_once and call.raised is None:
+            continue
         errors.append(call.raised)
         if call.waiter is not None and call.waiter.future.done() and not call.waiter.future.cancelled():
             errors.append(call.waiter.future.exception())
     release_frames(errors)
-    # The history is replaced instead of emptied, because that of a suspended task stays in the agent's cache.
-    replay.journal.history = History()
-    replay.begin()
+    replay.release()
     replay.state.branches.digests.release()
 
 

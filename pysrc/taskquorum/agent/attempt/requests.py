@@ -92,9 +92,6 @@ class AgentRequests:
 
     async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
         """Sends a request that is safe to retry, and returns the response body."""
-        is_record = body is not None and path.endswith("/steps")
-        if is_record and (response := await self.steps.record(path.split("/")[2], body or b"")) is not None:
-            return response
         wait_ms = int(query.get("wait_ms", 0))
         return (await self._link.call(method, path, body=body, params=query or None, safe=True, wait_ms=wait_ms)).body
 

@@ -30,7 +30,6 @@ from taskquorum.common.json_values import decode, printable
 from taskquorum.common.lease import Key, Lease, LeaseState, lease_clock
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.protocol import CONSTRAINTS_VERSION, DEFAULT_TENANT
-from taskquorum.errors import ProblemError
 
 if TYPE_CHECKING:
     from taskquorum.agent.replay.call import DurableCall
@@ -172,12 +171,11 @@ class AttemptState:
     _stopping: threading.Event | None = None
     _replays_needed = 0
     _has_raised_cancel = _has_confirmed_start = False
-    start_needs_confirmation = False
-    """True if the cluster must confirm this attempt before a step runs.
+    confirm_start: Callable[[Key], asyncio.Future[None] | None] | None = None
+    """Set until the cluster has confirmed this attempt, which it may have revoked while it was on its way to the agent.
 
-    The cluster may have revoked the assignment while it was on its way to the agent.
+    It returns a future that completes when the attempt is confirmed or lost, or None if that has happened already.
     """
-    _start_confirmation: Future[None] | None = None
 
     def __init__(
         self,
@@ -197,7 +195,7 @@ class AttemptState:
         self._take_attempt(assignment, wake)
 
     def _take_attempt(self, assignment: Mapping[str, Any], wake: Callable[[], None]) -> None:
-        self.assignment, self._start_confirmation = assignment, None
+        self.assignment = assignment
         self.key: Key = (assignment["task_id"], assignment["epoch"])
         self.progress = Progress(wake)
         """Collects the attempt's progress, log lines and checkpoints until they are sent."""
@@ -240,7 +238,9 @@ class AttemptState:
         """Drops the large values of a function that has finished, if this state is part of a reference cycle (see release.py)."""
         self.keep = None  # The callback refers to the attempt.
         if self.replay is not None or self._emitter is not None:
-            small = {name: one for name, one in self.assignment.items() if name not in ("task_data", "inputs", "checkpoint")}
+            small = dict(self.assignment)
+            for name in ("task_data", "inputs", "checkpoint"):
+                small.pop(name, None)
             self.assignment = self._first_assignment = small
             self.session_changes = None
             if self.saved_checkpoint is not None and not keeps_checkpoint:
@@ -638,30 +638,26 @@ class AttemptState:
             self._has_raised_cancel = True
             raise Cancelled(f"task {self.key[0]} was cancelled")
 
-    async def _confirm_start(self) -> None:
-        """Waits until the cluster knows that the attempt has started.
+    def note_start_confirmed(self) -> None:
+        """Called when the cluster has accepted a write of this attempt, which also records the attempt's start."""
+        self.confirm_start = None
 
-        Until then, the cluster may give the task to another agent, which would run and pay for the same step.
-        """
-        if self._start_confirmation is None:
-            self._has_confirmed_start, self._start_confirmation = True, self.progress.sync()
-        try:
-            await asyncio.shield(asyncio.wrap_future(self._start_confirmation))
-        except LeaseLost as error:
-            self.lose(str(error))
-        except ProblemError:
-            pass  # The cluster rejected log lines that were sent in the same report. The attempt itself is still valid.
-        self.start_needs_confirmation = False
-        self.check_held()
+    def is_held(self) -> bool:
+        """Returns whether `wait_until_held` would return at once."""
+        return self.confirm_start is None and not self.lost_reason and self.lease.is_held(self.key, lease_clock())
 
     async def wait_until_held(self) -> None:
         """Waits until the cluster has confirmed the attempt's start and the lease is not suspended.
 
-        A step must not cause side effects before then.
+        A step must not cause side effects before then, because the cluster may give the task to another agent, which would run
+        and pay for the same step.
         """
         self.check_held()
-        if self.start_needs_confirmation:
-            await self._confirm_start()
+        if self.confirm_start is not None:
+            if (confirmed := self.confirm_start(self.key)) is not None:
+                await confirmed
+            self.confirm_start, self._has_confirmed_start = None, True
+            self.check_held()
         while self.lease.state(self.key, lease_clock()) is LeaseState.SUSPENDED:
             await asyncio.sleep(LEASE_POLL_S)
             self.check_held()

@@ -1,15 +1,17 @@
 """Sends the step records of all of an agent's tasks together.
 
-A record that is not accepted here is sent again by itself, with the usual retries and errors. Its `sequence` makes that safe.
+A journal resends a record that is not accepted here, with the usual retries and errors. Its `sequence` makes that safe.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from contextvars import Context
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from taskquorum.agent.replay.host import RecordSource
 from taskquorum.client.direct_posts import DirectPosts
 from taskquorum.client.transport import Link
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
@@ -23,59 +25,57 @@ REST_S: Final = 2.0
 """Seconds without batches after a request has failed, as it does on an older node or behind some proxies."""
 
 
-class _Queued(NamedTuple):
-    task_id: str
-    body: bytes
-    response: asyncio.Future[Any]
-
-
 class StepSender:
     """Runs on the agent's event loop."""
 
     def __init__(self, link: Link, agent_id: str) -> None:
-        self._posts, self._loop = DirectPosts(link), asyncio.get_running_loop()
+        self._posts, self._loop, self._context = DirectPosts(link), asyncio.get_running_loop(), Context()
         self._path = f"/agents/{segment(agent_id)}/steps"
-        self._queue: deque[_Queued] = deque()
+        self._queue: deque[RecordSource] = deque()
         self._in_flight, self._resting_until = 0, 0.0
 
-    def record(self, task_id: str, body: bytes) -> asyncio.Future[Any]:
-        """Queues a body of `POST /tasks/{id}/steps`. The future gets its response, or None if the caller must send it."""
-        response = self._loop.create_future()
-        if len(body) > BATCH_BYTES or self._loop.time() < self._resting_until or not self._posts.is_possible:
-            response.set_result(None)
-            return response
+    def add(self, source: RecordSource) -> None:
+        """Asks the journal for its records when the next request is sent, at the earliest in the loop's next iteration."""
         if not self._queue:
-            self._loop.call_soon(self._send)
-        self._queue.append(_Queued(task_id, body, response))
-        return response
+            self._loop.call_soon(self._send, context=self._context)
+        self._queue.append(source)
 
     def close(self) -> None:
         self._resting_until = float("inf")
         self._posts.close()
 
     def _send(self) -> None:
-        while self._queue and self._in_flight < IN_FLIGHT_MAX:
-            batch, size = list[_Queued](), 0
-            while self._queue and size < BATCH_BYTES and len(batch) < BATCH_ITEMS_MAX:
-                batch.append(self._queue.popleft())
-                size += len(batch[-1].body)
-            if len(batch) == 1:
-                path, body = f"/tasks/{batch[0].task_id}/steps", batch[0].body
-            else:
-                items = [b'{"task_id":"%b",%b' % (one.task_id.encode(), one.body[1:]) for one in batch]
+        queue = self._queue
+        bytes_max = 0 if self._loop.time() < self._resting_until or not self._posts.is_possible else BATCH_BYTES
+        while queue and (self._in_flight < IN_FLIGHT_MAX or not bytes_max):
+            bodies: list[bytes] = []
+            sources, size = [], 0
+            while queue and size < BATCH_BYTES and len(bodies) < BATCH_ITEMS_MAX:
+                if (body := (source := queue.popleft()).take_records()) is None:
+                    continue
+                if len(body) > bytes_max:
+                    source.on_response(None)
+                else:
+                    sources.append(source)
+                    bodies.append(body)
+                    size += len(body)
+            if len(sources) == 1:
+                path, body = f"/tasks/{sources[0].task_id}/steps", bodies[0]
+            elif sources:
+                items = [b'{"task_id":"%b",%b' % (one.task_id.encode(), bodies[at][1:]) for at, one in enumerate(sources)]
                 path, body = self._path, b'{"items":[%b]}' % b",".join(items)
+            else:
+                return
             self._in_flight += 1
-            self._posts.post(path, body, partial(self._on_response, batch))
+            self._posts.post(path, body, partial(self._on_response, sources))
 
-    def _on_response(self, batch: list[_Queued], response: Any) -> None:
+    def _on_response(self, sources: list[RecordSource], response: Any) -> None:
         self._in_flight -= 1
-        items = None if not isinstance(response, dict) else [response] if len(batch) == 1 else response.get("items")
-        if not isinstance(items, list) or len(items) != len(batch):
+        items = None if not isinstance(response, dict) else [response] if len(sources) == 1 else response.get("items")
+        if not isinstance(items, list) or len(items) != len(sources):
             self._resting_until = max(self._resting_until, self._loop.time() + REST_S)
-            batch += self._queue
-            self._queue.clear()
-            items = [None] * len(batch)
-        for one, item in zip(batch, items, strict=True):
-            if not one.response.done():
-                one.response.set_result(item)
-        self._send()
+            items = [None] * len(sources)
+        for at, source in enumerate(sources):
+            source.on_response(items[at])
+        if self._queue:
+            self._send()

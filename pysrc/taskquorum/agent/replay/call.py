@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import threading
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -128,9 +127,9 @@ class CallCounts:
     """Counts the calls of each name within a task function, or within one execution of a step's function."""
 
     def __init__(self) -> None:
-        self.positions: Counter[Group] = Counter()
-        self.turns: Counter[tuple[Group, str]] = Counter()
-        self.offsets: Counter[Group] = Counter()
+        self.positions: dict[Group, int] = {}
+        self.turns: dict[tuple[Group, str], int] = {}
+        self.offsets: dict[Group, int] = {}
         self.last: dict[tuple[Any, ...], DurableCall] = {}
         """The most recent call for each combination of name and coroutine, and for each combination of name and argument hash."""
 
@@ -222,7 +221,7 @@ class DurableCall:
     called_after: int = 0
     sequence: int = 0
     """A counter value that orders the calls, outcomes and cancellations of one attempt."""
-    extra_notes: Notes = field(default_factory=Notes)
+    extra_notes: Notes = field(default_factory=dict)  # type: ignore[assignment]  # Calling `Notes` is slower.
     follows_error: bool = False
     stage: Stage = Stage.NEW
     activity: Activity = Activity.NONE
@@ -232,6 +231,8 @@ class DurableCall:
     """True once that decision has been requested."""
     has_dropped_call: bool = False
     """True if the step's function has discarded a nested call without awaiting it."""
+    is_delivered_at_once: bool = False
+    """True if the caller got the step's result without a turn of `Pace`."""
     is_unwinding: bool = False
     """True if the call was cancelled and its function is still cleaning up."""
     is_cut_off: bool = False
@@ -297,7 +298,7 @@ class DurableCall:
             "in_loop": self.is_in_loop,
             "unordered": not self.is_ordered,
             "optional": self.place is not None,
-            "in_thread": self._is_inside_threaded_step(),
+            "in_thread": self.outer is not None and self._is_inside_threaded_step(),
             **self.extra_notes,
         }
         return cast(Notes, dict(compress(notes.items(), notes.values())))
@@ -322,9 +323,12 @@ class DurableCall:
         `kind` comes first, so that an older server rejects the record with an "unknown field" error for that field.
         """
         assert self.id is not None
+        name, key, n = self.id
         wire = {
             "kind": self.kind,
-            **self.id.to_wire(),
+            "name": name,
+            "key": key,
+            "n": n,
             "status": status,
             "called_after": self.called_after,
             "notes": self.notes(),
@@ -396,6 +400,8 @@ def new_call(kind: Kind, name: str, key: object, outer: DurableCall | None) -> D
     """Validates the name and key, and creates a call whose key includes the enclosing step and scopes."""
     if not isinstance(name, str) or not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or "\0" in name:
         raise ValueError(f"a step's name must be a string of 1 to {NAME_BYTES_MAX} bytes, got {name!r:.100}")
+    if key is None and outer is None and kind == "step" and not scope.get() and skippable.get() is None:
+        return DurableCall(kind, name, "")
     if not isinstance(key, str | int | None):
         raise TypeError(f"a step's key must be a string or an integer that is the same in every attempt, got {key!r:.100}")
     text = own_key = scope.get() + (unscoped := "" if key is None else str(key))
@@ -427,8 +433,9 @@ class Positions:
         with self._lock:
             counts = self._counts
             for group in groups:
-                del counts.positions[group], counts.offsets[group]
-            counts.turns = Counter({key: count for key, count in counts.turns.items() if key[0] not in groups})
+                counts.positions.pop(group, None)
+                counts.offsets.pop(group, None)
+            counts.turns = {key: count for key, count in counts.turns.items() if key[0] not in groups}
             counts.last = {key: call for key, call in counts.last.items() if key[0] not in groups}
 
     def count(self, call: DurableCall) -> Twins | None:
@@ -444,20 +451,23 @@ class Positions:
             elif call.checkpoint != self._checkpoint:
                 self._checkpoint = call.checkpoint
                 counts.offsets.clear()
-            twin, previous = counts.last.get((group, call.fingerprint)), counts.last.get((group, call.branch))
-            same = group, call.fingerprint, tuple([one for one in call.inputs.items() if one[0] != BRANCH])
-            twins = None if twin is None or call.kind == "sleep" else _relation(call, twin, counts.last.get(same))
-            call.twins = 0 if twin is None else twin.twins + 1
+            last, alike, own = counts.last, (group, call.fingerprint), (group, call.branch)
+            inputs = [one for one in call.inputs.items() if one[0] != BRANCH] if BRANCH in call.inputs else call.inputs.items()
+            same, twins = (group, call.fingerprint, tuple(inputs)), None
+            if (twin := last.get(alike)) is not None:
+                twins, call.twins = None if call.kind == "sleep" else _relation(call, twin, last.get(same)), twin.twins + 1
             if call.kind == "effect":
                 # Inputs can differ between the tries of one effect. A key identifies it anyway.
                 may_differ = call.has_own_key and not call.has_match
-                earlier = filter(None, (counts.last.get(same), twin, previous if may_differ else None))
+                earlier = filter(None, (last.get(same), twin, last.get(own) if may_differ else None))
                 call.predecessors = tuple(one for one in earlier if may_differ or not _has_other_inputs(call, one))
-            counts.last[group, call.fingerprint] = counts.last[group, call.branch] = counts.last[same] = call
-            call.position, call.offset = counts.positions.get(group, 0), counts.offsets.get(group, 0)
-            call.turn = counts.turns.get((group, call.branch), 0)
-            counts.positions[group], counts.offsets[group] = call.position + 1, call.offset + 1
-            counts.turns[group, call.branch] = call.turn + 1
+            last[alike] = last[own] = last[same] = call
+            call.position, call.offset, call.turn = (
+                counts.positions.get(group, 0),
+                counts.offsets.get(group, 0),
+                counts.turns.get(own, 0),
+            )
+            counts.positions[group], counts.offsets[group], counts.turns[own] = call.position + 1, call.offset + 1, call.turn + 1
         return twins
 
 

@@ -55,13 +55,16 @@ class Delivery:
     def __init__(self, ledger: Ledger, state: Stopping, engine: _Engine, pace: Pace, waits: Waits) -> None:
         self.unmatched: dict[DurableCall, None] = {}
         self._ledger, self._state, self._engine, self._pace, self._waits = ledger, state, engine, pace, waits
-        self._queue: list[tuple[int, Event, int, int, Entry]] = []
+        self.queue: list[tuple[int, Event, int, int, Entry]] = []
         self._unmatched_by_group: defaultdict[Group, dict[DurableCall, None]] = defaultdict(dict)
         self._skipped: set[Entry] = set()
         self._overdue: set[Entry] = set()
         self._queued: set[Entry] = set()
         self._serial = count()
         self._previews: dict[int, Callable[[], None]] = {}
+
+    def release(self) -> None:
+        self.queue, self._skipped, self._overdue, self._queued, self._previews = [], set(), set(), set(), {}
 
     def expect(self, entry: Entry) -> None:
         """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
@@ -80,22 +83,20 @@ class Delivery:
         for position, action in previews:
             if in_order:
                 self._previews[serial := next(self._serial)] = action
-                heapq.heappush(self._queue, (min(position, last), Event.PREVIEW, entry.number, serial, entry))
+                heapq.heappush(self.queue, (min(position, last), Event.PREVIEW, entry.number, serial, entry))
             else:
                 action()
 
     def _push(self, order: int, event: Event, entry: Entry) -> None:
-        heapq.heappush(self._queue, (order, event, entry.number, next(self._serial), entry))
+        heapq.heappush(self.queue, (order, event, entry.number, next(self._serial), entry))
 
     def add_unmatched(self, call: DurableCall) -> None:
         if self._skipped and self._engine.match_loosely([call], self._skipped.__contains__):
             return
         self.unmatched[call] = self._unmatched_by_group[call.group][call] = None
 
-    def on_claimed(self, call: DurableCall, entry: Entry | None) -> None:
+    def on_claimed(self, call: DurableCall, entry: Entry) -> None:
         self.discard(call)
-        if entry is None:
-            return
         if entry in self._skipped and entry.cancelled_after is not None:
             self._push(entry.cancelled_after, Event.CANCEL, entry)
         if entry in self._queued and 0 < entry.order < self._ledger.delivered:
@@ -119,10 +120,10 @@ class Delivery:
         the queue is empty.
         """
         ledger, self._ledger.is_holding = self._ledger, False
-        while self._queue and ledger.ending is None:
-            order, event, _, serial, entry = self._queue[0]
+        while self.queue and ledger.ending is None:
+            order, event, _, serial, entry = self.queue[0]
             if event is Event.PREVIEW:
-                heapq.heappop(self._queue)
+                heapq.heappop(self.queue)
                 self._previews.pop(serial)()
                 return 0
             call = ledger.matcher.claims.get(entry.id)
@@ -139,14 +140,14 @@ class Delivery:
                 and self._engine.is_deliverable(call, entry)
             ):
                 if entry.arrived_cluster_us and self._waits.is_late(entry):
-                    waiting = {one for _, kind, _, _, one in self._queue if kind is Event.OUTCOME and one.arrived_cluster_us}
+                    waiting = {one for _, kind, _, _, one in self.queue if kind is Event.OUTCOME and one.arrived_cluster_us}
                     self._waits.put_timers_first(waiting)
                     return float("inf")
-                heapq.heappop(self._queue)
+                heapq.heappop(self.queue)
                 if self._engine.deliver(call, entry):
                     return 0
                 continue
-            heapq.heappop(self._queue)
+            heapq.heappop(self.queue)
         return None
 
     def _await_call(self, entry: Entry, now: float) -> float | None:

@@ -3,6 +3,8 @@
 A call either claims a recorded entry or starts new work. After each outcome, the function runs until it is idle. New work starts
 only when no recorded outcome is left to deliver. Once the engine has decided to stop an attempt, nothing new starts, and the
 attempt finishes for that reason even if the function catches the exception. Everything here runs on the agent's event loop.
+
+A step that is the only thing that its function does has no order to keep. It starts and is delivered without waiting for `Pace`.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_che
 from taskquorum.agent.replay.mismatches import Mismatch
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Notes
+from taskquorum.agent.replay.repeated_effects import KINDS
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Turn
@@ -100,24 +103,49 @@ class Replay:
         ledger.begin(Matcher(self.history, lambda: state.resumed_from, state.branches.origins, self.pace.has_branch))
         self.waits = Waits(ledger, state, self, self.pace, self.execution)
         self.delivery = Delivery(ledger, state, self, self.pace, self.waits)
-        self._legacy_answers = LegacyAnswers(ledger, self, lambda: state.old_answers)
-        self.doubts = Doubts(self.history, ledger.matcher, state.assignment.get("effects_in_doubt", ()))
+        self._legacy_answers: LegacyAnswers | None = None
+        self._doubts: Doubts | None = None
         self.logs: dict[str, Any] = {}
         """The open `StateLog` for each name."""
         self._startable: dict[DurableCall, None] = {}
-        entries = list(self.history.entries.values())
+        self._last_called: list[Entry] = []
+        self._last_recorded = 0
+        state.branches.inlines_wait_for = not ledger.matcher.has_old_branches
+        if not (entries := list(self.history.entries.values())):
+            return
         for entry in entries:
             self.delivery.expect(entry)
             self.waits.observe(entry)
-        self.state.branches.inlines_wait_for = not self.ledger.matcher.has_old_branches
+        self._doubts, self._legacy_answers = self.doubts, self.legacy_answers  # Both must see the entries as they were loaded.
         visible = [one for one in entries if one.parent is None and not one.is_reopened]
         newest = max((one.called_after for one in visible), default=0)
         self._last_called = [one for one in visible if one.called_after == newest]
         self._last_recorded = max((one.order for one in visible if one.kind in ("step", "effect", "sleep")), default=0)
 
+    def release(self) -> None:
+        """Drops all entries and calls. Later calls are still interrupted."""
+        # The history is replaced instead of emptied, because that of a suspended task stays in the agent's cache.
+        self.journal.history = History()
+        self.ledger.release()
+        self.delivery.release()
+        self.waits.release()
+        self._doubts, self._last_called, self.logs = None, [], {}
+
     @property
     def history(self) -> History:
         return self.journal.history
+
+    @property
+    def doubts(self) -> Doubts:
+        if self._doubts is None:
+            self._doubts = Doubts(self.history, self.ledger.matcher, self.state.assignment.get("effects_in_doubt", ()))
+        return self._doubts
+
+    @property
+    def legacy_answers(self) -> LegacyAnswers:
+        if self._legacy_answers is None:
+            self._legacy_answers = LegacyAnswers(self.ledger, self, lambda: self.state.old_answers)
+        return self._legacy_answers
 
     async def load(self) -> None:
         """Reads the journal of earlier attempts, once."""
@@ -151,33 +179,38 @@ class Replay:
 
     def register(self, calls: list[DurableCall]) -> Waiter:
         """Registers calls that the function has started to wait for, and matches them with their records."""
-        if self.ledger.dropped_call and sys.exc_info()[0] is None:
-            self.refuse("not_awaited", self.ledger.dropped_call)
-        if self.ledger.life is Life.ACTIVE:
+        ledger = self.ledger
+        if ledger.dropped_call and sys.exc_info()[0] is None:
+            self.refuse("not_awaited", ledger.dropped_call)
+        if ledger.life is Life.ACTIVE and (self._lossy_errors or ledger.recorded_until or calls[0].outer is not None):
             self.warn_about_lossy_errors()
-            if (owner := next(filter(self.ledger.matcher.was_given_away, calls), None)) is not None and self.require_equal_inputs(
-                owner
-            ):
+            if (owner := next(filter(ledger.matcher.was_given_away, calls), None)) and self.require_equal_inputs(owner):
                 self.state.restart()
-        if self.ledger.life is not Life.ACTIVE:
+        if ledger.life is not Life.ACTIVE:
             calls[0].cut_off_outer_steps()
-            raise self.ledger.interruption()
-        waiter, self.ledger.moved_at = Waiter(calls, EngineFuture(loop=self.loop)), self.loop.time()
-        now_ms = self.wall_ms()
+            raise ledger.interruption()
+        waiter, now_ms = Waiter(calls, EngineFuture(loop=self.loop)), self.wall_ms()
+        ledger.moved_at = self.loop.time()
         for call in calls:
-            call.waiter, call.called_after, call.sequence = waiter, self.ledger.delivered, self.ledger.next_sequence()
+            call.waiter, call.called_after, call.follows_error = waiter, ledger.delivered, self._follows_error
+            call.sequence = ledger.sequence = ledger.sequence + 1
             if call.is_resumed:
-                call.called_after = max(call.called_after, self.ledger.matcher.checkpoint_order)
-            call.follows_error = self._follows_error
-            call.extra_notes |= {"data_version": self.history.data_version, "start_ms": now_ms, **self.timing(call)}
-            self.ledger.pending[call] = None
-            self.ledger.calls.append(call)
+                call.called_after = max(call.called_after, ledger.matcher.checkpoint_order)
+            notes = call.extra_notes
+            notes["data_version"], notes["start_ms"] = self.journal.history.data_version, now_ms
+            notes |= self.timing(call)
+            ledger.pending[call] = None
+            ledger.calls.append(call)
             if call.outer is not None and not call.is_time_limit:  # A step keeps working while its time limit runs.
                 call.outer.inner.add(call)
-            if (match := self.ledger.matcher.at_own_place(call)) is not None:
+            if (match := ledger.matcher.at_own_place(call)) is not None:
                 self._claim(call, match)
+        if call.id is None and not ledger.matcher.unclaimed and not ledger.running and self._is_alone(call):
+            self.pace.keep_running()
+            self._start(call)
+            return waiter
         for call in calls:
-            if call.id is None and not self._legacy_answers.answer(call) and call.is_ordered:
+            if call.id is None and not (self.state.old_answers and self.legacy_answers.answer(call)) and call.is_ordered:
                 self.delivery.add_unmatched(call)
         if unordered := [call for call in calls if call.id is None and not call.is_ordered]:
             self.match_loosely(unordered, lambda entry: True)
@@ -186,6 +219,20 @@ class Replay:
                     self.delivery.add_unmatched(call)
         self.wake()
         return waiter
+
+    def _is_alone(self, call: DurableCall) -> bool:
+        """Returns whether the call is a step, and no record, other call or other coroutine could come before it."""
+        ledger, state = self.ledger, self.state
+        return (
+            len(ledger.pending) == 1
+            and call.is_ordered
+            and call.work is not None
+            and call.outer is None
+            and ledger.phase is Phase.LIVE
+            and ledger.life is Life.ACTIVE
+            and not (state.branches.spawned or state.is_cancel_pending or state.is_kept or self.is_local)
+            and not (self._holds or self._barriers or self.delivery.queue or self.cancellations.unwinding)
+        )
 
     def require_equal_inputs(self, call: DurableCall) -> bool:
         """Notes that calls with this name may take only records whose digests are equal. Returns whether the note is new."""
@@ -342,13 +389,27 @@ class Replay:
             self._startable[call] = None
 
     def _on_entries(self, entries: Sequence[Entry]) -> None:
-        if self.ledger.phase is Phase.LOADING:
+        if self.ledger.phase is Phase.LOADING or (len(entries) == 1 and self._delivers_at_once(entries[0])):
             return
         for entry in entries:
             self.waits.observe(entry)
             if (call := self.ledger.matcher.claims.get(entry.id)) is not None:
                 self._follow(call, entry)
         self.wake()
+
+    def _delivers_at_once(self, entry: Entry) -> bool:
+        """Delivers the result of a step that has just run, if its function is waiting for nothing else."""
+        call = self.ledger.matcher.claims.get(entry.id)
+        if call is None or entry.status != "completed" or entry.cancelled_after is not None or call.stage is not Stage.STARTED:
+            return False
+        if len(self.ledger.running) != 1 or call not in self.ledger.running or not self._is_alone(call):
+            return False
+        assert call.waiter is not None
+        if not self.history.is_ordered(entry) or not self.pace.wake_after_resuming(call.waiter.future):
+            return False
+        call.is_delivered_at_once = True
+        self.deliver(call, entry)
+        return True
 
     def _on_journal_error(self, error: Exception) -> None:
         if isinstance(error, TaskFailed) and error.code == "too_many_steps":
@@ -369,22 +430,25 @@ class Replay:
 
     def deliver(self, call: DurableCall, entry: Entry) -> bool:
         """Delivers the entry's outcome to the call. Returns whether this wakes the caller."""
-        if not call.task and ("patch" in entry.notes or "changed" in entry.notes):
-            if "patch" in entry.notes:
+        ledger, notes = self.ledger, call.extra_notes if call.task else entry.notes
+        if not call.task:
+            if "patch" in notes:
                 self.watching.restore(call, entry, self.history)
-            if "changed" in entry.notes:
-                self.changes.on_replayed(call, entry.notes, self.ledger.delivered)
-            if self.ledger.ending is not None:
+            if "changed" in notes:
+                self.changes.on_replayed(call, notes, ledger.delivered)
+            if ledger.ending is not None and ("patch" in notes or "changed" in notes):
                 return True
-        if not self.cancellations.is_inside_unwinding(call):
-            self.ledger.delivered = max(self.ledger.delivered, entry.order)
-        self.waits.on_delivered(call, entry)
-        if (unreported := (call.extra_notes if call.task else entry.notes).get("unreported")) and not call.may_be_reported:
+            self.replayed_count += entry.number <= ledger.recorded_until
+        if entry.order > ledger.delivered and not (call.outer and self.cancellations.is_inside_unwinding(call)):
+            ledger.delivered = entry.order
+        if call.work is None:
+            self.waits.on_delivered(call, entry)
+        if (unreported := notes.get("unreported")) and not call.may_be_reported:
             self.state.expect_report(call.outer, unreported)
-        self.replayed_count += entry.number <= self.ledger.recorded_until and not call.task
-        outcome = Outcome(call, self.ledger.next_sequence(), entry.order, entry.result, entry.error, entry.child_id)
+        ledger.sequence += 1
+        outcome = Outcome(call, ledger.sequence, entry.order, entry.result, entry.error, entry.child_id)
         if entry.error is not None:
-            self.ledger.outcomes.append(outcome)
+            ledger.outcomes.append(outcome)
             self._complete_error(outcome, entry)
         self._follows_error, self.pace.is_woken, self.state.has_done_io = entry.error is not None, False, False
         return self._complete(call, outcome)
@@ -432,9 +496,10 @@ class Replay:
         call.stage, call.values, self.ledger.moved_at = Stage.OVER, [], self.loop.time()
         self.pace.activity += 1
         self.ledger.pending.pop(call, None)
-        self._startable.pop(call, None)
-        self.delivery.discard(call)
-        self.waits.discard(call)
+        if call.task is None or call.work is None:  # A step that has started is in none of these.
+            self._startable.pop(call, None)
+            self.delivery.discard(call)
+            self.waits.discard(call)
         if call.kind == "effect":
             self.doubts.on_ended(call)
         if call.outer is not None:
@@ -554,7 +619,7 @@ class Replay:
 
     def create(self, call: DurableCall) -> None:
         doubt = self.ledger.matcher.create(call)
-        self.delivery.on_claimed(call, None)
+        self.delivery.discard(call)
         if doubt:
             self.state.doubt("step_changed", doubt)
 
@@ -562,7 +627,7 @@ class Replay:
         self._startable.pop(call, None)
         if call.id is None:
             self.create(call)
-            call.may_repeat_effect |= self.doubts.repeats.may_repeat(call)
+            call.may_repeat_effect |= call.kind in KINDS and self.doubts.repeats.may_repeat(call)
             if call.may_repeat_effect and call.kind == "child":
                 self._note_repeated_child(call)
         if self.ledger.ending is None and call.stage is not Stage.OVER:
@@ -588,7 +653,8 @@ class Replay:
         self.ledger.moved_at = self.loop.time()
         if self.ledger.life is not Life.ACTIVE:
             self.interrupt_callers()
-        self.wake()
+        if self.ledger.pending or not call.is_delivered_at_once:
+            self.wake()
 
     # ---- the end of the attempt -----------------------------------------------------------------
 
@@ -624,6 +690,8 @@ class Replay:
         Top-level calls are interrupted only after the running steps have finished, because those steps may use connections that
         the task function would close.
         """
+        if not self.ledger.running and not self.ledger.pending:
+            return
         for call in list(self.ledger.running):
             if (
                 call.task is not None

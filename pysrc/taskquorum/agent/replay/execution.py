@@ -10,9 +10,12 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from hashlib import blake2b
+from inspect import CO_COROUTINE
+from types import FunctionType
 from typing import Any, Final, Protocol, TypeVar
 
 import orjson
@@ -38,10 +41,10 @@ from taskquorum.agent.replay.journal import ProxyLimitError, for_function
 from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.reservations import Reservations
-from taskquorum.agent.replay.spans import step_span
+from taskquorum.agent.replay.spans import TRACING, step_span
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.branches import Branch, running_step
-from taskquorum.agent.runtime.callers import ThreadCaller, is_async, spawn
+from taskquorum.agent.runtime.callers import Caller, ThreadCaller, is_async, spawn
 from taskquorum.agent.runtime.persistence import RETRY_MAX_S, persist
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.agent.step_errors.error_details import CUT, DETAILS_BYTES_MAX, describe_whole
@@ -65,6 +68,8 @@ WHOLE_IN_LOG_BYTES_MAX: Final = 64 << 10
 """Larger details of an error are stored as a blob, so that they do not fill the journal."""
 _RELEASED: Final = {False: Work(print), True: Work(print, is_block=True)}
 """Placeholders that replace a finished call's `Work` to free its arguments. The key is `is_block`. `print` is never called."""
+_running: Final[dict[asyncio.Task[None], DurableCall]] = {}
+"""The asyncio tasks of all running steps. The event loop keeps only weak references to them."""
 
 
 class _Unrecorded(BaseException):
@@ -93,23 +98,37 @@ class Execution:
     def __init__(self, ledger: Ledger, state: Executing, engine: _Engine, changes: InputChanges, watching: Watching) -> None:
         self._ledger, self._state, self._engine, self._changes, self._watching = ledger, state, engine, changes, watching
         self._permits: dict[int, asyncio.Semaphore] = {}
-        self.reservations = Reservations(ledger.journal, self._state.check_held)
-        self._has_reached_all = False
+        self._reservations: Reservations | None = None
+        self._has_reached_all, self._context = False, contextvars.Context()
+
+    @property
+    def reservations(self) -> Reservations:
+        if self._reservations is None:
+            self._reservations = Reservations(self._ledger.journal, self._state.check_held)
+        return self._reservations
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return spawn(self._ledger.loop, work)
 
     def start(self, call: DurableCall) -> None:
         context = contextvars.Context() if call.context is None else call.context.copy()
-        context.run(running_step.set, call)
-        context.run(scope.set, "")
-        self.start_work(call, context.run(Branch, self._run(call), self._state.branches), context)
+        self.start_work(call, context.run(self._branch, call), context)
+
+    def _branch(self, call: DurableCall) -> Branch:
+        running_step.set(call)
+        if scope.get():
+            scope.set("")
+        return Branch(self._run(call), self._state.branches)
 
     def start_work(self, call: DurableCall, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Starts the work of a call in an asyncio task. The cluster task is not suspended until this work has finished."""
         self._ledger.running[call] = None
-        call.task = spawn(self._ledger.loop, work, context)
-        call.task.add_done_callback(lambda _: self._engine.on_step_ended(call))
+        call.task = asyncio.Task(work, loop=self._ledger.loop, context=contextvars.Context() if context is None else context)
+        _running[call.task] = call
+        call.task.add_done_callback(self._on_ended, context=self._context)
+
+    def _on_ended(self, task: asyncio.Task[None]) -> None:
+        self._engine.on_step_ended(_running.pop(task))
 
     def stop_waiting(self, call: DurableCall) -> None:
         """Cancels a step that is waiting for quota capacity or for its next retry, because the attempt is stopping."""
@@ -117,8 +136,10 @@ class Execution:
             call.task.cancel()
 
     async def _run(self, call: DurableCall) -> None:
-        assert call.work is not None
+        assert call.work is not None and call.waiter is not None
         try:
+            if call.waiter.future.cancelled():
+                await asyncio.sleep(0)  # The caller is about to cancel this task, so the step's function must not start.
             await self._run_until_recorded(call, call.work)
         except asyncio.CancelledError:
             # The step itself was not cancelled, but its function awaited something that was. Pass the cancellation to the caller.
@@ -131,15 +152,20 @@ class Execution:
         except BaseException as error:  # noqa: BLE001 — the caller receives it.
             self._engine.deliver_unrecorded(call, error.args[0] if isinstance(error, _Unrecorded) else error)
         finally:
-            self.reservations.release(call)
+            if self._reservations is not None:
+                self._reservations.release(call)
             if call.watched:
                 self._watching.end(call)
             # Release the arguments, which may be large, because the `DurableCall` object outlives the step.
             call.work = _RELEASED[call.work.is_block]
             call.context = call.input = None
+        if call.is_delivered_at_once and call.task is not None:  # The caller runs next, and must find the step finished.
+            call.task.remove_done_callback(self._on_ended)
+            self._on_ended(call.task)
 
     async def _run_until_recorded(self, call: DurableCall, work: Work) -> None:
-        ledger, entries = self._ledger, self._ledger.history.entries
+        ledger, history = self._ledger, self._ledger.journal.history
+        entries = history.entries
         if len(entries) >= STEPS_MAX and call.id not in entries:
             way_out = "Save a checkpoint with forget_steps=True, or move part of the work to a child task."
             raise TaskFailed(
@@ -150,7 +176,7 @@ class Execution:
             raise TaskFailed("too_many_steps", f"{reason}. Raise max_bytes, and retry the task.", retryable=False)
         if call.input is not None:
             self._note_input(call, call.input)
-        if (replacement := ledger.history.replacement) is not None and replacement.id == call.id:
+        if (replacement := history.replacement) is not None and replacement.id == call.id:
             # A new call gets the first free id, which can be that of the deleted step after a checkpoint or a change of data.
             if replacement.fingerprint == call.fingerprint or (replacement.position == call.position and not call.is_resumed):
                 call.extra_notes["replaced"] = True
@@ -175,7 +201,8 @@ class Execution:
                 raise _Unrecorded(error) from None
             try:
                 if value is doubts.NOT_DONE:
-                    value = await self._call_with_room(call, work, round_)
+                    needs_room = work.quota is not None or work.estimate is not None
+                    value = await (self._call_with_room(call, work, round_) if needs_room else self._call(call, work))
                 result, call.returned = values.encode_result(value), value
             except (LeaseLost, Cancelled):
                 self._abandon(call, work, round_)
@@ -261,8 +288,6 @@ class Execution:
         return key
 
     async def _call_with_room(self, call: DurableCall, work: Work, round_: int) -> Any:
-        if work.quota is None and work.estimate is None:
-            return await self._call(call, work)
         depth, outer = 0, call.outer
         while outer is not None:
             depth, outer = depth + bool(outer.work and (outer.work.quota or outer.work.estimate is not None)), outer.outer
@@ -292,12 +317,15 @@ class Execution:
         if call.kind == "effect":
             self._ledger.opened.add(call)
             await self._ledger.journal.write(self._ledger.record_of(call, "begun"))
-        await self._state.wait_until_held()
+        if not self._state.is_held():
+            await self._state.wait_until_held()
         if self._ledger.ending is not None:
             raise self._ledger.interruption()
         call.has_emitted = call.has_made_call = False
         call.has_started = True
         try:
+            if work.timeout_s is None and TRACING not in sys.modules:
+                return await self._invoke(call, work, work.function)
             with step_span(self._state, call):
                 return await self._invoke_in_time(call, work)
         except (Exception, asyncio.CancelledError) as error:
@@ -360,11 +388,13 @@ class Execution:
         return None if work.verify is None else functools.partial(self._invoke, call, work._replace(timeout_s=None), work.verify)
 
     async def _invoke(self, call: DurableCall, work: Work, function: Callable[..., Any]) -> Any:
-        bound = functools.partial(function, *work.arguments, **work.keywords)
         call.activity = Activity.EXECUTING
         if call.kind == "effect":
             effect_threads.observe(self._ledger.loop)
         try:
+            if type(call.caller) is Caller and type(function) is FunctionType and function.__code__.co_flags & CO_COROUTINE:
+                return await function(*work.arguments, **work.keywords)
+            bound = functools.partial(function, *work.arguments, **work.keywords)
             if call.kind == "effect" and function is work.function and not is_async(function):
                 with effect_threads.tracking(self._state.key[0], call, bound) as tracked:
                     return await call.caller.run(tracked, is_coroutine=False, may_abandon=work.timeout_s is not None)
@@ -477,18 +507,23 @@ class Execution:
         if unreported:
             call.extra_notes["unreported"] = {unit: amount for unit, amount in unreported.items() if amount > 0}
         call.extra_notes["duration_ms"] = max(0, self._engine.wall_ms() - call.extra_notes["start_ms"])
-        wire = {**self._ledger.record_of(call, status), **more, "round": round_} | ({"cost": call.cost} if call.cost else {})
-        if status == "completed" and self._advances(call):
+        wire = ledger.record_of(call, status)
+        if more or round_ or call.cost:
+            wire |= {**more, "round": round_} | ({"cost": call.cost} if call.cost else {})
+        if status == "completed" and not call.follows_error and (self._has_reached_all or self._advances(call)):
             wire["advances"] = True
         call.activity = Activity.RECORDING
         function: object = call.work and call.work.function
         inline_bytes_max = function.inline_bytes_max if isinstance(function, ModelWork) else PAYLOAD_BYTES_MAX
         try:
             if result is None or len(result) <= inline_bytes_max:
-                with contextlib.suppress(ProxyLimitError):
+                try:
                     written = ledger.journal.write(wire, result)
-                    self._write_input(call)
+                    if call.input is not None:
+                        self._write_input(call)
                     return await written
+                except ProxyLimitError:
+                    pass
             await self.record_offloaded(wire, result, may_give_up=call.kind == "step")
             self._write_input(call)
         except TaskquorumError as error:
@@ -528,9 +563,7 @@ class Execution:
         key in each attempt would be retried forever.
         """
         matcher = self._ledger.matcher
-        if call.follows_error:
-            return False
-        self._has_reached_all = self._has_reached_all or all(
+        self._has_reached_all = all(
             matcher.is_before_checkpoint(entry)
             or entry.kind == "sleep"
             or "optional" in entry.notes

@@ -67,7 +67,7 @@ class Entry:
     cancelled_after: int | None = None
     is_reopened: bool = False
     parent: StepId | None = None
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes = field(default_factory=dict)  # type: ignore[assignment]  # Calling `Notes` is slower.
     result: bytes = b"null"
     """The result, kept as JSON so that each attempt decodes its own copy."""
     error: Mapping[str, Any] | None = None

@@ -27,7 +27,7 @@ class InputChanges:
 
     def before_run(self, call: DurableCall) -> int:
         """Warns if the step is about to see a value that lacks an earlier change. Returns the argument for `after_run`."""
-        for value in call.values if self._digests.changed else ():
+        for value in call.values if self._branches.digests.changed else ():
             if step := self._digests.lost_by(value):
                 reason = f"{call.title} runs with {_shown(call, [value.name])} as it was before {step} changed it"
                 self._caution("change_lost", f"{reason}, because a replay skips that step. Return the new value from it.")
@@ -40,7 +40,10 @@ class InputChanges:
 
         `delivered` is the position of the last outcome that the function has received.
         """
-        if not [one for one in call.values if one.cell is not None or type(one.value) not in ATOMS]:
+        for _, value, _, cell in call.values:
+            if cell is not None or type(value) not in ATOMS:
+                break
+        else:
             return
         pairs = list(zip(call.values, self._digests.again(call.values), strict=True))
         changed = [old for old, new in pairs if old.digest != new.digest and ANY not in (old.digest, new.digest)][:CHANGES_MAX]

@@ -3,6 +3,8 @@
 Requests are sent one at a time and in order. Records that arrive in the meantime are batched into the next request. A request is
 retried through outages for as long as the agent holds the attempt, because the results in it have been paid for. `history`
 changes only after the cluster has confirmed a change.
+
+Step records first go through the agent's `StepSender`. An asyncio task takes over if the response is not the usual one.
 """
 
 from __future__ import annotations
@@ -10,8 +12,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, Unpack
+from operator import attrgetter
+from typing import Any, Final, Unpack
 
 import orjson
 
@@ -40,13 +44,16 @@ _LASTING: Final = ("completed", "begun", "sleeping", "called")
 """Journal rows with these statuses are kept when the task is retried."""
 _PREDICTABLE: Final = frozenset({*_LASTING, "failed", "open", "abandoned"})
 """For records with these statuses, the agent knows which journal row the cluster will store, so it need not read the row back."""
+_RESPONSE_FIELDS: Final = {"replayed", "last_number", "cluster_us"}
+_ENCODED: Final = attrgetter("encoded")
 
 
 class ProxyLimitError(TaskFailed):
     """Raised when a proxy between the agent and the cluster rejects a request as too large."""
 
 
-class Write(NamedTuple):
+@dataclass(slots=True)
+class Write:
     """A journal record that is waiting to be sent. The record of a child task has the status `called`."""
 
     wire: Mapping[str, Any]
@@ -55,11 +62,26 @@ class Write(NamedTuple):
     done: asyncio.Future[None]
 
 
+@dataclass(slots=True)
+class Batch:
+    """The records of one request. They are either steps or child tasks, never both."""
+
+    writes: list[Write]
+    are_children: bool
+    extras: dict[str, Any]
+    """The notes and warnings that go with them."""
+    body: bytes | None = None
+    """The request as it was first sent. It must be repeated unchanged."""
+    reads: Mapping[str, int] | None = None
+    """The revisions of keys that `body` has."""
+    response: Mapping[str, Any] | None = None
+
+
 class Journal:
     """The client for one task's journal in the cluster."""
 
     def __init__(self, state: Holding, on_change: Callable[[Sequence[Entry]], None]) -> None:
-        """`on_change` is called with the changed entries after each request, and with an empty list when no request is left."""
+        """`on_change` is called with the changed entries after each request, and at the latest when no request is left."""
         self.history = History()
         self.older_server: OlderServer | None = None
         """Set if the cluster runs an older release whose journal format needs translation."""
@@ -75,15 +97,13 @@ class Journal:
         self._unsent: deque[Write] = deque()
         self._extras: dict[str, Any] = {}
         self._wants_page = False
-        self._sender: asyncio.Task[None] | None = None
+        self.task_id, self.is_busy = state.key[0], False
+        self._idle: asyncio.Future[None] | None = None
+        self._taken: Batch | None = None
         self._last_abandoned: asyncio.Future[None] | None = None
         self._sequence = self._stored_sequence = 0
         self._reads_sent: set[str] = set()
         self._cluster_us, self._heard_at = 0, self._loop.time()
-
-    @property
-    def is_busy(self) -> bool:
-        return self._sender is not None
 
     def cluster_us(self) -> int:
         """Estimates the cluster's time in microseconds. The estimate is never ahead of the real cluster time."""
@@ -139,8 +159,9 @@ class Journal:
         self._send_soon()
 
     async def flush(self) -> None:
-        while self._sender is not None:
-            await asyncio.wait([self._sender])
+        while self.is_busy:
+            self._idle = self._idle or self._loop.create_future()
+            await asyncio.wait([self._idle])
 
     async def flush_abandoned(self) -> None:
         """Waits until the last unrecorded step execution has released its quota and budget.
@@ -194,11 +215,57 @@ class Journal:
     # ---- sending --------------------------------------------------------------------------------
 
     def _send_soon(self) -> None:
-        if self._sender is None:
-            self._sender = spawn(self._loop, self._send())
+        if not self.is_busy:
+            self.is_busy, sender = True, self._requests.steps
+            if sender is not None and self._unsent and "task" not in self._unsent[0].wire and self.older_server is None:
+                sender.add(self)
+            else:
+                spawn(self._loop, self._send())
 
-    async def _send(self) -> None:
+    def take_records(self) -> bytes | None:
+        """Returns the body of the next request, whose response goes to `on_response`. None means that a task sends it."""
         try:
+            if self._state.pending_report() is None:
+                self._taken = batch = self._next_batch()
+                return self._encode(batch)
+        except TaskFailed:
+            pass  # `_prepare` raises it again.
+        spawn(self._loop, self._send())
+        return None
+
+    def on_response(self, response: Any) -> None:
+        """Takes the response to `take_records`, or None if the records must be sent again."""
+        batch, self._taken = self._taken, None
+        assert batch is not None
+        if type(response) is dict and response.keys() >= _RESPONSE_FIELDS:
+            batch.response = response
+            self._note_time(response)
+            self._state.note_start_confirmed()
+        if batch.response is None or (changed := self._accept(batch, response)) is None:
+            spawn(self._loop, self._send(batch))
+            return
+        for write in batch.writes:
+            if not write.done.done():
+                write.done.set_result(None)
+        self.is_busy = False
+        if self._unsent or self._extras or self._wants_page:
+            self._send_soon()
+        elif self._idle is not None:
+            self._note_idle()
+        try:
+            self._on_change(changed)
+        except Exception as error:  # noqa: BLE001 — a fault must end this attempt, and not hold up the other tasks' responses.
+            self.on_error(error)
+
+    def _note_idle(self) -> None:
+        idle, self._idle, self.is_busy = self._idle, None, False
+        if idle is not None:
+            idle.set_result(None)
+
+    async def _send(self, first: Batch | None = None) -> None:
+        try:
+            if first is not None:
+                await self._send_batch(first)
             while self._unsent or self._extras or self._wants_page:
                 if self._unsent or self._extras:
                     await self._send_batch(self._next_batch())
@@ -208,47 +275,47 @@ class Journal:
                 except Exception as error:  # noqa: BLE001 — it ends the attempt.
                     self.on_error(for_function(error))
         finally:
-            self._sender = None
+            self._note_idle()
             self._on_change(())
 
-    def _next_batch(self) -> list[Write]:
-        """Takes the next batch from the queue. A batch contains either step records or child tasks, never both."""
-        batch: list[Write] = []
-        size = 0
-        while self._unsent and len(batch) < BATCH_ITEMS_MAX:
-            size += len(self._unsent[0].encoded)
-            if batch and (size > BATCH_BYTES_MAX or ("task" in self._unsent[0].wire) != ("task" in batch[0].wire)):
+    def _next_batch(self) -> Batch:
+        writes: list[Write] = []
+        unsent, size = self._unsent, 0
+        are_children = bool(unsent) and "task" in unsent[0].wire
+        while unsent and len(writes) < BATCH_ITEMS_MAX:
+            size += len(unsent[0].encoded)
+            if writes and (size > BATCH_BYTES_MAX or ("task" in unsent[0].wire) != are_children):
                 break
-            batch.append(self._unsent.popleft())
-        return batch
-
-    async def _send_batch(self, batch: Sequence[Write]) -> None:
-        are_children = bool(batch) and "task" in batch[0].wire
+            writes.append(unsent.popleft())
         extras, self._extras = ({}, self._extras) if are_children else (self._extras, {})
+        return Batch(writes, are_children, extras)
+
+    async def _send_batch(self, batch: Batch) -> None:
+        writes, are_children = batch.writes, batch.are_children
         try:
-            await self._prepare()
+            if batch.body is None:
+                await self._prepare()
             if self.older_server is None:
-                await self._send_current(batch, are_children, extras)
+                await self._send_current(batch)
             else:
-                await self._send_older(self.older_server, batch)
+                await self._send_older(self.older_server, writes)
         except Exception as error:  # noqa: BLE001 — each caller receives it.
             is_refusal = isinstance(error, ProblemError) and not isinstance(error, StaleEpochError)
             if self._falls_back(error):
                 await self._send_batch(batch)
-            elif is_refusal and len(batch) > 1 and (not are_children or getattr(error, "status", 0) == 413):
+            elif is_refusal and len(writes) > 1 and (not are_children or getattr(error, "status", 0) == 413):
                 # Split the batch and retry, so that one rejected record does not fail the others. A batch of child tasks must be
                 # added atomically, so it is split only if it is too large.
-                self._extras = extras | self._extras
-                await self._send_batch(batch[: len(batch) // 2])
-                await self._send_batch(batch[len(batch) // 2 :])
-            elif are_children and is_too_large_for_proxy(error) and (smaller := await self._with_offloaded_data(batch[0])):
-                await self._send_batch([smaller])
+                await self._send_batch(Batch(writes[: len(writes) // 2], are_children, batch.extras))
+                await self._send_batch(Batch(writes[len(writes) // 2 :], are_children, {}))
+            elif are_children and is_too_large_for_proxy(error) and (smaller := await self._with_offloaded_data(writes[0])):
+                await self._send_batch(Batch([smaller], are_children, {}))
             else:
-                for write in batch:
+                for write in writes:
                     if not write.done.done():
                         write.done.set_exception(for_function(error))
         else:
-            for write in batch:
+            for write in writes:
                 if not write.done.done():
                     write.done.set_result(None)
 
@@ -270,49 +337,80 @@ class Journal:
         self.older_server = OlderServer()
         return True
 
-    async def _send_current(self, batch: Sequence[Write], are_children: bool, extras: Mapping[str, Any]) -> None:
-        if await self._store(batch, are_children, extras) is None:
+    async def _send_current(self, batch: Batch) -> None:
+        if await self._store(batch) is None:
             return
         # An earlier run of this attempt has used the request's number, although the journal did not show that when it was loaded.
         self._state.check_held()
         self._overtake_earlier_run()
-        if (missing := await self._store(batch, are_children, extras)) is not None:
+        if (missing := await self._store(Batch(batch.writes, batch.are_children, batch.extras))) is not None:
             reason = f"the cluster accepted the record of the step {missing.name!r}, but the task's journal does not have it"
             error = TaskFailed("step_not_recorded", f"{reason}. Check that no proxy caches the cluster's responses.")
             self.on_error(error)
             raise error
 
-    async def _store(self, batch: Sequence[Write], are_children: bool, extras: Mapping[str, Any]) -> StepId | None:
+    async def _store(self, batch: Batch) -> StepId | None:
         """Sends one request and updates `history`. Returns a step whose record the cluster has ignored, if there is one."""
-        self._sequence += 1
-        fields = {} if are_children else {**extras, "sequence": self._sequence}
-        first_lasts = bool(batch) and batch[0].wire["status"] in _LASTING
-        response = await self._post_items(are_children, [write.encoded for write in batch], fields, first_lasts)
-        self.is_tenant_full = response.get("held_back") == "tenant_bytes"
-        rows = [write for write in batch if write.wire["status"] != "abandoned"]
-        is_predictable = all(write.wire["status"] in _PREDICTABLE and "until" not in write.wire for write in rows)
-        # If the task has read new keys, fetch the rows instead of predicting them. The cached history must include the keys'
-        # revisions, and only the cluster knows in which row it stored them.
-        is_predictable &= self._state.read_revisions().keys() <= self.history.reads.keys()
-        if response["replayed"] or not is_predictable or response["last_number"] != self.history.last_number + len(rows):
-            return None if await self._read() is None else self._find_missing(rows)
-        changed = []
-        for write in rows:
-            self.history.last_number += 1
-            if not is_input_row(write.wire):
-                changed.append(self._apply(write, self.history.last_number, response["cluster_us"]))
-            elif is_detail_row(write.wire):
-                self.history.add_details(write.wire["key"], write.result or b"null")
-        self._on_change(changed)
-        return None
+        if batch.response is None and (changed := self._accept(batch, await self._post_batch(batch))) is not None:
+            self._on_change(changed)
+            return None
+        return None if await self._read() is None else self._find_missing(batch.writes)
 
-    def _find_missing(self, rows: Sequence[Write]) -> StepId | None:
-        newest = {StepId.from_wire(write.wire): write.wire["status"] for write in rows if not is_input_row(write.wire)}
+    async def _post_batch(self, batch: Batch) -> Mapping[str, Any]:
+        return await self._request("POST", "/call" if batch.are_children else "", batch.body or self._encode(batch), {})
+
+    def _encode(self, batch: Batch) -> bytes:
+        """Returns the request with the records, and with the revisions of the keys that the task has newly read."""
+        fields = {"agent_id": self._requests.agent_id, "epoch": self._state.key[1], "generation": self.history.generation}
+        self._sequence += 1
+        if not batch.are_children:
+            fields |= batch.extras
+            fields["sequence"] = self._sequence
+        if self._state.reads:
+            batch.reads = {key: one for key, one in self._state.read_revisions().items() if key not in self._reads_sent}
+            fields |= {"read_revisions": batch.reads} if batch.reads else {}
+        name, items = b"calls" if batch.are_children else b"steps", b",".join(map(_ENCODED, batch.writes))
+        batch.body = b'%b,"%b":[%b]}' % (orjson.dumps(fields)[:-1], name, items)
+        return batch.body
+
+    def _accept(self, batch: Batch, response: Mapping[str, Any]) -> list[Entry] | None:
+        """Adds the accepted records to `history`, and returns the changed entries. None means that the rows must be read."""
+        history, rows = self.history, 0
+        self.is_tenant_full = response.get("held_back") == "tenant_bytes"
+        if response["replayed"]:
+            return None
+        # The cluster stores the revisions in the first row of the request. Some rows are deleted when the task is retried, so the
+        # revisions are sent again until they are in a row that is kept.
+        if batch.reads and batch.writes and batch.writes[0].wire["status"] in _LASTING:
+            self._reads_sent.update(batch.reads)
+        for write in batch.writes:
+            if (status := write.wire["status"]) not in _PREDICTABLE or "until" in write.wire:
+                return None
+            rows += status != "abandoned"
+        # The cached history must include the revisions of new keys, and only the cluster knows in which row it has stored them.
+        has_new_reads = self._state.reads and not self._state.read_revisions().keys() <= history.reads.keys()
+        if has_new_reads or response["last_number"] != history.last_number + rows:
+            return None
+        changed = []
+        for write in batch.writes:
+            if write.wire["status"] != "abandoned":
+                history.last_number += 1
+                if not is_input_row(write.wire):
+                    changed.append(self._apply(write, history.last_number, response["cluster_us"]))
+                elif is_detail_row(write.wire):
+                    history.add_details(write.wire["key"], write.result or b"null")
+        return changed
+
+    def _find_missing(self, writes: Sequence[Write]) -> StepId | None:
+        rows = [write.wire for write in writes if write.wire["status"] != "abandoned" and not is_input_row(write.wire)]
+        newest = {StepId.from_wire(wire): wire["status"] for wire in rows}
         return next((step for step, status in newest.items() if not self.history.shows(step, status)), None)
 
     async def _send_older(self, server: OlderServer, batch: Sequence[Write]) -> None:
         for are_children, items in server.translate([(write.wire, write.result) for write in batch]):
-            response = await self._post_items(are_children, items, {}, first_lasts=False)
+            fields: dict[str, Any] = {"calls" if are_children else "steps": orjson.Fragment(b"[%b]" % b",".join(items))}
+            reads = {key: one for key, one in self._state.read_revisions().items() if key not in self._reads_sent}
+            response = await self._post("/call" if are_children else "", fields | ({"read_revisions": reads} if reads else {}))
             self._wants_page |= response["replayed"] or response["calls_ended"] > self.history.calls_ended
         rows = [write for write in batch if write.wire["status"] in (*_LASTING, "failed", "open", "asked")]
         changed = [self._apply(write, server.next_number(), self._cluster_us) for write in rows]
@@ -323,7 +421,7 @@ class Journal:
     def _apply(self, write: Write, number: int, cluster_us: int) -> Entry:
         """Applies an accepted record to the local history, producing the same row as the cluster did."""
         wire, history = write.wire, self.history
-        entry = history.entry(StepId.from_wire(wire))
+        entry = history.entry(StepId(wire["name"], wire["key"], wire["n"]))
         if self.older_server is None:
             entry.describe(wire)
         entry.number, entry.status, entry.epoch = number, wire["status"], self._state.key[1]
@@ -360,21 +458,6 @@ class Journal:
             self._on_change(changed)
         return changed
 
-    async def _post_items(
-        self, are_children: bool, items: Sequence[bytes], fields: Mapping[str, Any], first_lasts: bool
-    ) -> Mapping[str, Any]:
-        """Sends step records or child tasks, together with the revisions of the keys that the task has newly read.
-
-        The cluster stores the revisions in the first row of the request. Some rows are deleted when the task is retried, so the
-        revisions are sent again until they are in a row that is kept (`first_lasts`).
-        """
-        fields = {**fields, "calls" if are_children else "steps": orjson.Fragment(b"[%b]" % b",".join(items))}
-        reads = {key: revision for key, revision in self._state.read_revisions().items() if key not in self._reads_sent}
-        response = await self._post("/call" if are_children else "", {**fields, "read_revisions": reads} if reads else fields)
-        if first_lasts and not response["replayed"]:
-            self._reads_sent.update(reads)
-        return response
-
     async def _post(self, path: str, fields: Mapping[str, Any], query: Mapping[str, str] = {}) -> Mapping[str, Any]:
         attempt = {"agent_id": self._requests.agent_id, "epoch": self._state.key[1], "generation": self.history.generation}
         return await self._request("POST", path, orjson.dumps({**attempt, **fields}), query)
@@ -393,14 +476,25 @@ class Journal:
         # Do not retry if the tenant has too many unfinished tasks. This task counts towards that limit, so it could wait forever
         # for room for its child.
         response = await persist(self._state, once, gives_up_on=_is_count_limit if path == "/call" else None)
+        self._note_time(response)
+        if body is not None:
+            self._state.note_start_confirmed()
+        return response
+
+    def _note_time(self, response: Mapping[str, Any]) -> None:
         if response["cluster_us"] >= self._cluster_us:
             self._cluster_us, self._heard_at = response["cluster_us"], self._loop.time()
-        return response
 
 
 def _encode_record(wire: Mapping[str, Any], result: bytes | None) -> bytes:
-    sent = {name: value for name, value in wire.items() if (name, value) != ("status", "called")} if "task" in wire else wire
-    return encode(sent if result is None else {**sent, "result": orjson.Fragment(result)}, "step")
+    if result is None:
+        sent = {name: value for name, value in wire.items() if (name, value) != ("status", "called")} if "task" in wire else wire
+        return encode(sent, "step")
+    try:
+        fields = orjson.dumps(wire)  # Apart from its result, such a record has only the SDK's own values.
+    except TypeError:
+        fields = encode(wire, "step")
+    return b'%b,"result":%b}' % (fields[:-1], result)
 
 
 def _is_count_limit(error: Exception) -> bool:

@@ -62,16 +62,25 @@ class Ledger:
 
         The wait is needed if a timer or I/O triggered that call or cancellation in the original attempt.
         """
-        for call in self.calls:
-            if call.stage is Stage.OVER and call not in self.running:
-                call.release()
-        self.calls = []
-        self.outcomes: list[Outcome] = []
+        self._release_calls()
         self.delivered = 0
         """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
         self.recorded_until = self.history.last_number
         if self.phase is not Phase.LOADING:
             self.on_loaded()
+
+    def release(self) -> None:
+        self._release_calls()
+        self.matcher.release(self.history)
+        self.late.clear()
+        self.go_live()
+
+    def _release_calls(self) -> None:
+        for call in self.calls:
+            if call.stage is Stage.OVER and call not in self.running:
+                call.release()
+        self.calls = []
+        self.outcomes: list[Outcome] = []
 
     def on_loaded(self) -> None:
         self.phase = Phase.REPLAYING if self.history.entries else Phase.LIVE

@@ -61,8 +61,13 @@ class Matcher:
         self._has_joined = self._repeats_rounds = False
         self._superseded_from: int | None = None
         self._next_n: dict[Group, int] = {}
-        for entry in sorted(history.entries.values(), key=lambda one: one.id.n):
+        for entry in sorted(history.entries.values(), key=lambda one: one.id.n) if history.entries else ():
             self.add(entry)
+
+    def release(self, history: History) -> None:
+        """Forgets all entries and calls, and continues with an empty `history`."""
+        self._history, self.claims, self.unclaimed, self._spoken_for = history, {}, {}, set()
+        self._index.clear()
 
     def add(self, entry: Entry) -> None:
         self.unclaimed[entry.id] = entry
@@ -376,8 +381,9 @@ class Matcher:
                 n += 1
             self._next_n[call.group] = n
         call.id = step
-        self.claims[call.id] = call
-        self.note_superseded(call)
+        self.claims[step] = call
+        if self.unclaimed:
+            self.note_superseded(call)
         if not call.is_resumed or call.outer is not None or call.kind == "sleep":
             return ""
         self._skipping.add(call.branch)

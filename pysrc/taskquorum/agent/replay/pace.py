@@ -61,6 +61,19 @@ class Pace:
             self.is_settling, self._quiet, self._turns = True, 0, 0
             ledger.loop.call_soon(self._turn, context=self._context)
 
+    def wake_after_resuming(self, future: asyncio.Future[None]) -> bool:
+        """Returns whether the function's own coroutine is waiting for the future. If so, calls `wake` when it next waits."""
+        root = next(iter(self._state.branches.live), None)
+        if root is None or root.awaits is not future or future.done():
+            return False
+        root.then = self.wake
+        return True
+
+    def keep_running(self) -> None:
+        """Takes back `wake_after_resuming`, because the function has gone on to a step that needs no turn."""
+        if (branch := self._state.branches.running) is not None:
+            branch.then = None
+
     def _turn(self) -> None:
         ledger = self._ledger
         self._quiet, self._seen = self._quiet + 1 if self._seen == self.activity else 0, self.activity

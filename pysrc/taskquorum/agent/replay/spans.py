@@ -10,6 +10,7 @@ from taskquorum.agent.replay.call import DurableCall
 from taskquorum.common.imported import imported
 from taskquorum.common.lease import Key
 
+TRACING: Final = "opentelemetry.trace"
 _UNTRACED: Final = nullcontext()
 
 
@@ -26,7 +27,7 @@ def step_span(state: TracedAttempt, call: DurableCall) -> AbstractContextManager
     A replayed step does not run its function, so it has no span.
     """
     # Use getattr with a default, because another thread may have imported the module only partly so far.
-    current_span = getattr(imported("opentelemetry.trace"), "get_current_span", None)
+    current_span = getattr(imported(TRACING), "get_current_span", None)
     if current_span is None:
         return _UNTRACED
     if current_span().get_span_context().is_valid:

@@ -65,6 +65,9 @@ class Waits:
         self._received: Entry | None = None
         self._has_looked_ahead = False
 
+    def release(self) -> None:
+        self._asked, self._answers, self._received = set(), {}, None
+
     def observe(self, entry: Entry) -> None:
         """Keeps track of the journal's questions, whether or not the function has reached them."""
         if entry.kind not in ("question", "signal"):

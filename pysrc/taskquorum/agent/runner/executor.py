@@ -96,7 +96,6 @@ class Executor:
         """Starts the task function for an attempt."""
         assignment = attempt.assignment
         confirms_start, inputs = assignment.get("confirm_start"), assignment.get("inputs")
-        attempt.context._state.start_needs_confirmation = not confirms_start
         self.working.add(attempt.key)
         self._limit_time(attempt)
         large = _links(inputs) if inputs else None
@@ -186,9 +185,7 @@ class Executor:
         finished without a result, it first waits until the cluster has recorded the start of this one.
         """
         try:
-            if attempt.assignment.get("confirm_start"):
-                recorded: asyncio.Future[bool] = self._loop.create_future()
-                attempt.entry.on_begun = lambda accepted: None if recorded.done() else recorded.set_result(accepted)
+            if attempt.assignment.get("confirm_start") and (recorded := attempt.entry.follow_start(self._loop)) is not None:
                 await recorded
             if large:
                 # The header names the task that needs these results as inputs. Without it, a token that is restricted to certain
@@ -281,7 +278,6 @@ class Executor:
 
     def resume(self, attempt: Attempt, run: FunctionRun) -> None:
         """Resumes a function that was kept in memory, as part of the task's next attempt."""
-        attempt.context._state.start_needs_confirmation = True
         self.working.add(attempt.key)
         self._limit_time(attempt)
         run.attempt, attempt.task = attempt, run.task

@@ -9,14 +9,14 @@ import asyncio
 import contextvars
 import copy
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.replay.journal import Write
+from taskquorum.agent.replay.journal import Batch
 from taskquorum.agent.runner.checked_replay import CheckedReplay, Found
 from taskquorum.agent.runner.invocation import invoke
 from taskquorum.agent.runner.outcome import ended_by
@@ -56,7 +56,7 @@ async def invoke_and_check(context: Context, function: Callable[..., Any], data:
 class _Check:
     """One replay. It takes the place of the attempt's `AgentRequests`, and passes on only reads and blob transfers."""
 
-    histories = None
+    histories = steps = None
 
     def __init__(self, state: AttemptState, inputs: Mapping[str, Any], checkpoint: Any) -> None:
         real = state.requests
@@ -112,9 +112,8 @@ class _Check:
         call_on(self.loop, self._engine.end, Suspended({"await": {}}))
         raise Suspended({"await": {}})
 
-    async def _drop_writes(self, batch: Sequence[Write]) -> None:
-        self._engine.journal._extras.clear()
-        for write in batch:
+    async def _drop_writes(self, batch: Batch) -> None:
+        for write in batch.writes:
             if not write.done.done():
                 write.done.set_result(None)
 

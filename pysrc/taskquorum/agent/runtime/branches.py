@@ -112,15 +112,12 @@ class Branches:
         self.is_abandoned = False
         """True if the event loop has stopped and the garbage collector is closing the function's coroutines."""
         self.on_run: Callable[[Branch], None] | None = None
+        self.origins: set[str] = set()
+        """The `Lineage.origin` of every branch that has started."""
 
     @functools.cached_property
     def digests(self) -> Digests:
         return Digests(self.function)
-
-    @functools.cached_property
-    def origins(self) -> set[str]:
-        """The `Lineage.origin` of every branch that has started."""
-        return set()
 
     def root_frames(self) -> list[types.FrameType]:
         """Returns the stack frames of the task function's own coroutine. The list is empty for a plain function."""
@@ -144,6 +141,7 @@ class Branch(Coroutine[Any, Any, Any]):
         "is_ignored",
         "lineage",
         "step",
+        "then",
         "timers",
     )
 
@@ -161,6 +159,8 @@ class Branch(Coroutine[Any, Any, Any]):
         self.idle_in: asyncio.Task[Any] | None = None
         """The branch's asyncio task, if a timer or I/O has woken the branch since its last durable call."""
         self.timers: list[Timer] = []
+        self.then: Callable[[], None] | None = None
+        """Is called once, when the coroutine has run and waits again."""
         self._opened: Turn | None = None
         self._is_inline = False
         self.lineage: Lineage = self._descend_from(branches.running) if is_spawned else Lineage()
@@ -231,6 +231,9 @@ class Branch(Coroutine[Any, Any, Any]):
             if monotonic() - resumed_at > BLOCKING_S:
                 warn_about_blocking(branches.task_type)
         self.step = running_step.get()
+        if self.then is not None:
+            then, self.then = self.then, None
+            then()
         return self.awaits
 
     # A method that called `send` would add a frame to the traceback of the StopIteration with which every coroutine ends.
@@ -245,7 +248,7 @@ class Branch(Coroutine[Any, Any, Any]):
             self._interruption = error
 
     def _end(self) -> None:
-        self.awaits = self.idle_in = None  # A finished future or asyncio task holds its result.
+        self.awaits = self.idle_in = self.then = None  # A finished future or asyncio task holds its result.
         branches = self._branches
         if self in branches.live:
             del branches.live[self]

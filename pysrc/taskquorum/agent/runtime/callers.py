@@ -16,13 +16,14 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future
 from queue import SimpleQueue
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar
 
 from taskquorum.agent.exceptions import LeaseLost, Suspended
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.runtime.threads import Threads
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 _threads: Final = Threads("taskquorum-task")
 unfinished_calls: Final[contextvars.ContextVar[set[object] | None]] = contextvars.ContextVar("unfinished_calls", default=None)
@@ -40,8 +41,7 @@ class EngineFuture(asyncio.Future[T]):
     """A future that the SDK completes. It shows the replay engine that a coroutine waits for the SDK, not for other I/O."""
 
 
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    return asyncio._get_running_loop()
+running_loop: Final[Callable[[], asyncio.AbstractEventLoop | None]] = asyncio._get_running_loop
 
 
 def is_async(function: Callable[..., Any]) -> bool:
@@ -285,23 +285,27 @@ class Reply(Generic[T]):
         return self._take(self._response.result())
 
 
+class Startable(Protocol[T_co]):
+    """The calls behind a `DeferredCall`."""
+
+    def start(self) -> Coroutine[Any, Any, T_co]: ...
+    def misused(self, mistake: str) -> Exception:
+        """Returns the error to raise for a mistake with this description."""
+
+
 class DeferredCall(Coroutine[Any, Any, T]):
     """The coroutine of a durable call. Unlike an ordinary coroutine, it reports an error if it is used without `await`."""
 
-    __slots__ = ("_coroutine", "_misused", "_start", "_started")
+    __slots__ = ("_calls", "_coroutine")
 
-    def __init__(
-        self, start: Callable[[], Coroutine[Any, Any, T]], started: Callable[[], None], misused: Callable[[str], Exception]
-    ) -> None:
-        """`misused` is called with a description of the mistake, and returns the error to raise."""
-        self._start, self._started, self._misused = start, started, misused
+    def __init__(self, calls: Startable[T]) -> None:
+        self._calls = calls
         self._coroutine: Coroutine[Any, Any, T] | None = None
 
     @property
     def coroutine(self) -> Coroutine[Any, Any, T]:
         if self._coroutine is None:
-            self._started()
-            self._coroutine = self._start()
+            self._coroutine = self._calls.start()
         return self._coroutine
 
     def send(self, value: Any) -> Any:
@@ -317,11 +321,11 @@ class DeferredCall(Coroutine[Any, Any, T]):
         return self.coroutine.__await__()
 
     def __bool__(self) -> NoReturn:
-        raise self._misused("was used as a truth value without being awaited")
+        raise self._calls.misused("was used as a truth value without being awaited")
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, str | int | float):
-            raise self._misused("was compared without being awaited")
+            raise self._calls.misused("was compared without being awaited")
         return self is other
 
     __hash__ = object.__hash__
@@ -343,7 +347,7 @@ class DeferredCall(Coroutine[Any, Any, T]):
 
     def __del__(self) -> None:
         if self._coroutine is None:
-            self._misused("was never awaited, so it did not run")
+            self._calls.misused("was never awaited, so it did not run")
 
 
 async def await_from(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:

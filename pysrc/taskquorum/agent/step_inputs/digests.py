@@ -16,10 +16,12 @@ from collections.abc import Callable, Mapping
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
+import orjson
+
 from taskquorum.agent.step_inputs.fingerprint import new_hash
 from taskquorum.agent.step_inputs.growing_lists import ITEMS_MIN, GrowingList, GrowingLists, NotIncrementalError
 from taskquorum.agent.step_inputs.prefix_hash import PrefixHash
-from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured
+from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured, may_capture
 
 ANY: Final = "*"
 """Stands for a value that is not compared, because a step has changed it or because it is too large."""
@@ -111,9 +113,9 @@ class Digests:
         self._allowance += _SMALL_BYTES
         return self._within_allowance(value, None)[0].partition("~")[0]
 
-    def with_state(self, value: Any) -> str:
+    def with_state(self, value: Any, cell: types.CellType | None = None) -> str:
         """Returns a digest that shows whether a value has changed within this run. Never raises."""
-        return self._read(value, None, Walk(self.shared_name, self._own_modules, FIRST_BYTES))
+        return self._read(value, cell, Walk(self.shared_name, self._own_modules, FIRST_BYTES))
 
     def _within_allowance(self, value: Any, cell: types.CellType | None) -> tuple[str, Walk]:
         walk = Walk(self.shared_name, self._own_modules, max(self._allowance, _SMALL_BYTES))
@@ -147,7 +149,7 @@ class Digests:
     def _of_growing_list(self, walk: Walk, known: GrowingList, items: list[Any]) -> str:
         own = Walk(self.shared_name, self._own_modules, FIRST_BYTES)  # A walk that has failed cannot be used again.
         try:
-            digest = _of_new_items(own, known, items)
+            digest = known.digest = _of_new_items(own, known, items)
         finally:
             walk.cost += own.cost
         walk.defaults |= own.defaults
@@ -156,13 +158,18 @@ class Digests:
     def of(self, function: Any, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> tuple[list[Value], list[Any], Traits]:
         """Returns the inputs of a step that have a digest, the objects that no digest covers, and the call's traits."""
         self._allowance += BYTES_PER_STEP
+        self.lists.forget_last()
         found: list[tuple[str, Any, types.CellType | None]] = [(str(at + 1), one, None) for at, one in enumerate(arguments)]
-        found += [(name, one, None) for name, one in keywords.items()]
-        if function is not None and (held := list(captured(function))) and id(function) not in self._shared:
+        if keywords:
+            found += [(name, one, None) for name, one in keywords.items()]
+        if may_capture(function) and (held := list(captured(function))) and id(function) not in self._shared:
             found += held
-        values, opaque, defaults = [], [getattr(function, "__code__", None)], set[str]()
-        traits = {}
+        defaults: set[str]
+        values, opaque, defaults, traits = [], [getattr(function, "__code__", None)], set(), {}
         for name, one, cell in found:
+            if cell is None and ((type(one) is str and one.isascii()) or (type(one) is int and one.bit_length() < 63)):
+                values.append(Value(name, one, self._hashes.hexdigest(orjson.dumps(one))[:8], None))
+                continue
             digest, walk = self._within_allowance(one, cell)
             values += [Value(name, one, digest, cell)] if digest else []
             opaque += [*walk.opaque, one] if digest in ("", ANY) and type(one) not in ATOMS else walk.opaque
@@ -172,7 +179,7 @@ class Digests:
             if type(one) in (set, frozenset, dict) and 1 < len(one) <= walk.cost:
                 traits["order"] = _mark([traits.get("order"), *(key for key in list(one)[:100] if type(key) in ATOMS)])
         # Unlike bytecode and line numbers, the names and strings in a function survive upgrades and edits around it.
-        passed = [one for one in opaque[1:] if type(one) is types.CodeType]
+        passed = [one for one in opaque[1:] if type(one) is types.CodeType] if len(opaque) > 1 else ()
         traits["function"] = _function_mark(str(getattr(function, "__name__", "")), *passed)
         if 0 < len(defaults) <= 2 * INPUTS_MAX:
             traits["defaults"] = " ".join(sorted(map(_mark, defaults)))
@@ -183,12 +190,14 @@ class Digests:
         fresh = []
         for name, value, digest, cell in values:
             now = value
-            with contextlib.suppress(ValueError):
-                now = value if cell is None else cell.cell_contents
+            if cell is not None:
+                with contextlib.suppress(ValueError):
+                    now = cell.cell_contents
             is_fixed = digest == ANY or (now is value and type(value) in ATOMS)
-            # A replay does not take this second digest, so it must not use up the allowance.
-            walk = Walk(self.shared_name, self._own_modules, FIRST_BYTES)
-            fresh.append(Value(name, now, digest if is_fixed else self._read(now, cell, walk), cell))
+            if is_fixed or (not self.changed and self.lists.has_digest(now, digest)):
+                fresh.append(Value(name, now, digest, cell))
+            else:  # A replay does not take this second digest, so it must not use up the allowance.
+                fresh.append(Value(name, now, self.with_state(now, cell), cell))
         return fresh
 
     def mark(self, value: Value, lost_by: str = "") -> None:
@@ -249,9 +258,8 @@ def as_note(values: list[Value]) -> dict[str, str]:
     note: dict[str, str] = {}
     rest = []
     for name, _, whole, _ in values:
-        if whole.startswith("~"):
+        if not (digest := whole.partition("~")[0]) and whole:
             continue
-        digest = whole.partition("~")[0]
         if len(note) < INPUTS_MAX and name.isprintable() and len(name.encode()) <= NAME_BYTES_MAX:
             note[name] = digest
         else:

@@ -123,9 +123,10 @@ class Inputs:
             if (owner := getattr(function, "__self__", None)) is not None:
                 self.left_out.append(owner)
             return []
+        if "<" not in function.__code__.co_qualname:
+            return []
         # A default value, as in `lambda page=page: ...`, is effectively an argument.
         values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
-        is_local = "<" in function.__code__.co_qualname
         if function.__closure__:
             # A variable that the function assigns is an output, such as a call counter, rather than an input.
             assigned = assigned_cells(function.__code__)
@@ -134,7 +135,7 @@ class Inputs:
                     with contextlib.suppress(ValueError):  # The closure variable has not been assigned yet.
                         values.append(cell.cell_contents)
         covered = []
-        for value in values if is_local else ():
+        for value in values:
             if _is_immutable(value):
                 covered.append(value)
             elif value is not None:

@@ -106,6 +106,8 @@ class GrowingList:
         self.first, self.length = first, length
         """The list is copied once it has more items than `length`."""
         self.copies: list[Any] = []
+        self.digest = ""
+        """The short digest of `copies`, if it has been computed since they last grew."""
         self.is_json = True
         """False once an item has turned out to be a model or another object."""
         self._hashes: dict[Hashable, ListHash] = {}
@@ -125,25 +127,45 @@ class GrowingLists:
 
     def __init__(self) -> None:
         self._known: list[GrowingList] = []
+        self._last: tuple[list[Any], GrowingList, list[Any]] | None = None
         self._lock = threading.Lock()
 
     def clear(self) -> None:
-        self._known = []
+        self._known, self._last = [], None
 
-    def digest(self, value: list[Any], compute: Callable[[GrowingList, list[Any]], T]) -> T | None:
+    def forget_last(self) -> None:
+        self._last = None
+
+    def has_digest(self, value: Any, digest: str) -> bool:
+        """Returns whether the value is a known list that still has this digest."""
+        try:
+            for known in self._known if type(value) is list else ():
+                if known.digest == digest and known.copies == value and known.digest == digest:  # A thread may have added items.
+                    return True
+        except Exception:  # noqa: BLE001 — a foreign object can raise anything, and the list is digested again instead.
+            return False
+        return False
+
+    def digest(self, value: list[Any], compute: Callable[[GrowingList, list[Any]], T], *, is_unchanged: bool = False) -> T | None:
         """Calls `compute` if the list continues a known one. Returns None if the caller must digest the whole list.
 
-        Copying is slower than digesting, so it starts only when a list has been seen to grow.
+        Copying is slower than digesting, so it starts only when a list has been seen to grow. `is_unchanged` means that none of
+        the user's code has run since `forget_last`.
         """
         if not self._lock.acquire(blocking=False):
             return None
         try:
+            last, self._last = self._last, None
+            if is_unchanged and last is not None and last[0] is value:
+                return compute(last[1], last[2])
             items = value.copy()
             known = self._continued_by(items)
             if known is None or not (known.copies or len(items) > known.length):
                 return None
             for item in items[len(known.copies) :]:
+                known.digest = ""
                 known.copies.append(_copy(item))
+            self._last = value, known, items
             return compute(known, items)
         except Exception:  # noqa: BLE001 — a foreign object can raise anything, and the whole list is digested instead.
             return None

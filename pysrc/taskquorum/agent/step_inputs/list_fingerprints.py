@@ -47,10 +47,12 @@ def of_growing_list(
     with_shape: bool,
 ) -> Fingerprints | None:
     """Returns None unless the last long list among the arguments continues one that an earlier step has had."""
+    if not keywords and list not in map(type, arguments):
+        return None
     for name, value in reversed([*enumerate(arguments), *keywords.items()]):
         if type(value) is list and len(value) >= ITEMS_MIN:
             with_gap = functools.partial(_replaced, arguments, keywords, name)
-            return lists.digest(value, functools.partial(_fingerprints, with_gap, function, with_shape))
+            return lists.digest(value, functools.partial(_fingerprints, with_gap, function, with_shape), is_unchanged=True)
     return None
 
 

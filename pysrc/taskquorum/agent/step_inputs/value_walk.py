@@ -189,6 +189,13 @@ def _wrapped(function: Any) -> Any:
     return getattr(function, "__wrapped__", None) if is_wrapper else None
 
 
+def may_capture(function: Any) -> bool:
+    """Returns False if `captured` would yield nothing, as for the usual function of a module."""
+    if type(function) is types.FunctionType:
+        return "<" in function.__qualname__ or hasattr(function, "__wrapped__")
+    return function is not None
+
+
 def captured(function: Any) -> Iterator[tuple[str, Any, types.CellType | None]]:
     """Yields the values that a function carries with it, each with its name and its closure cell."""
     if type(function) is not functools.partial and (inner := _wrapped(function)) is not None:

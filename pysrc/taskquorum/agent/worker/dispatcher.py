@@ -290,10 +290,9 @@ class Dispatcher:
         entry = self._outbox.open(key, context._state.progress, predecessors)
         entry.tenant = context._state.tenant
         attempt = self._attempts[key] = Attempt(key, assignment, context, entry, self._loop.time())
+        context._state.confirm_start = self._confirm_start
         if assignment.get("confirm_start"):
-            entry.begun = True
-            self._outbox.mark_ready(entry)
-            self._wake()
+            self._report_start(entry)
         else:
             self._unreported[attempt] = None
             if self._report_timer is None:
@@ -312,9 +311,21 @@ class Dispatcher:
                 self._report_timer = self._loop.call_at(attempt.started_at + REPORT_START_S, self._report_starts)
                 return
             del self._unreported[attempt]
-            attempt.entry.begun = True
-            self._outbox.mark_ready(attempt.entry)
-            self._wake()
+            self._report_start(attempt.entry)
+
+    def _report_start(self, entry: OutboxItem) -> None:
+        entry.begun = True
+        self._outbox.mark_ready(entry)
+        self._wake()
+
+    def _confirm_start(self, key: Key) -> asyncio.Future[None] | None:
+        """Reports an attempt's start now, because its first step is waiting."""
+        if (attempt := self._attempts.get(key)) is None:
+            raise LeaseLost(f"the attempt {key[1]} of task {key[0]} has already finished. Do not use ctx after that.")
+        if attempt in self._unreported:
+            del self._unreported[attempt]
+            self._report_start(attempt.entry)
+        return attempt.entry.follow_start(self._loop)
 
     def _start_prefetched(self) -> None:
         """Starts the prefetched attempts whose slots have become free.

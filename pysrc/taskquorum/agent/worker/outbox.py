@@ -14,6 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -41,13 +42,13 @@ class OutboxItem:
         "delivered",
         "in_flight",
         "key",
-        "on_begun",
         "predecessors",
         "progress",
         "report",
         "result",
         "send_alone",
         "size",
+        "start_waiters",
         "tenant",
     )
 
@@ -59,8 +60,8 @@ class OutboxItem:
         """The attempts that freed the slot for this one. Their results must be sent first."""
         self.begun = False
         """True if the attempt's start still has to be reported."""
-        self.on_begun: Callable[[bool], None] | None = None
-        """Callback that receives True if the cluster accepted the attempt's start, and False otherwise."""
+        self.start_waiters: tuple[asyncio.Future[None], ...] | None = ()
+        """None once the cluster has accepted or rejected the attempt's start."""
         self.report: Report | None = None
         self.result: dict[str, Any] | None = None
         """The attempt's result or failure, in the API's format.
@@ -71,6 +72,19 @@ class OutboxItem:
         self.delivered: Callable[[], None] | None = None
         self.in_flight = False
         self.send_alone = False
+
+    def follow_start(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[None] | None:
+        """Returns a future that completes when the report of the start is settled, or None if it is settled already."""
+        if self.start_waiters is None:
+            return None
+        self.start_waiters += (waiter := loop.create_future(),)
+        return waiter
+
+    def settle_start(self) -> None:
+        waiters, self.start_waiters, self.begun = self.start_waiters, None, False
+        for waiter in waiters or ():
+            if not waiter.done():
+                waiter.set_result(None)
 
 
 @dataclass(slots=True)
@@ -157,6 +171,8 @@ class Outbox:
         self._ready.pop(entry, None)
         if entry.report is not None:
             entry.report.drop()
+        if entry.start_waiters:
+            entry.settle_start()
         entry.progress.close()
         if entry.result is None and entry.progress.sequence:
             if len(self._sequences) >= SEQUENCES_MAX:

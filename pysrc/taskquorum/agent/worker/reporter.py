@@ -248,7 +248,7 @@ class Reporter:
             for entry in batch.results:
                 self._result_refused(entry, problem)
         for entry in batch.begun:
-            entry.begun = False
+            entry.settle_start()
         if batch.bids:
             log.warning("the cluster rejected the agent's bids: %s", problem)
         self._outbox.complete(batch)
@@ -266,11 +266,9 @@ class Reporter:
         problem = _problem(answer)
         if self._is_deferred(problem):
             return
-        entry.begun = False
         if problem is not None:
             self._lose(entry, problem)
-        if entry.on_begun is not None:
-            entry.on_begun(problem is None)
+        entry.settle_start()
 
     def _report_answered(self, entry: OutboxItem, report: Any, answer: Mapping[str, Any] | None) -> None:
         problem = _problem(answer)
