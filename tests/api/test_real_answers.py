@@ -63,6 +63,7 @@ async def test_task_lifecycle_responses_match_the_schema(node: Life) -> None:
     assert (await node.show(task))["result"] == {"r": 1}
     await ok("GET", f"/tasks/{task}/result")
     await ok("POST", "/tasks/wait", {"ids": [task, "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"]})
+    await ok("POST", "/tasks/wait-any", {"ids": [task, "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"]})
     for path in ("/budgets", "/budgets/b", "/quotas", "/quotas/q", "/agents?count=true", "/tasks/distributed?count=true"):
         await ok("GET", path)
     for path in ("/budgets/b", "/quotas/q"):

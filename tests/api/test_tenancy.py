@@ -4,6 +4,7 @@ The caller belongs to tenant `a`. Tenant `b` has its own task and agent, and a t
 """
 
 import inspect
+import itertools
 import json
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
@@ -65,8 +66,8 @@ async def test_a_wait_reports_another_tenants_task_as_unknown(bound: Api) -> Non
     """The task stays hidden whether its id is written in lower or upper case."""
     bound.native.put_task(MINE, COMPLETED)
     bound.native.put_task(THEIRS, COMPLETED)
-    for theirs in (THEIRS, THEIRS.upper()):
-        answer = (await bound.call("POST", "/tasks/wait", {"ids": [theirs, MINE]})).json
+    for theirs, path in itertools.product((THEIRS, THEIRS.upper()), ("/tasks/wait", "/tasks/wait-any")):
+        answer = (await bound.call("POST", path, {"ids": [theirs, MINE]})).json
         assert ([item["id"] for item in answer["items"]], answer["unknown"]) == ([MINE], [THEIRS])
 
 

@@ -50,3 +50,18 @@ async def test_a_disconnect_removes_the_watch(api: Api) -> None:
 async def test_an_empty_invalid_or_too_long_id_list_is_rejected(api: Api) -> None:
     for ids in ([], ["x"], IDS * 400):
         assert (await api.call("POST", "/tasks/wait", {"ids": ids})).status == 422
+
+
+async def test_a_wait_for_any_task_returns_the_whole_tasks_that_settle_together_and_ends_its_watches(api):
+    for task_id in IDS:
+        api.native.put_task(task_id, ASSIGNED)
+    assert (await api.call("POST", "/tasks/wait-any", {"ids": IDS, "wait_ms": 20})).json["items"] == []
+    waiting = asyncio.create_task(api.call("POST", "/tasks/wait-any", {"ids": IDS, "wait_ms": 9000}))
+    await api.native.until(lambda: all(map(api.native.watched.get, RAW)))
+    for at in (0, 2):
+        api.native.put_task(IDS[at], COMPLETED)
+        api.native.tell((3, RAW[at], COMPLETED))
+    wholes = [(await api.call("GET", f"/tasks/distributed/{IDS[at]}")).json for at in (0, 2)]
+    assert (await waiting).json["items"] == wholes and not any(map(api.native.watched.get, RAW))
+    assert (await api.call("POST", "/tasks/wait-any", {"ids": IDS, "wait_ms": 9000})).json["items"] == wholes
+    assert (await api.call("POST", "/tasks/wait-any", {"ids": IDS * 34})).status == 422

@@ -68,9 +68,8 @@ async def test_new_retried_and_conflicting_items_each_get_their_own_response(
         monkeypatch.setattr(node.api.node, "has_machine_version", lambda _: retry_is_new)
         second = await node.ok("POST", "/tasks/distributed", [retried, changed | {"task_data": "other"}, new])
         stored = await node.ok("GET", f"/tasks/distributed/{changed['id']}")
-    assert first == {
-        "items": [{"id": task["id"], "status": "ready"} for task in (retried, changed)],
-        "revision": stored["revision"],
-    }
-    assert second["items"][::2] == [{"id": task["id"], "status": "ready"} for task in (retried, new)]
+    last = stored["revision"]
+    items = [{"id": task["id"], "status": "ready", "revision": last - 1 + at} for at, task in enumerate((retried, changed))]
+    assert first == {"items": items, "revision": last}
+    assert [(item["id"], item["status"]) for item in second["items"][::2]] == [(task["id"], "ready") for task in (retried, new)]
     assert (second["items"][1]["error"]["status"], stored["task_data"]) == (409, 1)

@@ -142,7 +142,8 @@ def test_a_limited_token_cannot_take_read_or_touch_other_task_types(guarded: Clu
     assert limited("POST", *attempt_requests(task_id, own["agent_id"])["run_transaction"]).status == 403
     assert limited("POST", "/locks/l/acquire", {"task_id": task_id, "epoch": 1}).status == 403
     assert limited("POST", "/signals/approved", True).status == 403
-    assert limited("POST", "/tasks/wait", {"ids": [task_id], "wait_ms": 0}).body["unknown"] == [task_id]
+    for path in ("/tasks/wait", "/tasks/wait-any"):
+        assert limited("POST", path, {"ids": [task_id], "wait_ms": 0}).body["unknown"] == [task_id]
     assert limited("POST", f"{agent_path}/heartbeat", {**epoch, "held": [{"task_id": task_id, "epoch": 1}]}).status == 404
     report = limited("POST", f"{agent_path}/report", {**epoch, "bids": [{"task_id": task_id, "round": 1, "p90_ms": 10}]})
     assert report.body["bids"][0]["problem"]["code"] == "wrong_task_type"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from datetime import datetime, timedelta
 from functools import partial
@@ -26,7 +26,8 @@ from taskquorum.client.follow import TaskEvent, follow_task
 from taskquorum.client.human_input import HumanInputCalls
 from taskquorum.client.large_graphs import whole_graph, whole_task
 from taskquorum.client.lock_calls import LockCalls
-from taskquorum.client.mistakes import spec_to_wire, warn_if_waiting_in_a_task
+from taskquorum.client.merging import Merging
+from taskquorum.client.mistakes import spec_to_wire, warn_about_lost_zone, warn_if_waiting_in_a_task
 from taskquorum.client.operations import OperatorCalls
 from taskquorum.client.outages import Patience
 from taskquorum.client.output import OutputChunk, follow_output
@@ -52,7 +53,7 @@ from taskquorum.client.transport import (
 )
 from taskquorum.common.durations import seconds
 from taskquorum.common.ids import uuid7
-from taskquorum.common.json_values import decode
+from taskquorum.common.json_values import decode, encode
 from taskquorum.common.protocol import SETTLED_STATUSES
 from taskquorum.common.urls import default_servers, segment
 from taskquorum.errors import NotFoundError, ProblemError, ServerUnreachableError
@@ -117,6 +118,7 @@ class AsyncClient(
             names_refusals=True,
         )
         self.tenant = tenant
+        self._merging = Merging(self.link)
 
     async def __aenter__(self) -> Self:
         return self
@@ -186,15 +188,16 @@ class AsyncClient(
             wire.setdefault("id", uuid7())
         headers = {"Idempotency-Key": idempotency_key or uuid7()} if "id" not in wire or idempotency_key else {}
         request = partial(self._post_tasks, wire, "the request", headers=headers)
+        may_merge = isinstance(spec, Task) and not headers
         if not wait:
-            answer = await request()
+            answer = await self._submit(wire, request, may_merge)
             return Submitted.from_wire(answer.body, answer.revision)
         warn_if_waiting_in_a_task()
         # A graph is submitted without a wait, because only the ordinary response to a submit has its warnings.
         if isinstance(spec, Task) and (timeout_s is None or timeout_s * 1000 >= SUBMIT_WAIT_MS):
             limit_s = self.link.timeout_s + SUBMIT_WAIT_MS / 1000
             request = partial(request, params={"wait_ms": str(SUBMIT_WAIT_MS)}, timeout_s=limit_s)
-        answer = await self._outlasting_submit(timeout_s)(request)
+        answer = await self._outlasting_submit(timeout_s)(partial(self._submit, wire, request, may_merge))
         if answer.body.get("status") == "deleted":
             raise NotFoundError(
                 f"the idempotency key belongs to the task {answer.body['id']}, which has been deleted, so nothing was submitted. "
@@ -206,6 +209,15 @@ class AsyncClient(
         elif (state := TaskState(answer.body)).status in SETTLED_STATUSES:
             return await Patience(self.link, left_s).outlast(partial(self._with_result, answer, state))
         return await self.wait(answer.body["id"], timeout_s=left_s)
+
+    async def _submit(self, wire: Mapping[str, Any], alone: Callable[[], Awaitable[Answer]], may_merge: bool) -> Answer:
+        with self._merging:
+            if may_merge and self._merging.is_on():
+                body = encode(wire, "the request")
+                warn_about_lost_zone(wire, body)
+                if (answer := await self._merging.submit(body)) is not None:
+                    return answer
+            return await alone()
 
     async def submit_raw(self, body: bytes, content_type: str = "application/json", key: str | None = None) -> Answer:
         """Submits a request body that is already encoded: a task, a graph, a JSON array or NDJSON.
@@ -281,10 +293,14 @@ class AsyncClient(
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         path, patience = f"/tasks/distributed/{segment(task_id)}", Patience(self.link, timeout_s)
 
-        def request() -> Awaitable[Answer]:
-            wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
-            params = {"wait_ms": str(wait_ms)} | ({} if until is None else {"until": until})
-            return self.link.call("GET", path, params=params, wait_ms=wait_ms)
+        async def request() -> Answer:
+            with self._merging:
+                may_merge = until is None and time.monotonic() < deadline and self._merging.is_on()
+                if may_merge and (merged := await self._merging.wait(task_id, deadline - time.monotonic())) is not None:
+                    return merged
+                wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
+                params = {"wait_ms": str(wait_ms)} | ({} if until is None else {"until": until})
+                return await self.link.call("GET", path, params=params, wait_ms=wait_ms)
 
         while True:
             answer = await patience.outlast(request)

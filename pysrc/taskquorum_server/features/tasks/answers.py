@@ -103,6 +103,7 @@ class SubmittedItem(Struct):
 
     id: str | UnsetType = UNSET
     status: SubmittedStatus | UnsetType = UNSET
+    revision: int | UnsetType = UNSET
     tasks: list[NamedId] | UnsetType = UNSET
     warnings: list[Warned] | UnsetType = UNSET
     error: Problem | UnsetType = UNSET

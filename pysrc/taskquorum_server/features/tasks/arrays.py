@@ -123,6 +123,7 @@ class ArraySubmit:
                     answers.append({"error": problems.document(problems.from_outcome(outcome, body_field(item, outcome.field)))})
                 else:
                     answers.append(submitted(self._call.state, item, outcome, warnings.get(position, ())))
+                    answers[-1]["revision"] = outcome.revision
             self._answers.append(msgspec.json.encode(answers)[1:-1])
         self._answered += len(items)
         self._revision = max([self._revision, *[outcome.revision for outcome in outcomes]])

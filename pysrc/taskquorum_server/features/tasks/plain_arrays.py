@@ -83,7 +83,7 @@ class PlainArray(cmd.LazyCommands):
     def answers(self, outcomes: Sequence[Outcome]) -> bytes | None:
         """Returns the response's items as comma-separated JSON, or None if a submit was rejected or was a retry."""
         answers = [
-            f'{{"id":"{task_id}","status":"{STATUSES[outcome.status]}"}}'
+            f'{{"id":"{task_id}","status":"{STATUSES[outcome.status]}","revision":{outcome.revision}}}'
             for task_id, outcome in zip(self._ids, outcomes, strict=True)
             if not outcome.refusal and not outcome.replayed
         ]

@@ -7,7 +7,7 @@ from typing import Any, Final
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
 from taskquorum_server.features.steps import rewind
-from taskquorum_server.features.tasks import answers, bulk, changes, deletion, handlers, schema, search, wait
+from taskquorum_server.features.tasks import answers, bulk, changes, deletion, handlers, schema, search, wait, wait_any
 from taskquorum_server.features.tasks.operations import CANCELS
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import DocumentDeleted
@@ -81,6 +81,11 @@ ROUTES: Final = (
         "wait_for_tasks", "POST", "/tasks/wait", wait.wait_for_tasks,
         "Wait until all listed tasks have finished or are parked", "tasks",
         {200: wait.Settled}, body=wait.WaitBody, body_required=True, permission=LOOKS,
+    ),
+    route(
+        "wait_for_any_task", "POST", "/tasks/wait-any", wait_any.wait_for_any,
+        "Wait until any listed task has finished or is parked", "tasks",
+        {200: wait_any.AnySettled}, body=wait_any.WaitAnyBody, body_required=True, permission=LOOKS,
     ),
     route(
         "get_task_events", "GET", "/tasks/{id}/events", handlers.events, "List a task's events",

@@ -38,7 +38,7 @@ ITEM_BYTES_MIN: Final = len(b'{"id":"","status":"completed","result":0}') + 36
 """Size of a task in the response if its result is as small as possible. The id takes 36 bytes."""
 
 
-class _Timeout:
+class Timeout:
     """Calls a function after `wait_ms`, or as soon as the node shuts down, so that a waiting client does not delay a restart."""
 
     def __init__(self, caller: Caller, wait_ms: int, function: Callable[[], None]) -> None:
@@ -93,7 +93,7 @@ async def wait_for_task(caller: Caller, task_id: bytes, wait_ms: int, is_over: C
             then(is_done)
             return
         caller.on_gone = caller.abandon
-        cleanup.append(_Timeout(caller, wait_ms, lambda: then(False)).cancel)
+        cleanup.append(Timeout(caller, wait_ms, lambda: then(False)).cancel)
 
     try:
         return bool(await until(start))
@@ -183,7 +183,7 @@ class _Waiting:
             self._read_chunk()
             return
         self._call.request.on_gone = self._end
-        self._stop = _Timeout(self._call, self._wait_ms, self._answer).cancel
+        self._stop = Timeout(self._call, self._wait_ms, self._answer).cancel
         self._watch_last()
 
     def _watch_last(self) -> None:
@@ -278,6 +278,11 @@ def _apart(text: bytes, tasks: int) -> list[bytes]:
 
 def wait_for_tasks(call: Call) -> None:
     """Responds when all listed tasks have finished or are parked, or when `wait_ms` has passed."""
+    begin_wait(call, lambda ids, wait_ms, hidden: _Waiting(call, ids, wait_ms, hidden).begin())
+
+
+def begin_wait(call: Call, wait: Callable[[bytes, int, Collection[bytes]], None]) -> None:
+    """Calls `wait` with the request's concatenated ids, its `wait_ms` and the hidden ids, when the state may be read."""
     body = call.decode(_decoder)
     ids = pack_uuids(body.ids)
     if ids is None:
@@ -285,6 +290,6 @@ def wait_for_tasks(call: Call) -> None:
         raise AssertionError("pack_uuids rejected a task id that the schema accepts. This is a bug; please report it")
 
     def begin(hidden: Collection[str]) -> None:
-        call.read(_Waiting(call, ids, body.wait_ms, {uuid_bytes(task_id) for task_id in hidden}).begin)
+        call.read(lambda: wait(ids, body.wait_ms, {uuid_bytes(task_id) for task_id in hidden}))
 
     tenancy.find_hidden_tasks(call, body.ids, begin)

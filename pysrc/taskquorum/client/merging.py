@@ -1,0 +1,176 @@
+"""Lets the concurrent submits and waits of one client share requests, because a request costs more than a task does.
+
+A call that gets anything but the usual response here is sent again by itself, with the usual errors. Its id makes that safe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import copy
+import math
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from taskquorum.client.trace_context import trace_headers
+from taskquorum.client.transport import Answer, Link
+from taskquorum.common.ids import is_uuid
+from taskquorum.errors import ProblemError, ServerUnreachableError
+
+CALLS_MIN: Final = 16
+"""Calls are merged while this many are in progress. With fewer, the second round trip of `submit(wait=True)` would cost more."""
+SUBMITS_MAX: Final = 100
+SUBMIT_BYTES_MAX: Final = 8 << 10
+"""A larger task is submitted by itself."""
+WAITS_MAX: Final = 32
+"""The node checks every task of a request again whenever one of them finishes."""
+LINGER_S: Final = 0.02
+"""The longest time for which a submit waits for the response to earlier ones."""
+REST_S: Final = 10.0
+"""Seconds without merging after a whole request was rejected, as by an older node or some proxies."""
+
+_Call = tuple[Any, asyncio.Future[Answer | None]]
+
+
+class _Queue:
+    """Collects the calls of one iteration of the event loop, and starts an asyncio task for each group of them."""
+
+    def __init__(self, link: Link, send: Callable[[list[_Call]], Awaitable[None]], calls_max: int, linger_s: float) -> None:
+        self._link, self._send, self._calls_max, self._linger_s = link, send, calls_max, linger_s
+        self._calls: list[_Call] = []
+        self._flush: asyncio.Handle | None = None
+        self._requests: set[asyncio.Task[None]] = set()
+        self._closings = link.closings
+        self.resting_until = 0.0
+
+    def add(self, *calls: _Call) -> None:
+        self._calls += calls
+        if self._flush is None:
+            loop, context = calls[0][1].get_loop(), contextvars.Context()
+            lingers = self._linger_s and self._requests
+            self._flush = (
+                loop.call_later(self._linger_s, self._start, context=context)
+                if lingers
+                else loop.call_soon(self._start, context=context)
+            )
+
+    def _start(self) -> None:
+        if self._flush is not None:
+            self._flush.cancel()
+        calls, self._calls, self._flush = [call for call in self._calls if not call[1].done()], [], None
+        for first in range(0, len(calls), self._calls_max):
+            group = calls[first : first + self._calls_max]
+            self._requests.add(request := asyncio.Task(self._request(group), loop=group[0][1].get_loop()))
+            request.add_done_callback(lambda done, group=group: self._on_ended(done, group))  # type: ignore[misc]
+
+    async def _request(self, calls: list[_Call]) -> None:
+        try:
+            if self._link.closings != self._closings:
+                raise ServerUnreachableError("the client was closed. Keep it open until all of its calls have returned")
+            await self._send(calls)
+        except ServerUnreachableError as error:  # The calls have used up their time.
+            for _, result in calls:
+                if not result.done():
+                    (own := copy.copy(error)).__cause__ = error.__cause__
+                    result.set_exception(own)
+        except ProblemError:
+            self.resting_until = time.monotonic() + REST_S
+
+    def _on_ended(self, request: asyncio.Task[None], calls: list[_Call]) -> None:
+        self._requests.discard(request)
+        if not request.cancelled() and request.exception() is not None:
+            self.resting_until = time.monotonic() + REST_S
+        for _, result in calls:
+            if not result.done():
+                result.set_result(None)
+        if self._linger_s and self._calls:
+            self._start()
+
+
+class Merging:
+    """The merged calls of one client. Each method returns None if the caller must send its own request."""
+
+    def __init__(self, link: Link) -> None:
+        self._link, self._calls = link, 0
+        self._session: object = None
+
+    def __enter__(self) -> None:
+        """Counts a submit or a wait as in progress."""
+        self._calls += 1
+
+    def __exit__(self, *error: object) -> None:
+        self._calls -= 1
+
+    def is_on(self) -> bool:
+        """Returns whether a call should be merged. A traced call is not, because its request carries its span."""
+        if self._calls < CALLS_MIN or trace_headers():
+            return False
+        if (session := self._link.session()) is not self._session:  # The client was closed, or has moved to another event loop.
+            self._session = session
+            self._submits = _Queue(self._link, self._send_submits, SUBMITS_MAX, LINGER_S)
+            self._waits = _Queue(self._link, self._send_waits, WAITS_MAX, 0)
+        return True
+
+    async def submit(self, body: bytes) -> Answer | None:
+        """Submits a task that has an id."""
+        return await self._result(self._submits, body) if len(body) <= SUBMIT_BYTES_MAX else None
+
+    async def wait(self, task_id: str, timeout_s: float) -> Answer | None:
+        """Returns a task when it has finished or is parked, or None after the timeout."""
+        if not isinstance(task_id, str) or not is_uuid(task_id):
+            return None
+        try:
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                return await self._result(self._waits, task_id.lower())
+        except TimeoutError:
+            return None
+
+    async def _result(self, queue: _Queue, value: Any) -> Answer | None:
+        if time.monotonic() < queue.resting_until:
+            return None
+        queue.add((value, result := asyncio.get_running_loop().create_future()))
+        answer: Answer | None = await result
+        return answer
+
+    async def _send_submits(self, calls: list[_Call]) -> None:
+        body = b"[%b]" % b",".join([body for body, _ in calls])
+        answer = await self._link.call("POST", "/tasks/distributed", body=body, safe=True)
+        for at, ((_, result), item) in enumerate(zip(calls, answer.body["items"], strict=True)):
+            for warning in item.get("warnings", ()):
+                warning["field"] = warning["field"].removeprefix(f"/{at}")
+            if "revision" in item and not result.done():
+                result.set_result(replace(answer, body=item, revision=item["revision"]))
+
+    async def _send_waits(self, calls: list[_Call]) -> None:
+        """Makes one request, and queues the calls again whose tasks are not in the response."""
+        request, queue, wait_ms = asyncio.current_task(), self._waits, self._link.wait_ms_max
+
+        def cancel_if_abandoned(ended: asyncio.Future[Any]) -> None:
+            if request is not None and all(result.done() for _, result in calls):
+                request.cancel()
+
+        for _, result in calls:
+            result.add_done_callback(cancel_if_abandoned)
+        try:
+            body = {"ids": [task_id for task_id, _ in calls], "wait_ms": wait_ms}
+            answer = await self._link.call("POST", "/tasks/wait-any", json=body, safe=True, wait_ms=wait_ms)
+        finally:
+            for _, result in calls:
+                result.remove_done_callback(cancel_if_abandoned)
+        found = {task["id"]: task for task in answer.body["items"]}
+        left = []
+        for call in calls:
+            task_id, result = call
+            if result.done():
+                continue
+            if task_id in found:
+                result.set_result(replace(answer, body=dict(found[task_id])))
+            elif task_id in answer.body["unknown"]:
+                result.set_result(None)
+            else:
+                left.append(call)
+        calls.clear()
+        if left:
+            queue.add(*left)
