@@ -263,6 +263,12 @@ class Blobs:
 def log_as_node(level: str, json_of: str | None = None) -> None:
     """Sets the log level and format of the Rust code. It logs JSON if `json_of` is a node id, and plain text if it is None."""
 
+def step_commands(body: bytes, task_id: str | None) -> tuple[bytes, str, list[str]] | None:
+    """Converts the usual body of `POST /tasks/{id}/steps` or, without `task_id`, of `POST /agents/{id}/steps`.
+
+    Returns the commands as comma-separated JSON, the agent's id and each command's task. Any other body gives None.
+    """
+
 def check_config(config: bytes) -> None:
     """Validates a node's settings (the same JSON as for `Node`) without opening anything. Raises NativeError."""
 

@@ -19,6 +19,8 @@ mod policy;
 mod reads;
 mod state_reader;
 
+use std::borrow::Cow;
+
 use pyo3::prelude::*;
 
 /// The allocator is mimalloc, because commands, rows and keys cause many small allocations. With glibc's allocator, allocating
@@ -52,12 +54,19 @@ fn check_config(config: &[u8]) -> PyResult<()> {
     runtime::Config::from_json(config).map(drop).map_err(convert::failed)
 }
 
+/// Converts the usual request to record steps into commands. See `_native.pyi`.
+#[pyfunction]
+fn step_commands<'a>(body: &'a [u8], task_id: Option<&'a str>) -> Option<(Cow<'a, [u8]>, &'a str, Vec<&'a str>)> {
+    runtime::step_commands(body, task_id).map(|commands| (commands.json.into(), commands.agent_id, commands.task_ids))
+}
+
 /// The parts of the taskquorum server that are implemented in Rust.
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     runtime::log_as_text();
     module.add_function(wrap_pyfunction!(log_as_node, module)?)?;
     module.add_function(wrap_pyfunction!(check_config, module)?)?;
+    module.add_function(wrap_pyfunction!(step_commands, module)?)?;
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add("NativeError", module.py().get_type::<convert::NativeError>())?;
     module.add("Busy", module.py().get_type::<convert::Busy>())?;

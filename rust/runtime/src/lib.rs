@@ -10,7 +10,7 @@
 //! Invariants:
 //! * The raft thread never waits for a peer, and the threads that respond to it never wait for it. Full queues therefore cannot
 //!   cause a deadlock.
-//! * A panic in the raft, apply, log writer or network thread is logged and aborts the process.
+//! * A panic in the raft, apply or log writer thread is logged and aborts the process.
 //! * A failed write or sync stops the node and is never retried.
 //! * An idle thread blocks instead of polling.
 //!
@@ -23,6 +23,7 @@ pub mod feed;
 mod host;
 pub mod query;
 mod snapshot;
+mod step_requests;
 mod telemetry;
 
 pub use host::{
@@ -30,4 +31,5 @@ pub use host::{
     TlsFiles,
 };
 pub use snapshot::{Direction, TransferView, Transfers};
+pub use step_requests::{StepCommands, step_commands};
 pub use telemetry::{Counters, FailingType, Histogram, HistogramView, NetTraffic, QueueDepths, log_as_node, log_as_text};

@@ -73,11 +73,12 @@ def listing(call: Call) -> None:
 
 
 def _changed(outcome: Outcome) -> StepsChanged:
-    step = StepOutcome.of(outcome)
-    held_back: Any = step.held_back or None
-    reserved = dict(step.reserved) if step.reserved else UNSET
-    progress = step.calls_ended, step.cluster_us, step.last_number, outcome.revision
-    return StepsChanged(outcome.replayed, held_back, step.wait_ms, *progress, reserved, step.is_share or UNSET)
+    step: Any = outcome.step  # Its fields are those of `StepOutcome`.
+    calls_ended, held_back, wait_ms, cluster_us, last_number, _, _, reserved, is_share = step
+    progress = calls_ended, cluster_us, last_number, outcome.revision
+    return StepsChanged(
+        outcome.replayed, held_back or None, wait_ms, *progress, dict(reserved) if reserved else UNSET, is_share or UNSET
+    )
 
 
 def _show(call: Call, outcome: Outcome) -> None:
@@ -90,12 +91,37 @@ def record(call: Call) -> None:
     Unlike submits, steps are accepted even if the disk is nearly full, because rejecting them would lose work that is already
     done.
     """
-    command = records.command_of(call.task_id(), call.decode(_record))
-    when_supported(call, records.needs_journal(command), lambda: call.propose(command, lambda outcome: _show(call, outcome)))
+    task_id = call.task_id()
+
+    def on_applied(outcomes: Sequence[Outcome]) -> None:
+        if outcomes[0].refusal:
+            raise problems.from_outcome(outcomes[0])
+        _show(call, outcomes[0])
+
+    if call.node.has_journal() and (usual := records.UsualRecords.of(call.request.body, task_id)) is not None:
+        call.propose_all(usual, on_applied, call.fail)
+        return
+    command = records.command_of(task_id, call.decode(_record))
+    when_supported(call, records.needs_journal(command), lambda: call.propose_all((command,), on_applied, call.fail))
 
 
 def record_many(call: Call) -> None:
     """Records the steps of several of an agent's tasks in one proposal."""
+    usual = records.UsualRecords.of(call.request.body, None)
+    if usual is None or usual.agent_id != call.name("id") or not call.node.has_journal():
+        _record_each(call)
+        return
+
+    def answer(outcomes: Sequence[Outcome]) -> None:
+        call.object({"items": [None if one.refusal else _changed(one) for one in outcomes]}, outcomes[-1].revision)
+
+    def propose(refusals: Sequence[ProblemError | None]) -> None:
+        _record_each(call) if any(refusals) else call.node.propose(usual, answer, call.fail)
+
+    tenancy.authorize_commands(call, usual, propose)
+
+
+def _record_each(call: Call) -> None:
     agent_id, items, commands = call.name("id"), call.decode(_records).items, dict[int, cmd.RecordSteps]()
     if (count := sum([len(item.steps) for item in items])) > BATCH_ITEMS_MAX:
         raise InvalidError(f"a request can record at most {BATCH_ITEMS_MAX} steps, got {count}. Split it", field="/items")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final, get_args
+from typing import Any, Final, get_args
 
 from msgspec import UNSET, Raw, UnsetType
 
+from taskquorum.common.protocol import JSON_DEPTH_MAX
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX
+from taskquorum_server._http import scan_json
+from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX, step_commands
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.human_input.questions import checked_question
 from taskquorum_server.features.steps.schema import EntryFields, OldStatus, RecordBody, StepIdentity, StepRecord
@@ -16,6 +18,28 @@ from taskquorum_server.node.units import wall_us
 from taskquorum_server.turns import paced
 
 _OLD_STATUSES: Final = frozenset(get_args(OldStatus))
+
+
+class UsualRecords(cmd.LazyCommands):
+    """The commands of a request that Rust has converted. Read one only to authorize it, because it lacks its steps."""
+
+    def __init__(self, text: bytes, agent_id: str, task_ids: list[str]) -> None:
+        self._text, self.agent_id, self._task_ids = text, agent_id, task_ids
+
+    @classmethod
+    def of(cls, body: bytes, task_id: str | None) -> UsualRecords | None:
+        """Returns None unless the body has only steps that have begun or completed, and none needs to be rejected."""
+        found = step_commands(body, task_id)
+        return None if found is None or scan_json(body, JSON_DEPTH_MAX) is not None else cls(*found)
+
+    def __len__(self) -> int:
+        return len(self._task_ids)
+
+    def __getitem__(self, at: Any) -> Any:
+        return cmd.RecordSteps(self._task_ids[at], 0, self.agent_id, 0, ())
+
+    def encoded(self) -> bytes:
+        return self._text
 
 
 def command_of(task_id: str, body: RecordBody) -> cmd.RecordSteps:

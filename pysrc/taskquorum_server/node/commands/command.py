@@ -24,4 +24,4 @@ class LazyCommands(Sequence[Command]):
 
     @abstractmethod
     def encoded(self) -> bytes | None:
-        """Returns the result of `encode_all`, or None once a command has been read, because the reader may have changed it."""
+        """Returns the commands as comma-separated JSON, or None if a reader may have changed one of the objects."""
