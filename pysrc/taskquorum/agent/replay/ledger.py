@@ -72,7 +72,7 @@ class Ledger:
     def release(self) -> None:
         self._release_calls()
         self.matcher.release(self.history)
-        self.late.clear()
+        self.positions, self.late = Positions(), set()
         self.go_live()
 
     def _release_calls(self) -> None:
