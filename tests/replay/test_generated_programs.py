@@ -42,6 +42,13 @@ def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning()
     assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode default\n{tally}"
 
 
+def test_a_setup_effect_needs_a_decision_after_each_checkpoint():
+    """The first decision adds a record under another checkpoint, which must not make the effect look like part of the loop."""
+    setup = Setup("strict", MIXES["full"])
+    tally = run_campaign(setup, range(46, 47))
+    assert tally.count(RIGHT) and tally.count(*setup.faults) == 0, tally
+
+
 def test_the_shortcuts_for_a_lone_step_change_no_journal():
     setup = Setup("strict", MIXES["full"])
     with abandoning_coroutines():

@@ -28,6 +28,8 @@ class RepeatedEffects:
                     self._earlier["site", entry.id.name, entry.notes["site"]].append(entry)
                     self._earlier["single", entry.group].append(entry)
                 self._earlier["group", entry.group].append(entry)
+                if entry.notes.get("doubt") == "checkpoint":
+                    self._earlier["doubted", entry.group].append(entry)
 
     def may_repeat(self, call: DurableCall) -> bool:
         """Returns whether a call without a record may have been made before. Each earlier record counts for one call."""
@@ -39,8 +41,9 @@ class RepeatedEffects:
         keys: list[tuple[Any, ...]] = [("site", call.name, call.site)]
         if call.kind == "effect" and not matcher.spans_checkpoints(call.group):
             keys.append(("group", call.group))
-        elif call.kind == "effect" and call.site is not None:
-            keys.append(("single", call.group))
+        elif call.kind == "effect":
+            # The records may span checkpoints only because one of them was itself a repetition.
+            keys += [("doubted", call.group), *([("single", call.group)] if call.site is not None else [])]
         for entries in (self._earlier.get(key, []) for key in keys if call.is_resumed):
             while entries:
                 if (entry := entries.pop()).id in matcher.unclaimed and matcher.is_before_checkpoint(entry):
