@@ -510,7 +510,7 @@ class Context:
         work = entries.make_work(opened._block, (), {}, quota, estimate, None, None, self.currency)._replace(is_block=True)
         opened._call = entries.draw(self._state, "step", name, key, None, match, work)
         if match is None:  # A block has no arguments. Its inputs are the variables around it.
-            opened._call.values += self._state.branches.digests.of(None, (), callers_collections())[0]
+            opened._call.values = [*opened._call.values, *self._state.branches.digests.of(None, (), callers_collections())[0]]
         return opened
 
     @contextlib.contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from hashlib import blake2b
@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, NamedTuple, cast
 from taskquorum.agent.replay.history import Group, StepId
 from taskquorum.agent.replay.records import Doubt, Kind, Mark, Notes, Status
 from taskquorum.agent.runtime.callers import Caller
-from taskquorum.agent.step_inputs.digests import BRANCH, Traits, Value, differing
+from taskquorum.agent.step_inputs.digests import BRANCH, Value, differing
 from taskquorum.agent.step_inputs.fingerprint import Stable
 from taskquorum.agent.step_inputs.recorded_inputs import RecordedInput
 from taskquorum.agent.steps.retry import Retry
@@ -27,6 +27,15 @@ MODEL_NAME_MAX: Final = 100
 THREAD: Final = "thread"
 """The branch name shared by all calls from threads and event loops that the task function has started itself."""
 _ON_LOOP: Final = Caller()
+
+
+class _Empty(dict[str, Any]):
+    """The default of a field that is replaced and never changed. A dataclass accepts only defaults that can be hashed."""
+
+    __hash__ = object.__hash__  # type: ignore[assignment]
+
+
+_EMPTY: Final = _Empty()
 
 scope: contextvars.ContextVar[str] = contextvars.ContextVar("taskquorum_scope", default="")
 """The names of the enclosing `ctx.scope` blocks, each followed by a slash."""
@@ -166,15 +175,15 @@ class DurableCall:
     has_match: bool = False
     """True if `match=` was passed. Such a call never reuses a result that was recorded for a different `match=` value."""
     left_out: tuple[Any, ...] = ()
-    inputs: Mapping[str, str] = field(default_factory=dict)
+    inputs: Mapping[str, str] = _EMPTY
     """A short digest of each argument and captured value, by name."""
-    values: list[Value] = field(default_factory=list)
+    values: Sequence[Value] = ()
     """The objects behind `inputs`. They are released when the call is over."""
-    watched: Mapping[str, Any] = field(default_factory=dict)
+    watched: Mapping[str, Any] = _EMPTY
     """The values of `ctx.watching`, until their changes have been recorded or repeated."""
-    opaque: list[Any] = field(default_factory=list)
+    opaque: Sequence[Any] = ()
     """The objects, such as clients, that no digest covers."""
-    traits: Traits = field(default_factory=dict)
+    traits: Mapping[str, str] = _EMPTY
     is_timed: bool = False
     """True if the call comes from a thread, or from a branch whose order a replay may not repeat."""
     site: str | None = None
@@ -205,7 +214,7 @@ class DurableCall:
 
     # Fields that describe the work to do.
     work: Work | None = None
-    request: Mapping[str, Any] = field(default_factory=dict)
+    request: Mapping[str, Any] = _EMPTY
     """The fields of the journal record that starts a sleep, a child task or a question."""
     input: RecordedInput | None = None
     """A copy of the arguments for people to read, if `record_inputs` is on."""
@@ -341,7 +350,7 @@ class DurableCall:
         """Drops the references through which a finished call holds its arguments and its outcome."""
         self.waiter = self.owner = self.task = self.context = self.raised = None
         self.work = self.input = self.counts = self.place = None
-        self.request, self.left_out, self.values, self.opaque, self.watched = {}, (), [], [], {}
+        self.request, self.left_out, self.values, self.opaque, self.watched = _EMPTY, (), (), (), _EMPTY
 
     def cut_off_outer_steps(self) -> None:
         outer = self.outer

@@ -493,7 +493,7 @@ class Replay:
         return waiter.left == 0
 
     def retire(self, call: DurableCall) -> None:
-        call.stage, call.values, self.ledger.moved_at = Stage.OVER, [], self.loop.time()
+        call.stage, call.values, self.ledger.moved_at = Stage.OVER, (), self.loop.time()
         self.pace.activity += 1
         self.ledger.pending.pop(call, None)
         if call.task is None or call.work is None:  # A step that has started is in none of these.

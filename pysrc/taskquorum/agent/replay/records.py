@@ -32,7 +32,7 @@ class Notes(TypedDict, total=False):
     stable: list[str] | None  # The fingerprint without fields at their defaults, and marks for those fields.
     shape: str | None  # The fingerprint without UUIDs and timestamps.
     inputs: Mapping[str, str]  # A short digest of each argument and captured value, and of the branch's arguments.
-    traits: dict[str, str]
+    traits: Mapping[str, str]
     gist: str  # For a model call, the fingerprint without the system prompt and settings.
     version: str  # For a model call, a digest of the agent's version.
     data_version: int  # Counts the retries that have changed the task's data.

@@ -12,7 +12,7 @@ import functools
 import inspect
 import sys
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
@@ -185,7 +185,7 @@ class Digests:
             traits["defaults"] = " ".join(sorted(map(_mark, defaults)))
         return values, opaque, traits
 
-    def again(self, values: list[Value]) -> list[Value]:
+    def again(self, values: Iterable[Value]) -> list[Value]:
         """Digests the values that can have changed a second time."""
         fresh = []
         for name, value, digest, cell in values:
@@ -253,7 +253,7 @@ def _name_in_own_module(value: Any) -> str | None:
     return None if module is None else next((name for name, one in list(vars(module).items()) if one is value), None)
 
 
-def as_note(values: list[Value]) -> dict[str, str]:
+def as_note(values: Iterable[Value]) -> dict[str, str]:
     """Returns the digests by name, within the size that a note may have."""
     note: dict[str, str] = {}
     rest = []
