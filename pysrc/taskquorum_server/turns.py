@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 TURN_S: Final = 0.005
 """Length of a turn. After this time, the work yields to the event loop at its next `pause`."""
+SPARE_MAX: Final = 4
+"""Number of finished greenlets that are kept for later work."""
 RUN_ITEMS: Final = 64
 """Number of items that `paced_runs` yields at a time."""
 
@@ -43,13 +45,15 @@ class Turns:
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
         self._ready: deque[_Work] = deque()
+        self.spare: list[_Work] = []
 
     def start(self, function: Callable[[], object], owner: Owner | None = None) -> None:
         """Runs a function in turns. The first turn begins at once unless other work is waiting.
 
         The function must handle its own errors. An exception that escapes is only logged.
         """
-        work = _Work(self, function, owner)
+        work = self.spare.pop() if self.spare else _Work(self)
+        work.function, work.owner = function, owner
         if self._ready:
             self.resume(work)
         else:
@@ -69,21 +73,35 @@ class Turns:
 
 
 class _Work(greenlet):
-    def __init__(self, turns: Turns, function: Callable[[], object], owner: Owner | None) -> None:
-        super().__init__(function)
+    """Runs one function after another, because every new greenlet maps and unmaps memory for its Python frames."""
+
+    def __init__(self, turns: Turns) -> None:
+        super().__init__(self._serve)
         self.turns = turns
-        self.owner = owner
+        self.function: Callable[[], object] | None = None
+        self.owner: Owner | None = None
         self.turn_ends = 0.0
+
+    def _serve(self) -> None:
+        while self.function is not None:
+            try:
+                self.function()
+            except Exception:
+                LOG.exception("internal error: processing a large request failed; please report this bug")
+            self.function = None
+            if len(self.turns.spare) < SPARE_MAX:
+                self.give_way()
 
     def take_turn(self) -> None:
         self.parent = getcurrent()
         self.turn_ends = monotonic() + TURN_S
-        try:
-            self.switch()
-        except Exception:
-            LOG.exception("internal error: processing a large request failed; please report this bug")
-        if self.dead and self.owner is not None:
-            self.owner.on_work_ended()
+        self.switch()
+        if self.function is None:
+            owner, self.owner = self.owner, None
+            if not self.dead:
+                self.turns.spare.append(self)
+            if owner is not None:
+                owner.on_work_ended()
 
     def give_way(self) -> None:
         assert self.parent is not None
