@@ -64,6 +64,7 @@ __all__ = [
     "log_as_node",
     "restore_backup",
     "searched_until",
+    "step_commands",
     "verify_backup",
 ]
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.cluster
         ("runtime::raft_thread::step", "raft"),
         ("runtime::apply_thread::step_before", "apply"),
         ("runtime::log_writer::append_before", "log"),
-        ("transport::conn::read", "net"),
+        ("transport::conn::read", "raft"),
     ],
 )
 def test_a_panic_aborts_the_process(fleet: FailpointCluster, place: str, thread: str) -> None:

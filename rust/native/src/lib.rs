@@ -54,9 +54,11 @@ fn check_config(config: &[u8]) -> PyResult<()> {
     runtime::Config::from_json(config).map(drop).map_err(convert::failed)
 }
 
+type StepCommands<'a> = (Cow<'a, [u8]>, &'a str, Vec<&'a str>);
+
 /// Converts the usual request to record steps into commands. See `_native.pyi`.
 #[pyfunction]
-fn step_commands<'a>(body: &'a [u8], task_id: Option<&'a str>) -> Option<(Cow<'a, [u8]>, &'a str, Vec<&'a str>)> {
+fn step_commands<'a>(body: &'a [u8], task_id: Option<&'a str>) -> Option<StepCommands<'a>> {
     runtime::step_commands(body, task_id).map(|commands| (commands.json.into(), commands.agent_id, commands.task_ids))
 }
 

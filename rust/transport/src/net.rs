@@ -1,4 +1,4 @@
-//! The network thread, which runs one poll loop over the listener and all connections.
+//! One poll loop over the listener and all connections.
 //!
 //! This file has the loop, its timers, the handling of requests and the listener. Message handling is in `streams`.
 
@@ -37,7 +37,7 @@ const REFUSED_MAX: usize = 1_024;
 /// never called.
 const PARKED_RETRY: Duration = Duration::from_millis(20);
 
-/// The network poll loop. Run it on a dedicated thread.
+/// The network poll loop. One thread runs it, with [`Net::run`] or [`Net::turn`].
 pub struct Net {
     pub(crate) poll: Poll,
     listener: TcpListener,
@@ -115,7 +115,7 @@ impl Net {
     /// # Errors
     /// Fails if polling fails. The node can then reach no peer and should stop.
     pub fn run(mut self, mut sink: impl Sink) -> io::Result<()> {
-        while self.turn(&mut sink, None)? {}
+        while self.turn(&mut sink, || None)? {}
         let up: Vec<u64> = self.shared.peers.lock().keys().copied().collect();
         for raft_id in up {
             self.shared.close(raft_id);
@@ -123,14 +123,24 @@ impl Net {
         Ok(())
     }
 
-    /// Runs one iteration of the loop, for a thread that has other work too. Waits for I/O, a timer or [`NetHandle::wake`]
-    /// for at most `longest`. Returns false once the loop has been stopped.
+    /// Runs one iteration of the loop, for a thread that has other work too. Writes the queued messages, waits for I/O, a timer
+    /// or [`NetHandle::wake`] for at most `longest()`, and reads. Returns false once the loop has been stopped.
+    ///
+    /// A wake-up between two turns costs no system call, so `longest` must return zero if the thread's other work is ready.
     ///
     /// # Errors
     /// Fails in the same cases as [`Net::run`].
-    pub fn turn(&mut self, sink: &mut impl Sink, longest: Option<Duration>) -> io::Result<bool> {
-        let due = self.timeout(Instant::now());
-        let timeout = due.map_or(longest, |due| Some(longest.map_or(due, |longest| longest.min(due))));
+    pub fn turn(&mut self, sink: &mut impl Sink, longest: impl FnOnce() -> Option<Duration>) -> io::Result<bool> {
+        let now = Instant::now();
+        self.shared.expect_wake();
+        self.requests(now);
+        self.timers(now);
+        self.write_all(now);
+        self.notify(sink);
+        if self.stopping {
+            return Ok(false);
+        }
+        let timeout = self.timeout(now).into_iter().chain(longest()).min();
         let mut events = self.polled.take().unwrap_or_else(|| Events::with_capacity(EVENTS_MAX));
         match self.poll.poll(&mut events, timeout) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
@@ -162,10 +172,8 @@ impl Net {
         for token in readable {
             self.readable(token, sink, now);
         }
-        self.timers(now);
-        self.write_all(now);
         self.notify(sink);
-        Ok(!self.stopping)
+        Ok(true)
     }
 
     fn timeout(&self, now: Instant) -> Option<Duration> {

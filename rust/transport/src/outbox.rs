@@ -101,7 +101,7 @@ pub(crate) struct Shared {
     /// The time at which a duplicate Raft id was last seen, and a description of that conflict.
     pub(crate) twin: Mutex<Option<(Instant, String)>>,
     waker: Waker,
-    /// Whether a wakeup of the network thread is already pending.
+    /// Whether the network thread will look at the queues and requests before it next waits.
     woken: AtomicBool,
 }
 
@@ -124,9 +124,14 @@ impl Shared {
         }
     }
 
-    /// Clears the pending wakeup. The network thread calls this before it reads the queues and requests.
+    /// The network thread calls this before it reads the queues and requests, and then waits.
+    pub(crate) fn expect_wake(&self) {
+        // Unlike a store, a swap also makes the work of the last `wake` visible.
+        self.woken.swap(false, Ordering::AcqRel);
+    }
+
     pub(crate) fn awake(&self) {
-        self.woken.store(false, Ordering::Release);
+        self.woken.swap(true, Ordering::AcqRel);
     }
 
     pub(crate) fn request(&self, request: Request) {
@@ -201,7 +206,7 @@ impl NetHandle {
         Ok(())
     }
 
-    /// Makes the current or the next call of [`crate::Net::turn`] return without waiting.
+    /// Ends the wait of [`crate::Net::turn`].
     pub fn wake(&self) {
         self.shared.wake();
     }

@@ -18,7 +18,7 @@ use store::{StateStore, StoreError};
 
 use super::clock::Clock;
 use super::completion_queue::{CompletionQueue, Hints};
-use super::raft_thread::ToRaft;
+use super::raft_thread::{RaftSender, ToRaft};
 use super::state_cell::StateCell;
 use super::subscriptions::{ANY_AGENT, Subscriptions};
 use super::threads::receive;
@@ -50,7 +50,7 @@ pub(super) struct Host {
     pub state: Arc<RocksState>,
     pub cell: Arc<StateCell>,
     pub directory: Arc<DataDirectory>,
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     /// Notifies the raft thread that the first rows were written. For a restored cluster, the message names the directory with
     /// the rows.
     pub bootstrapped: Sender<Option<String>>,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use codec::log::{ConfState, HardState, Identity, LogBase};
 use codec::peer::Hello;
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use loops::{ApplyLoop, Fetch};
 use node::{ApplyDriver, Driver, InstalledReport, NodeDriver, NodeView, ObserverDriver, ObserverStart, SavedEntries};
 use store::rocks::{DataDirectory, Opened, OpenedObserver, RocksState};
@@ -22,7 +22,7 @@ use super::disk_thread::DiskThread;
 use super::handle::Handle;
 use super::log_writer::LogThread;
 use super::net::Router;
-use super::raft_thread::{RaftThread, ToRaft};
+use super::raft_thread::{RaftSender, RaftThread};
 use super::service::{OpenError, other};
 use super::state_cell::StateCell;
 use super::verifier::Verifier;
@@ -48,7 +48,8 @@ pub(super) struct Parts {
     pub raft: RaftThread,
     pub verifier: Verifier,
     /// Channel to the raft thread.
-    pub inner: Sender<ToRaft>,
+    pub inner: RaftSender,
+    pub is_observer: bool,
 }
 
 /// The data loaded from the data directory at startup.
@@ -222,7 +223,8 @@ impl Parts {
             router: common.router(),
             net,
             raft: common.raft_thread(&config, driver),
-            inner: common.wires.inner.0.clone(),
+            inner: common.raft_sender(),
+            is_observer: config.role == NodeRole::Observer,
         })
     }
 }

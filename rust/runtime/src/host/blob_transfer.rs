@@ -68,7 +68,7 @@ pub(super) struct BlobServer {
 }
 
 impl BlobServer {
-    /// Serves reads until the network thread exits.
+    /// Serves reads until the network stops.
     pub(super) fn run(self) {
         for (peer, read) in &self.reads {
             let answer =

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use loops::{DiskHost, DiskRequest, Fetch, Input, work_on_disk};
 use node::Event;
 use store::rocks::{DataDirectory, RocksState};
 use store::{LogReader, StateStore, StoreError};
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::{RaftSender, ToRaft};
 use super::state_cell::StateCell;
 use crate::snapshot::Checkpoints;
 use crate::telemetry::{LoadSampler, Metrics};
@@ -20,7 +20,7 @@ const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct DiskThread {
     pub requests: Receiver<DiskRequest>,
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     pub metrics: Arc<Metrics>,
     pub host: Host,
 }
@@ -112,7 +112,7 @@ fn merge_small_tables(state: &RocksState) {
 }
 
 /// Reads log entries for lagging followers and samples the host's load once a second. Runs until all senders are dropped.
-pub(super) fn read_entries(reader: Arc<dyn LogReader>, requests: Receiver<Fetch>, raft: Sender<ToRaft>) {
+pub(super) fn read_entries(reader: Arc<dyn LogReader>, requests: Receiver<Fetch>, raft: RaftSender) {
     let mut sampler = LoadSampler::default();
     loop {
         let answer = match requests.recv_timeout(LOAD_INTERVAL) {

@@ -37,8 +37,6 @@ pub type AgentBeat = (String, u64, Option<[u32; 3]>);
 pub(super) struct Inside {
     pub clock: Clock,
     pub inbox: Sender<Event>,
-    /// An observer's thread waits for its sockets, so it must be woken for each event in `inbox`.
-    pub is_observer: bool,
     pub completions: Arc<CompletionQueue>,
     pub subscriptions: Arc<Subscriptions>,
     pub feed: Arc<Feed>,
@@ -300,10 +298,9 @@ impl Handle {
         self.inside.inbox.send(Event::Stop).inspect(|()| self.wake()).is_ok()
     }
 
+    /// The raft thread waits for its sockets, so it must be woken for each event in `inbox`.
     fn wake(&self) {
-        if self.inside.is_observer {
-            self.inside.net.wake();
-        }
+        self.inside.net.wake();
     }
 
     fn ask(&self, slots: usize, event: impl FnOnce(Token, u64) -> Event, timeout: Duration) -> Result<Token, Busy> {

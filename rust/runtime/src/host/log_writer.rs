@@ -9,7 +9,7 @@ use loops::{LogAnswers, LogBatch, LogRequest, LogWriter};
 use node::Event;
 use store::{LogStore, StoreError};
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::{RaftSender, ToRaft};
 use super::threads::receive;
 use crate::telemetry::Metrics;
 
@@ -28,7 +28,7 @@ pub(super) struct LogThread {
 
 /// Channels to the threads that wait for log writes. Send errors are ignored: they mean that the receiver has exited.
 pub(super) struct Answers {
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     /// Notifies the raft thread that the identity was saved.
     pub saved: Sender<()>,
     /// Notifies the apply thread once for each snapshot install.
@@ -111,7 +111,7 @@ mod tests {
         let (requests_in, requests) = unbounded();
         let (raft, heard) = unbounded();
         let (saved, installed) = (unbounded().0, unbounded().0);
-        let answers = Answers { raft, saved, installed, metrics: Arc::default(), taken_at: Instant::now() };
+        let answers = Answers { raft: raft.into(), saved, installed, metrics: Arc::default(), taken_at: Instant::now() };
         let (writer, base_index) = (LogWriter::new(1 << 20), Arc::default());
         (requests_in, heard, LogThread { writer, log: Box::new(log), requests, answers, base_index })
     }

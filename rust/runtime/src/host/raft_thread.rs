@@ -1,25 +1,28 @@
-//! The thread that owns the driver. It connects [`loops::RaftLoop`] to its channels.
+//! The driver's side of the main thread. It connects [`loops::RaftLoop`] to its channels.
 //!
-//! This file decides when the thread processes a batch of events, and publishes its state to other threads. The `effects` module
-//! dispatches the effects.
+//! This file processes a batch of events, and publishes the driver's state to other threads. The `effects` module dispatches the
+//! effects.
 
 mod effects;
+mod held_entries;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::Release};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, select_biased};
+use crossbeam_channel::{Receiver, SendError, Sender};
 use loops::{ApplyRequest, DiskRequest, Fetch, Input, LogRequest, Next, RaftLoop, SnapshotNews};
-use node::{Event, NodeView, ProposalEnd, Token};
+use node::{Event, NodeDriver, NodeView, ProposalEnd, Token};
 use parking_lot::Mutex;
 use store::rocks::DataDirectory;
 use transport::NetHandle;
 
+use self::held_entries::HeldEntries;
 use super::clock::Clock;
 use super::completion_queue::{CompletionQueue, Notice};
 use super::state_cell::StateCell;
+use super::subscriptions::Subscriptions;
 use crate::feed::Feed;
 use crate::telemetry::{Metrics, Trace};
 
@@ -33,8 +36,8 @@ const MEMBERS_MANY: usize = 16;
 /// Maximum number of append times that are kept to measure commit latency.
 const APPENDS_MAX: usize = 65_536;
 
-/// A message from another thread of this node to the raft thread. These are responses to earlier requests, so the channel needs
-/// no bound.
+/// A message from a peer, or another thread's response to an earlier request. The channel needs no bound, because the sockets
+/// are read only when it is empty.
 #[derive(Debug)]
 pub(crate) enum ToRaft {
     Event(Box<Event>),
@@ -47,6 +50,31 @@ pub(crate) enum ToRaft {
 impl ToRaft {
     pub(crate) fn event(event: Event) -> Self {
         Self::Event(Box::new(event))
+    }
+}
+
+/// Sends messages to the raft thread and wakes it, because it waits for its sockets and not for the channel.
+#[derive(Clone)]
+pub(crate) struct RaftSender {
+    channel: Sender<ToRaft>,
+    net: Option<NetHandle>,
+}
+
+impl RaftSender {
+    pub(super) fn new(channel: Sender<ToRaft>, net: NetHandle) -> Self {
+        Self { channel, net: Some(net) }
+    }
+
+    /// Fails if the raft thread has exited.
+    pub(crate) fn send(&self, message: ToRaft) -> Result<(), SendError<ToRaft>> {
+        self.channel.send(message).inspect(|()| self.net.iter().for_each(NetHandle::wake))
+    }
+}
+
+#[cfg(test)]
+impl From<Sender<ToRaft>> for RaftSender {
+    fn from(channel: Sender<ToRaft>) -> Self {
+        Self { channel, net: None }
     }
 }
 
@@ -97,14 +125,14 @@ struct Waiting {
 pub(super) struct RaftThread {
     pub raft: RaftLoop,
     pub clock: Clock,
-    /// The bounded queue of events from callers and peers.
+    /// The bounded queue of events from callers.
     pub inbox: Receiver<Event>,
     pub host: Host,
 }
 
 /// The channels that effects are sent to, and the metrics and shared state that they update.
 pub(super) struct Host {
-    /// Responses from the node's other threads.
+    /// Messages from peers and from the node's other threads.
     pub inner: Receiver<ToRaft>,
     pub log: Sender<LogRequest>,
     /// Receives a message from the log writer when the identity has been saved.
@@ -125,6 +153,7 @@ pub(super) struct Host {
     pub shared: Arc<Shared>,
     pub directory: Arc<DataDirectory>,
     pub state: Arc<StateCell>,
+    pub subscriptions: Arc<Subscriptions>,
     pub work: Work,
 }
 
@@ -136,6 +165,7 @@ pub(super) struct Work {
     /// The index and append time of uncommitted entries. Used only on the leader.
     appends: VecDeque<(u64, Instant)>,
     notices: Vec<Notice>,
+    held: HeldEntries,
     viewed: Option<Instant>,
     view_due: bool,
     /// Number of members in the last published cluster view. With many members the view is costly to build, so it is updated less
@@ -151,23 +181,12 @@ pub(super) struct Work {
 }
 
 impl RaftThread {
-    /// Runs until the driver has shut down or fails. Returning drops this thread's senders, so the downstream threads finish
-    /// their queued work and exit.
-    pub(super) fn run(mut self) {
-        let end = loop {
-            match self.turn() {
-                Next::Go => {}
-                Next::Ready => break None,
-                Next::Halt(reason) => break Some(reason),
-            }
-        };
-        self.finish(end);
-    }
-
-    /// Completes the waiting requests and publishes that the node has stopped. `end` is the reason if it has failed.
+    /// Completes the waiting requests and publishes that the node has stopped. `end` is the reason if it has failed. This drops
+    /// the senders, so the downstream threads finish their queued work and exit.
     pub(super) fn finish(mut self, end: Option<String>) {
         failpoint::point!("runtime::raft_thread::stop");
         self.host.shared.stopped.store(true, Release);
+        self.host.release_entries();
         self.finish_waiting();
         self.publish_view();
         self.host.feed.stop();
@@ -179,33 +198,17 @@ impl RaftThread {
 
     /// Returns how long the thread can sleep if no input arrives.
     pub(super) fn idle_for(&self) -> Duration {
-        let due_us = if self.inbox.is_empty() { self.raft.driver().next_wake_us() } else { 0 };
-        Duration::from_micros(due_us.saturating_sub(self.clock.now_us()))
+        let due_us = if self.inbox.is_empty() && self.host.inner.is_empty() { self.raft.driver().next_wake_us() } else { 0 };
+        let idle = Duration::from_micros(due_us.saturating_sub(self.clock.now_us()));
+        self.host.work.held.due_in().map_or(idle, |due_in| due_in.min(idle))
     }
 
-    fn turn(&mut self) -> Next {
-        let wait = self.idle_for();
-        let mut first = None;
-        select_biased! {
-            recv(self.host.inner) -> message => match message {
-                Ok(message) => first = Some(message.into()),
-                Err(_) => return Next::Halt("the worker threads exited unexpectedly. Restart the node".to_owned()),
-            },
-            recv(self.inbox) -> message => match message {
-                Ok(event) => first = Some(Input::Event(event)),
-                Err(_) => return Next::Halt("the Raft thread's inbox closed unexpectedly. Restart the node".to_owned()),
-            },
-            default(wait) => {}
-        }
-        self.process(first)
-    }
-
-    /// Passes `first` and the queued inputs to the driver, and carries out its effects.
-    pub(super) fn process(&mut self, mut first: Option<Input>) -> Next {
+    /// Passes the queued inputs to the driver, and carries out its effects.
+    pub(super) fn process(&mut self) -> Next {
         let started = Instant::now();
         let (host, inbox) = (&mut self.host, &self.inbox);
         let stepped = self.raft.step(self.clock.now_us(), self.clock.wall_us(), || {
-            let answer = first.take().or_else(|| host.inner.try_recv().ok().map(Input::from));
+            let answer = host.inner.try_recv().ok().map(Input::from);
             let input = answer.or_else(|| inbox.try_recv().ok().map(Input::Event))?;
             if let Input::Event(event) = &input {
                 host.note(event);
@@ -231,6 +234,9 @@ impl RaftThread {
                 break;
             }
         }
+        if self.host.work.held.due_in().is_some_and(|due_in| due_in.is_zero() || !self.may_hold_entries()) {
+            self.host.release_entries();
+        }
         let work = &self.host.work;
         let interval = if work.members > MEMBERS_MANY { VIEW_INTERVAL_MANY } else { VIEW_INTERVAL };
         if work.view_due || work.viewed.is_none_or(|at| at.elapsed() >= interval) {
@@ -242,6 +248,13 @@ impl RaftThread {
             completions.complete(work.notices.drain(..));
         }
         next
+    }
+
+    /// Returns whether this is a follower on which no request waits for the state. An observer's entries come in batches anyway.
+    fn may_hold_entries(&self) -> bool {
+        let Host { work, subscriptions, .. } = &self.host;
+        let is_awaited = work.leads || !work.groups.is_empty() || !work.reads.is_empty() || subscriptions.has_waiters();
+        !is_awaited && matches!(self.raft.driver(), NodeDriver::Voter(_))
     }
 
     fn publish_view(&mut self) {

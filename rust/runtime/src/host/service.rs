@@ -16,8 +16,7 @@ use super::assembly::Parts;
 use super::config::{Config, ConfigError};
 use super::disk_thread::read_entries;
 use super::handle::Handle;
-use super::observer_thread::ObserverThread;
-use super::raft_thread::ToRaft;
+use super::main_thread::MainThread;
 use super::state_cell::StateCell;
 use super::threads::spawn_vital;
 
@@ -48,11 +47,10 @@ enum Phase {
 }
 
 struct Running {
-    raft: JoinHandle<()>,
-    net: JoinHandle<()>,
-    /// The worker threads, such as the log writer and the apply thread. They exit after the raft thread does.
+    main: JoinHandle<()>,
+    /// The worker threads, such as the log writer and the apply thread. They exit after the driver has stopped.
     behind: Vec<JoinHandle<()>>,
-    /// Disconnects when the raft thread exits. No message is ever sent on it.
+    /// Disconnects when the driver has stopped. No message is ever sent on it.
     ended: Receiver<()>,
     /// Disconnects when all threads in `behind` have exited.
     behind_ended: Receiver<()>,
@@ -140,7 +138,7 @@ impl Service {
             *phase = Phase::Running(running);
             return Ok(false);
         }
-        for thread in [running.raft, running.net].into_iter().chain(running.behind) {
+        for thread in std::iter::once(running.main).chain(running.behind) {
             // A panic aborts the process, so `join` cannot return an error.
             let _ = thread.join();
         }
@@ -155,36 +153,29 @@ impl Service {
 }
 
 fn spawn(parts: Parts) -> io::Result<Running> {
-    let is_observer = parts.handle.inside.is_observer;
+    let is_observer = parts.is_observer;
     let Parts { log, apply, disk, reader, sender, receiver, blob_server, router, net, raft, verifier, inner, .. } = parts;
-    let (read_in, net_halt) = (inner.clone(), inner);
     let (entries, fetches) = reader;
     let (behind_in, behind_ended) = bounded::<()>(0);
     let mut behind = vec![
         spawn_told("log", &behind_in, move || log.run())?,
         spawn_told("disk", &behind_in, move || disk.run())?,
         spawn_told("verify", &behind_in, move || verifier.run())?,
-        spawn_told("read", &behind_in, move || read_entries(entries, fetches, read_in))?,
+        spawn_told("read", &behind_in, move || read_entries(entries, fetches, inner))?,
         spawn_told("snapshot-out", &behind_in, move || sender.run())?,
         spawn_told("snapshot-in", &behind_in, move || receiver.run())?,
         spawn_told("blobs-out", &behind_in, move || blob_server.run())?,
     ];
     let (ended_in, ended) = bounded(0);
-    if is_observer {
-        let (observer, relay) = ObserverThread::new(net, router, raft, apply);
-        // The node has already stopped if the network fails after the driver.
-        let net = spawn_vital("observer", move || drop(observer.run(ended_in)))?;
-        return Ok(Running { raft: spawn_vital("relay", move || relay.run())?, net, behind, ended, behind_ended });
-    }
-    behind.push(spawn_told("apply", &behind_in, move || apply.run())?);
-    let net = spawn_vital("net", move || {
-        if let Err(error) = net.run(router) {
-            // Sending fails only if the raft thread has already exited.
-            let _ = net_halt.send(ToRaft::Halt(format!("cannot poll the network sockets: {error}. Restart the node")));
+    let (name, own_apply) = match is_observer {
+        true => ("observer", Some(apply)),
+        false => {
+            behind.push(spawn_told("apply", &behind_in, move || apply.run())?);
+            ("raft", None)
         }
-    })?;
-    let raft = spawn_told("raft", &ended_in, move || raft.run())?;
-    Ok(Running { raft, net, behind, ended, behind_ended })
+    };
+    let main = MainThread::new(net, router, raft, own_apply);
+    Ok(Running { main: spawn_vital(name, move || main.run(ended_in))?, behind, ended, behind_ended })
 }
 
 /// Starts a thread that holds a clone of `told` until it exits, so that the receiver can detect the exit.

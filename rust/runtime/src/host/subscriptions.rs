@@ -96,6 +96,13 @@ impl Subscriptions {
         }
     }
 
+    /// Returns whether a request is waiting for a change. The permanent watch of [`ANY_AGENT`] does not count.
+    pub fn has_waiters(&self) -> bool {
+        let [tasks, agents, locks, events] =
+            [&self.tasks.size, &self.agents.size, &self.locks.size, &self.events].map(|size| size.load(Ordering::Relaxed));
+        tasks + locks + events > 0 || agents > usize::from(self.in_agent(ANY_AGENT))
+    }
+
     pub fn in_task(&self, task: TaskId) -> bool {
         self.tasks.has(&task)
     }

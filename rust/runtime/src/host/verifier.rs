@@ -13,7 +13,7 @@ use node::{CheckApplied, Event};
 use store::rocks::RocksState;
 use store::{StateStore, meta_of, state_hash_paced};
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::{RaftSender, ToRaft};
 
 /// Maximum time that the apply thread waits for the verifier thread to take a point-in-time view of the state.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) fn verify_now(verifier: &Sender<VerifyJob>, state: Arc<RocksState>, c
 
 pub(super) struct Verifier {
     pub jobs: Receiver<VerifyJob>,
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     pub bytes_per_s: u64,
 }
 

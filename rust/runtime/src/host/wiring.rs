@@ -16,12 +16,12 @@ use super::apply_thread::{self, ApplyThread};
 use super::blob_transfer::{BlobReads, BlobServer};
 use super::clock::Clock;
 use super::completion_queue::CompletionQueue;
-use super::config::{Config, NodeRole};
+use super::config::Config;
 use super::disk_thread::{self, DiskThread};
 use super::handle::Inside;
 use super::log_writer::{Answers, LogThread};
 use super::net::Router;
-use super::raft_thread::{self, RaftThread, Shared, ToRaft, Work};
+use super::raft_thread::{self, RaftSender, RaftThread, Shared, ToRaft, Work};
 use super::state_cell::StateCell;
 use super::subscriptions::Subscriptions;
 use super::verifier::{Verifier, VerifyJob};
@@ -98,13 +98,17 @@ pub(super) struct Common {
 }
 
 impl Common {
+    pub(super) fn raft_sender(&self) -> RaftSender {
+        RaftSender::new(self.wires.inner.0.clone(), self.net.clone())
+    }
+
     pub(super) fn log_thread(&self, config: &Config, log: Box<dyn LogStore>) -> LogThread {
         LogThread {
             writer: LogWriter::new(config.log_batch_bytes_max),
             log,
             requests: self.wires.log.1.clone(),
             answers: Answers {
-                raft: self.wires.inner.0.clone(),
+                raft: self.raft_sender(),
                 saved: self.wires.saved.0.clone(),
                 installed: self.wires.installed.0.clone(),
                 metrics: self.metrics.clone(),
@@ -123,7 +127,7 @@ impl Common {
                 state: self.state.get(),
                 cell: self.state.clone(),
                 directory: self.directory.clone(),
-                raft: self.wires.inner.0.clone(),
+                raft: self.raft_sender(),
                 bootstrapped: self.wires.bootstrapped.0.clone(),
                 completions: self.completions.clone(),
                 subscriptions: self.subscriptions.clone(),
@@ -148,7 +152,7 @@ impl Common {
     pub(super) fn disk_thread(&self) -> DiskThread {
         DiskThread {
             requests: self.wires.disk.1.clone(),
-            raft: self.wires.inner.0.clone(),
+            raft: self.raft_sender(),
             metrics: self.metrics.clone(),
             host: disk_thread::Host {
                 state: self.state.clone(),
@@ -160,7 +164,7 @@ impl Common {
 
     pub(super) fn verifier(&self, config: &Config) -> Verifier {
         let bytes_per_s = config.verify_bytes_per_s;
-        Verifier { jobs: self.wires.verify.1.clone(), raft: self.wires.inner.0.clone(), bytes_per_s }
+        Verifier { jobs: self.wires.verify.1.clone(), raft: self.raft_sender(), bytes_per_s }
     }
 
     pub(super) fn snapshot_sender(&self, config: &Config) -> SnapshotSender {
@@ -169,7 +173,7 @@ impl Common {
             checkpoints: self.checkpoints.clone(),
             net: self.net.clone(),
             news: self.wires.snapshots_out.1.clone(),
-            raft: self.wires.inner.0.clone(),
+            raft: self.raft_sender(),
             metrics: self.metrics.clone(),
             transfers: self.transfers.clone(),
             bytes_per_s: config.snapshot_rate_mib << 20,
@@ -183,7 +187,7 @@ impl Common {
             state: self.state.clone(),
             net: self.net.clone(),
             messages: self.wires.snapshots_in.1.clone(),
-            raft: self.wires.inner.0.clone(),
+            raft: self.raft_sender(),
             metrics: self.metrics.clone(),
             transfers: self.transfers.clone(),
         }
@@ -196,8 +200,7 @@ impl Common {
 
     pub(super) fn router(&self) -> Router {
         Router {
-            raft: Some(self.wires.inbox.0.clone()),
-            raft_inner: self.wires.inner.0.clone(),
+            raft: self.wires.inner.0.clone(),
             snapshots_in: self.wires.snapshots_in.0.clone(),
             snapshots_out: self.wires.snapshots_out.0.clone(),
             blob_server: self.wires.blob_server.0.clone(),
@@ -228,6 +231,7 @@ impl Common {
                 shared: self.shared.clone(),
                 directory: self.directory.clone(),
                 state: self.state.clone(),
+                subscriptions: self.subscriptions.clone(),
                 work: Work::default(),
             },
         }
@@ -252,7 +256,6 @@ impl Common {
             rocks: config.rocks(),
             backups: Arc::default(),
             net: self.net.clone(),
-            is_observer: config.role == NodeRole::Observer,
             next_token: AtomicU64::new(1),
             proposals_max: config.proposals_max,
             proposal_bytes_max: config.proposal_bytes_max,

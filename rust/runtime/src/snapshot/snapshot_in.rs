@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use codec::peer::{Lane, PeerBody, SnapshotAnswer, SnapshotOffer};
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use loops::verify_snapshot;
 use node::Event;
 use store::rocks::DataDirectory;
@@ -17,7 +17,7 @@ use transport::NetHandle;
 
 use super::incoming::{Incoming, check_offer, decode_offer, encode_offer, same_files};
 use super::transfers::{Direction, Transfers};
-use crate::host::{StateCell, ToRaft};
+use crate::host::{RaftSender, StateCell, ToRaft};
 use crate::telemetry::Metrics;
 
 /// How long the files of an interrupted transfer are kept. No sender keeps its checkpoint longer than this.
@@ -28,7 +28,7 @@ pub(crate) struct SnapshotReceiver {
     pub state: Arc<StateCell>,
     pub net: NetHandle,
     pub messages: Receiver<(u64, PeerBody)>,
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     pub metrics: Arc<Metrics>,
     pub transfers: Arc<Transfers>,
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use codec::peer::{Lane, PeerBody, SnapshotChunk, SnapshotFile, SnapshotOffer};
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use loops::{Progress, SnapshotNews, SnapshotQueue};
 use node::Event;
 use protobuf::Message as _;
@@ -22,7 +22,7 @@ use transport::{NetHandle, SendError};
 use super::checkpoints::Checkpoints;
 use super::rate::TokenBucket;
 use super::transfers::{Direction, Transfers};
-use crate::host::ToRaft;
+use crate::host::{RaftSender, ToRaft};
 use crate::telemetry::Metrics;
 
 /// Size of one chunk. It is small enough to pace a transfer evenly without delaying other work.
@@ -47,7 +47,7 @@ pub(crate) struct SnapshotSender {
     pub checkpoints: Arc<Checkpoints>,
     pub net: NetHandle,
     pub news: Receiver<SnapshotNews>,
-    pub raft: Sender<ToRaft>,
+    pub raft: RaftSender,
     pub metrics: Arc<Metrics>,
     pub transfers: Arc<Transfers>,
     pub bytes_per_s: u64,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use codec::FrameKind;
 use codec::frame::to_frame;
 use codec::log::{HardState, Identity, LogBase, LogEntry, LogRecord};
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, ReadOptions, WriteBatch, WriteOptions, properties};
 
 use super::quarantine;
@@ -150,6 +151,8 @@ pub(super) struct LogFiles {
 
 impl LogFiles {
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), StoreError> {
+        // By default, RocksDB keeps counters in thread-local variables, which nothing reads.
+        set_perf_stats(PerfStatsLevel::Disable);
         let mut options = WriteOptions::default();
         options.set_sync(sync);
         let path = self.db.path().display();

@@ -41,7 +41,10 @@ impl RaftHost for Host {
             }
             _ => {}
         }
-        let _ = self.apply.send(request);
+        if let Some(request) = self.work.held.hold(request) {
+            self.release_entries();
+            let _ = self.apply.send(request);
+        }
     }
 
     fn disk(&mut self, request: DiskRequest) {
@@ -157,6 +160,12 @@ impl RaftHost for Host {
 }
 
 impl Host {
+    pub(super) fn release_entries(&mut self) {
+        if let Some(request) = self.work.held.take() {
+            let _ = self.apply.send(request);
+        }
+    }
+
     /// Updates the bookkeeping and metrics for an event before it is passed to the driver.
     pub(super) fn note(&mut self, event: &Event) {
         match event {

@@ -1,0 +1,63 @@
+//! Runs the network and the driver on one thread, because passing each message between two would cost more than handling it.
+//!
+//! A voter writes its log and its state on other threads, so that a slow disk never delays a heartbeat. An observer has no vote
+//! and no log to sync, so it also applies on this thread, which matters when a cluster has a hundred observers.
+
+use crossbeam_channel::{Sender, unbounded};
+use loops::Next;
+use transport::Net;
+
+use super::apply_thread::ApplyThread;
+use super::net::Router;
+use super::raft_thread::RaftThread;
+
+pub(super) struct MainThread {
+    net: Net,
+    router: Router,
+    raft: RaftThread,
+    apply: Option<ApplyThread>,
+}
+
+impl MainThread {
+    /// `apply` is given for an observer. Its channel becomes unbounded, because a thread must not wait for itself.
+    pub(super) fn new(net: Net, router: Router, mut raft: RaftThread, mut apply: Option<ApplyThread>) -> Self {
+        if let Some(apply) = &mut apply {
+            (raft.host.apply, apply.requests) = unbounded();
+        }
+        Self { net, router, raft, apply }
+    }
+
+    /// Runs until the driver has shut down or fails, and drops `ended` then. Afterwards, sends the remaining messages until the
+    /// network is stopped.
+    pub(super) fn run(mut self, ended: Sender<()>) {
+        self.apply.iter_mut().for_each(ApplyThread::begin);
+        let reason = loop {
+            match self.turn() {
+                Ok(Next::Go) => {}
+                Ok(Next::Ready) => break None,
+                Ok(Next::Halt(reason)) | Err(reason) => break Some(reason),
+            }
+        };
+        self.raft.finish(reason);
+        self.apply.into_iter().for_each(ApplyThread::finish);
+        drop(ended);
+        // The node has already stopped if the network fails now.
+        let _ = self.net.run(self.router);
+    }
+
+    /// Reads from the sockets only when all earlier messages have been handled, which applies backpressure to the peers.
+    fn turn(&mut self) -> Result<Next, String> {
+        let polled = self.net.turn(&mut self.router, || Some(self.raft.idle_for()));
+        polled.map_err(|error| format!("cannot poll the network sockets: {error}. Restart the node"))?;
+        loop {
+            let next = self.raft.process();
+            // A tick comes several times a second, which is often enough for the periodic work of the apply side.
+            if let Some(apply) = &mut self.apply {
+                apply.apply_queued(None)?;
+            }
+            if !matches!(next, Next::Go) || self.raft.host.inner.is_empty() {
+                return Ok(next);
+            }
+        }
+    }
+}
