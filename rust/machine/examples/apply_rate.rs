@@ -1,7 +1,7 @@
 //! Measures the cost of applying commands on one thread, with rows held in memory and commands batched as a leader batches them.
 //!
 //! The benchmark first runs a steady stream of trivial tasks with retention (see `tests/workload`), at the current and the previous
-//! machine version. It then measures tasks that are assigned directly at submission, and the cost per task of submitting, expanding
+//! machine version. It then measures steps, tasks that are assigned directly at submission, and the cost per task of submitting, expanding
 //! and running graphs. Finally, it measures the check for conflicts between a new task's reads and writes and those of other tasks.
 //!
 //! Run it with `cargo run --release -p machine --example apply_rate [TASKS [plain]]`. `plain` runs only the stream at the current
@@ -155,6 +155,45 @@ fn direct(run: &mut Run, first: u64, tasks: u64, agents: &BTreeMap<String, u64>)
     run.entry(vec![Body::Assign(Assign { direct, ..Assign::default() })]);
 }
 
+/// Prints the cost of a step if each command records one, and if it records ten. The difference is what a command and the task's
+/// row cost.
+fn steps(tasks: u64) {
+    println!("{ROUND} running tasks; for each step:");
+    for per_command in [1, 10] {
+        let mut run = Run::new(MACHINE_VERSION);
+        let labels =
+            [codec::row::JOURNAL_LABEL, codec::row::STEPS_LABEL].map(|key| Label { key: key.into(), value: "true".into() });
+        let resources = vec![Amount { name: "slots".into(), amount: ROUND as u64 }];
+        let agent =
+            RegisterAgent { agent_id: "a".into(), node_id: "n1".into(), resources, labels: labels.into(), ..Default::default() };
+        run.entry(vec![Body::RegisterAgent(agent)]);
+        let agent_epoch = run.machine.agent("a").expect("the agent is registered").row().agent_epoch;
+        for n in 1..=ROUND as u64 {
+            let item = Assignment { task_id: id(n).to_vec(), agent_id: "a".into(), agent_epoch, ..Assignment::default() };
+            run.entry(vec![submit(n), Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
+        }
+        let record = |n: u64| StepRecord {
+            id: Some(StepId { name: "add".into(), key: String::new(), n: n as u32 }),
+            entry: Some(Entry { kind: StepKind::Step.into(), notes: vec![b'n'; 180], ..Entry::default() }),
+            ..StepRecord::default()
+        };
+        let command = |at: u64| {
+            let (task_id, steps) =
+                (id(1 + at % ROUND as u64).to_vec(), (at * per_command..).take(per_command as usize).map(record));
+            let steps = steps.collect();
+            Body::RecordSteps(RecordSteps {
+                task_id,
+                epoch: 1,
+                agent_id: "a".into(),
+                steps,
+                sequence: at + 1,
+                ..Default::default()
+            })
+        };
+        print(&format!("{per_command} at once"), entries(&mut run, (0..tasks / per_command).map(command)), tasks);
+    }
+}
+
 fn claiming(n: u64, reads: &[String], writes: &[String]) -> Body {
     let sharing = Sharing { reads: reads.to_vec(), writes: writes.to_vec(), ..Sharing::default() };
     let spec = TaskSpec { id: id(n).to_vec(), task_type: "edit".into(), sharing: Some(sharing.into()), ..TaskSpec::default() };
@@ -194,6 +233,7 @@ fn main() {
     if std::env::args().nth(2).is_some_and(|only| only == "plain") {
         return;
     }
+    steps(tasks);
     stream(MACHINE_VERSION, tasks, 5);
     stream(GROUPS_VERSION - 1, tasks, 100);
     stream(GROUPS_VERSION - 1, tasks, 5);
