@@ -27,6 +27,7 @@ def main() -> None:
     build.add_argument("--kernels", action="store_true", help="include the precompiled placement kernels")
     build.add_argument("--failpoints", action="store_true")
     build.add_argument("--unoptimised", action="store_true", help="do not optimise our own crates, for a test build")
+    build.add_argument("--whole-program", action="store_true", help="optimise across all crates, for a release")
     build.add_argument("--server-only", action="store_true", help="build only the server, with a dependency on taskquorum-client")
     build.add_argument("--manylinux", metavar="TAG")
     given, progress = parser.parse_args(), Progress()
@@ -59,7 +60,9 @@ def main() -> None:
             given.out.mkdir(parents=True, exist_ok=True)
             progress.say(f"built {build_sdist(str(given.out))}")
         case "wheel":
-            options = wheel.Options(given.kernels, given.failpoints, given.unoptimised, given.server_only, given.manylinux)
+            options = wheel.Options(
+                given.kernels, given.failpoints, given.unoptimised, given.whole_program, given.server_only, given.manylinux
+            )
             wheel.build(given.out, options, progress)
 
 

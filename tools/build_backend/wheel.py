@@ -34,6 +34,8 @@ class Options:
     failpoints: bool = False
     unoptimised: bool = False
     """Whether to leave our own crates unoptimised, for a wheel that only tests use. Even light optimisation takes minutes."""
+    whole_program: bool = False
+    """Whether to optimise across all crates (LTO with one codegen unit). Only releases use it, because the build takes longer."""
     server_only: bool = False
     """Whether to leave out the files of taskquorum-client and depend on that package instead, for publishing to an index."""
     manylinux: str | None = None
@@ -109,6 +111,8 @@ def _maturin(out: Path, options: Options, progress: Progress) -> None:
         command += ["--features", "extension-module,failpoints"]
     if options.unoptimised:
         command += without_optimisation(_COPY)
+    if options.whole_program:
+        command += ['--config=profile.release.lto="fat"', "--config=profile.release.codegen-units=1"]
     if options.manylinux and sys.platform == "linux":
         command += ["--compatibility", options.manylinux]
     crates = 0
