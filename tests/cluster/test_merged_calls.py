@@ -83,3 +83,12 @@ async def test_calls_go_alone_if_a_node_rejects_the_merged_requests(shared, monk
     monkeypatch.setattr(Link, "once", older)
     async with fleet_of(shared, echo) as fleet:
         assert [task.result for task in await asyncio.gather(*(fleet.run("echo", at) for at in range(40)))] == list(range(40))
+
+
+async def test_waits_for_one_task_do_not_share_its_result(shared):
+    async with fleet_of(shared, echo) as fleet:
+        task = await fleet.run("echo", {"list": []})
+        results = [one.result for one in await asyncio.gather(*(fleet.client.wait(task.id) for _ in range(MANY)))]
+    for result in results:
+        result["list"].append(1)
+    assert results == [{"list": [1]}] * MANY

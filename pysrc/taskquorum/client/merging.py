@@ -160,13 +160,15 @@ class Merging:
             for _, result in calls:
                 result.remove_done_callback(cancel_if_abandoned)
         found = {task["id"]: task for task in answer.body["items"]}
-        left = []
+        left, given = [], set()
         for call in calls:
             task_id, result = call
             if result.done():
                 continue
             if task_id in found:
-                result.set_result(replace(answer, body=dict(found[task_id])))
+                # A caller may change its result, so no two share one. No caller runs before this loop has ended.
+                result.set_result(replace(answer, body=copy.deepcopy(found[task_id]) if task_id in given else found[task_id]))
+                given.add(task_id)
             elif task_id in answer.body["unknown"]:
                 result.set_result(None)
             else:
