@@ -10,6 +10,7 @@ import msgspec
 from msgspec import inspect
 
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
+from taskquorum_server.http.field_docstrings import field_docstrings
 from taskquorum_server.http.field_types import MONEY_TEXT_SCHEMA
 from taskquorum_server.http.problem_answers import Problem
 from taskquorum_server.http.routing import Lines, OneOf, Route
@@ -65,23 +66,29 @@ def published(routes: Sequence[Route], version: str, *, guarded: bool) -> dict[s
 
 
 def _complete(types: Sequence[Any], schemas: Sequence[Any], components: Mapping[str, Any]) -> None:
-    """Adds details that msgspec omits but client generators need: the format of times and the type of enums."""
+    """Adds details that msgspec omits but client generators need: the format of times, the type of enums, and the
+    descriptions of fields.
+    """
     structs: set[str] = set()
 
-    def mark_times(kind: inspect.Type, schema: Mapping[str, Any]) -> None:
+    def complete(kind: inspect.Type, schema: Mapping[str, Any]) -> None:
         parts = {part.get("type"): part for part in schema.get("anyOf", (schema,))}
         for one in kind.types if isinstance(kind, inspect.UnionType) else (kind,):
             match one:
                 case inspect.DateTimeType():
                     parts["string"]["format"] = "date-time"
                 case inspect.ListType(item_type=item):
-                    mark_times(item, parts["array"]["items"])
+                    complete(item, parts["array"]["items"])
                 case inspect.DictType(value_type=value) if "additionalProperties" in parts["object"]:
-                    mark_times(value, parts["object"]["additionalProperties"])
+                    complete(value, parts["object"]["additionalProperties"])
                 case inspect.StructType(cls=cls, fields=fields) if cls.__name__ not in structs:
                     structs.add(cls.__name__)
+                    docstrings = field_docstrings(cls)
                     for field in fields:
-                        mark_times(field.type, components[cls.__name__]["properties"][field.encode_name])
+                        shown = components[cls.__name__]["properties"][field.encode_name]
+                        if field.name in docstrings:
+                            shown["description"] = docstrings[field.name]
+                        complete(field.type, shown)
 
     def type_enumerations(schema: Any) -> None:
         for inner in schema.values() if isinstance(schema, dict) else schema:
@@ -91,7 +98,7 @@ def _complete(types: Sequence[Any], schemas: Sequence[Any], components: Mapping[
             schema["type"] = "string"
 
     for kind, schema in zip(inspect.multi_type_info(types), schemas, strict=True):
-        mark_times(kind, schema)
+        complete(kind, schema)
     type_enumerations([*schemas, components])
 
 
