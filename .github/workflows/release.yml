@@ -88,6 +88,28 @@ jobs:
       - run: mkdir dist && find artifacts -name '${{ matrix.package }}-*' -exec cp {} dist/ ';'
       - uses: pypa/gh-action-pypi-publish@release/v1
 
+  # The job `ci` has packed and tested the same sources.
+  publish-npm:
+    needs: publish-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: npm
+    permissions:
+      contents: read
+      id-token: write
+    defaults:
+      run:
+        working-directory: typescript
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24 # Trusted publishing needs npm 11.5.
+      - run: npm ci --ignore-scripts
+      # npm checks that the package names the repository that publishes it.
+      - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
+      - run: npm publish
+
   publish-image:
     needs: publish-packages
     runs-on: ubuntu-24.04

@@ -1,0 +1,137 @@
+"""Connects a task to a page that uses `useChat` from the AI SDK, version 7 (see docs/guides/chat.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import re
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from typing import Any, Final
+
+from taskquorum.client.async_client import AsyncClient
+from taskquorum.client.follow import TaskEvent
+from taskquorum.common.blob import MEMBER
+from taskquorum.common.json_values import encode
+from taskquorum.errors import ConflictError, NotFoundError
+from taskquorum.integrations.ai_sdk.parts import Chunk
+from taskquorum.integrations.ai_sdk.reply import FOR_PAGE, Reply
+
+__all__ = ["CHAT_HEADERS", "answer_chat", "chat_stream"]
+
+CHAT_HEADERS: Final[Mapping[str, str]] = {
+    "content-type": "text/event-stream",
+    "cache-control": "no-cache",
+    "x-vercel-ai-ui-message-stream": "v1",
+    "x-accel-buffering": "no",
+}
+"""The headers of a response whose body is a `chat_stream`."""
+_KEEP_ALIVE_S: Final = 15.0
+"""Proxies close a connection that is idle, as it is while a question waits."""
+_SAFE_INTEGER_MAX: Final = (1 << 53) - 1
+_QUESTION: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([1-9][0-9]{0,9})")
+
+
+async def chat_stream(
+    client: AsyncClient, task_id: str, *, error_text: Callable[[TaskEvent], str] | None = None
+) -> AsyncGenerator[str, None]:
+    """Returns the body that `useChat` reads: one assistant message, whose id is the task's, from its start until the task ends.
+
+    Call it again with the same task to resume after a reload.
+
+    Args:
+        client: The client.
+        task_id: The task's id.
+        error_text: Takes the `end` event of a task that has failed, and returns the text that the page gets. The default hides
+            the error, whose message may be confidential.
+
+    Raises:
+        NotFoundError: The task does not exist.
+    """
+    _require_async(client)
+    await client.get(task_id)
+    return _stream(client, task_id, Reply(error_text or (lambda _: "The reply could not be completed.")))
+
+
+async def _stream(client: AsyncClient, task_id: str, reply: Reply) -> AsyncGenerator[str, None]:
+    yield _frames(reply.start(task_id))
+    # One asyncio task reads all events, because the client's timeouts belong to the task that has started them.
+    queue: asyncio.Queue[TaskEvent | Exception | None] = asyncio.Queue(1)
+    reader = asyncio.create_task(_read(client, task_id, queue))
+    try:
+        while True:
+            try:
+                async with asyncio.timeout(_KEEP_ALIVE_S):
+                    event = await queue.get()
+            except TimeoutError:
+                yield ":\n\n"
+                continue
+            if event is None:  # The client was closed.
+                return
+            if isinstance(event, Exception):
+                raise event
+            if chunks := reply.take(event):
+                yield _frames(chunks)
+            if event.type == "end":
+                yield "data: [DONE]\n\n"
+                return
+    finally:
+        reader.cancel()
+
+
+async def _read(client: AsyncClient, task_id: str, queue: asyncio.Queue[TaskEvent | Exception | None]) -> None:
+    try:
+        async for event in client.follow(task_id, descendants=True):
+            await queue.put(event)
+    except Exception as error:  # noqa: BLE001 — the stream raises it.
+        await queue.put(error)
+    else:
+        await queue.put(None)
+
+
+def _frames(chunks: Iterable[Chunk]) -> str:
+    return "".join(f"data: {encode(_exact(chunk), 'the reply').decode()}\n\n" for chunk in chunks).replace(MEMBER, "$blob")
+
+
+def _exact(value: Any) -> Any:
+    """A browser would round a large integer, so it gets a string."""
+    if isinstance(value, dict):
+        return {name: _exact(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_exact(item) for item in value]
+    return str(value) if type(value) is int and abs(value) > _SAFE_INTEGER_MAX else value
+
+
+async def answer_chat(client: AsyncClient, task_id: str, question_id: str, value: Any, *, by: str | None = None) -> None:
+    """Answers an approval or a question of the task's reply.
+
+    Args:
+        client: The client.
+        task_id: The task whose reply the page shows.
+        question_id: The `approval.id` or the `id` of the question's part, as the page sends it.
+        value: The answer.
+        by: The name of the person who answers.
+
+    Raises:
+        NotFoundError: Neither the task nor one of its descendants has asked the page that question.
+        ConflictError: The question is no longer open.
+    """
+    _require_async(client)
+    unknown = NotFoundError("the reply has no such question. Pass the id that came with the question")
+    if (found := _QUESTION.fullmatch(str(question_id))) is None:
+        raise unknown
+    task = await client.get(found[1])
+    asked = next((one for one in task.questions if one["id"] == int(found[2])), None)
+    while task.id != task_id.lower():
+        if task.raw["parent_task_id"] is None:
+            raise unknown
+        task = await client.get(task.raw["parent_task_id"])
+    if asked is None:
+        raise ConflictError("the question is no longer open, so the answer was not used")
+    if not (asked["prompt"] and asked["name"].startswith(FOR_PAGE)):
+        raise unknown
+    await client.give_input(found[1], value, question=int(found[2]), by=by)
+
+
+def _require_async(client: object) -> None:
+    if not inspect.iscoroutinefunction(getattr(client, "get", None)):
+        raise TypeError(f"expected an AsyncClient, got {type(client).__name__}. A Client would block the event loop")

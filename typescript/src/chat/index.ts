@@ -1,0 +1,87 @@
+// Connects a task to a page that uses `useChat` from the AI SDK, version 7.
+
+import type { Client } from "../client.ts";
+import { ProblemError } from "../errors.ts";
+import type { Abortable } from "../link.ts";
+import type { Chunk } from "./parts.ts";
+import { type End, FOR_PAGE, Reply } from "./reply.ts";
+
+/** Proxies close a connection that is idle, as it is while a question waits. */
+const KEEP_ALIVE_MS = 15_000;
+const HEADERS = {
+  "content-type": "text/event-stream",
+  "cache-control": "no-cache",
+  "x-vercel-ai-ui-message-stream": "v1",
+  "x-accel-buffering": "no",
+};
+
+export interface ChatOptions {
+  /** Returns the text that the page gets if the task fails. The default hides the error, whose message may be confidential. */
+  errorText?: (end: End) => string;
+}
+
+/**
+ * Returns the response that `useChat` reads: one assistant message, whose id is the task's, from its start until the task ends.
+ *
+ * Call it again with the same task to resume after a reload. Throws `ProblemError` if the task does not exist.
+ */
+export async function chatResponse(client: Client, taskId: string, { errorText }: ChatOptions = {}): Promise<Response> {
+  await client.get(taskId);
+  const reply = new Reply(errorText ?? (() => "The reply could not be completed."));
+  const closed = new AbortController();
+  const events = client.follow(taskId, { descendants: true, signal: closed.signal });
+  const encoder = new TextEncoder();
+  const body = new ReadableStream<Uint8Array>({
+    start: (stream) => stream.enqueue(encoder.encode(frames(reply.start(taskId)))),
+    async pull(stream) {
+      const timer = setInterval(() => closed.signal.aborted || stream.enqueue(encoder.encode(":\n\n")), KEEP_ALIVE_MS);
+      try {
+        for (let text = ""; text === ""; ) {
+          const { done, value } = await events.next();
+          text = done ? "data: [DONE]\n\n" : frames(reply.take(value));
+          if (text !== "") stream.enqueue(encoder.encode(text));
+          if (done) stream.close();
+        }
+      } finally {
+        clearInterval(timer);
+      }
+    },
+    cancel: () => closed.abort(),
+  });
+  return new Response(body, { headers: HEADERS });
+}
+
+/** A browser would round a large integer, so it gets a string. */
+function frames(chunks: Chunk[]): string {
+  const exact = (_key: string, value: unknown): unknown => (typeof value === "bigint" ? String(value) : value);
+  return chunks.map((chunk) => `data: ${JSON.stringify(chunk, exact)}\n\n`).join("");
+}
+
+/**
+ * Answers an approval or a question of the task's reply. `id` is the `approval.id` or the `id` of its part, as the page sends it.
+ *
+ * Throws `ProblemError` with the status 404 unless the task or one of its descendants has asked the page that
+ * question, and with 409 if it is no longer open.
+ */
+export async function answerChat(
+  client: Client,
+  taskId: string,
+  id: string,
+  value: unknown,
+  options: { by?: string } & Abortable = {},
+): Promise<void> {
+  const [, asker = "", question] = /^([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([1-9]\d{0,9})$/.exec(String(id)) ?? [];
+  const refuse = (status: number, code: string, detail: string): ProblemError =>
+    new ProblemError(`answerChat(${JSON.stringify(taskId)})`, { type: "about:blank", title: code, status, code, detail });
+  const unknown = refuse(404, "not_found", "the reply has no such question. Pass the id that came with the question");
+  if (asker === "") throw unknown;
+  let task = await client.get(asker, options);
+  const asked = task.questions?.find((one) => one.id === Number(question));
+  while (task.id !== taskId.toLowerCase()) {
+    if (task.parent_task_id === null) throw unknown;
+    task = await client.get(task.parent_task_id, options);
+  }
+  if (asked === undefined) throw refuse(409, "conflict", "the question is no longer open, so the answer was not used");
+  if (!asked.prompt || !asked.name.startsWith(FOR_PAGE)) throw unknown;
+  await client.answer(asker, Number(question), value, options);
+}

@@ -1,0 +1,161 @@
+// Turns the events of one task into the chunks of one assistant message. It does no I/O.
+//
+// The stream can remove parts only with `reset-step`, which removes all since the last `start-step`. So there is no `start-step`
+// before the end, and a part is removed by resetting the whole message and sending the other parts again.
+
+import type { TaskEvent } from "../events.ts";
+import { isRecord } from "../json.ts";
+import { asPart, type Chunk, chunksOf, isTool, keyOf, type Part } from "./parts.ts";
+
+export type End = Extract<TaskEvent, { type: "end" }>;
+type Question = Extract<TaskEvent, { type: "question" }>;
+
+/** A question is for the page if its name starts with this. All others are for operators, such as whether an effect has happened. */
+export const FOR_PAGE = "ui:";
+
+interface Entry {
+  step: string;
+  part: Part;
+  id: string;
+}
+
+export class Reply {
+  /** Everything that the task has emitted and not discarded, including the earlier versions of updated parts. */
+  #entries: Entry[] = [];
+  /** For each step, the text part that its next text continues. */
+  readonly #open = new Map<string, Entry>();
+  readonly #questions = new Map<number | undefined, Question>();
+  readonly #errorText: (end: End) => string;
+  #count = 0;
+  #hasGap = false;
+
+  constructor(errorText: (end: End) => string) {
+    this.#errorText = errorText;
+  }
+
+  /** A page that reconnects still has the parts of the broken stream, so the message starts with a reset. */
+  start(messageId: string): Chunk[] {
+    return [{ type: "start", messageId, messageMetadata: { waiting: null } }, { type: "reset-step" }];
+  }
+
+  take(event: TaskEvent): Chunk[] {
+    switch (event.type) {
+      case "text":
+        return this.#text(event.step, event.text);
+      case "custom":
+        return this.#add(
+          event.step,
+          event.kind === "ui" ? asPart(event.value) : { type: `data-${event.kind}`, data: event.value },
+        );
+      case "discard": {
+        const count = this.#entries.length;
+        this.#entries = this.#entries.filter(({ step }) => step !== event.step);
+        this.#open.delete(event.step);
+        return this.#entries.length < count ? this.#again(this.#shown()) : [];
+      }
+      case "gap":
+        this.#hasGap = true;
+        return [];
+      case "question":
+        if (!event.name.startsWith(FOR_PAGE)) return [];
+        this.#questions.set(event.key, { ...event, name: event.name.slice(FOR_PAGE.length) });
+        this.#open.clear();
+        return this.#again(this.#shown());
+      case "answered":
+        return this.#questions.delete(event.key) ? this.#again(this.#shown()) : [];
+      case "waiting":
+      case "running":
+        return [{ type: "message-metadata", messageMetadata: { waiting: event.type === "waiting" ? event.reason : null } }];
+      case "end":
+        return this.#end(event);
+      default:
+        return [];
+    }
+  }
+
+  #entry(step: string, part: Part): Entry {
+    return { step, part, id: String(++this.#count) };
+  }
+
+  #text(step: string, text: string): Chunk[] {
+    const open = this.#open.get(step);
+    if (open !== undefined) {
+      open.part.text += text;
+      return [{ type: "text-delta", id: open.id, delta: text }];
+    }
+    const ended = this.#close([""]);
+    const entry = this.#entry(step, { type: "text", text });
+    this.#entries.push(entry);
+    this.#open.set(step, entry);
+    return [...ended, ...this.#chunks(entry)];
+  }
+
+  #add(step: string, part: Part): Chunk[] {
+    const ended = this.#close([...this.#open.keys()]);
+    const entry = this.#entry(step, part);
+    this.#entries.push(entry);
+    const isAskedAbout = [...this.#questions.values()].some(({ name }) => name === part.toolCallId);
+    return isAskedAbout ? this.#again(this.#shown()) : [...ended, ...this.#chunks(entry)];
+  }
+
+  #close(steps: string[]): Chunk[] {
+    return steps.flatMap((step) => {
+      const id = this.#open.get(step)?.id;
+      return this.#open.delete(step) ? [{ type: "text-end", id }] : [];
+    });
+  }
+
+  #chunks(entry: Entry): Chunk[] {
+    const { part, id } = entry;
+    const isEnded = (part.type === "text" || part.type === "reasoning") && this.#open.get(entry.step) !== entry;
+    return [...chunksOf(part, id), ...(isEnded ? [{ type: `${part.type}-end`, id }] : [])];
+  }
+
+  /** Returns the newest version of each part. A question is the approval of the tool call that it names, or else a part itself. */
+  #shown(): Entry[] {
+    const shown = new Map(this.#entries.map((entry) => [keyOf(entry.part) ?? entry.id, entry]));
+    for (const { task_id, question, name, prompt, schema } of this.#questions.values()) {
+      const id = `${task_id}:${question}`;
+      const call = shown.get(`tool ${name}`);
+      if (call !== undefined && call.part.state !== "approval-requested") {
+        const part = { ...call.part, state: "approval-requested", approval: { id, requestReason: prompt } };
+        shown.set(`tool ${name}`, { ...call, part });
+      } else shown.set(id, this.#entry("", { type: "data-question", id, data: { prompt, schema } }));
+    }
+    return [...shown.values()];
+  }
+
+  #again(entries: Entry[], withSteps = false): Chunk[] {
+    const chunks: Chunk[] = [{ type: "reset-step" }];
+    let previous: Part | undefined;
+    for (const entry of entries) {
+      // The AI SDK takes a message whose last step has tool calls for an unfinished one.
+      if (withSteps && previous && isTool(previous) && !isTool(entry.part)) chunks.push({ type: "start-step" });
+      chunks.push(...this.#chunks(entry));
+      previous = entry.part;
+    }
+    return chunks;
+  }
+
+  #end(end: End): Chunk[] {
+    const { result, status } = end;
+    this.#open.clear();
+    this.#questions.clear();
+    let entries = this.#shown();
+    let metadata = {};
+    if (isRecord(result) && Array.isArray(result.parts)) {
+      entries = result.parts.map((part) => this.#entry("", asPart(part)));
+      if (isRecord(result.metadata)) metadata = result.metadata;
+    } else if (typeof result === "string" && (this.#hasGap || !entries.some(({ part }) => part.type === "text"))) {
+      entries = [...entries.filter(({ part }) => part.type !== "text"), this.#entry("", { type: "text", text: result })];
+    }
+    const last =
+      status === "completed"
+        ? { type: "finish" }
+        : status === "cancelled"
+          ? { type: "abort" }
+          : { type: "error", errorText: this.#errorText(end) };
+    const messageMetadata = { ...metadata, waiting: null, status };
+    return [...this.#again(entries, true), { type: "message-metadata", messageMetadata }, last];
+  }
+}

@@ -1,0 +1,98 @@
+// Converts values to JSON and back. Unlike `JSON.stringify` and `JSON.parse`, it never rounds or drops a value.
+
+import { NotJsonError } from "./errors.ts";
+
+const DEPTH_MAX = 64;
+const BIGINT_MIN = -(2n ** 63n);
+const BIGINT_MAX = 2n ** 64n - 1n;
+
+/** A reference to bytes that the cluster stores. It can appear anywhere in a task's data or result. */
+export class StoredBlob {
+  /** The SHA-256 of the content, in hexadecimal. */
+  readonly sha256: string;
+  /** The size in bytes, if known. */
+  readonly size: number | undefined;
+  /** The tenant that owns the blob, if known. */
+  readonly tenant: string | undefined;
+
+  constructor(sha256: string, size?: number, tenant?: string) {
+    this.sha256 = sha256;
+    this.size = size;
+    this.tenant = tenant;
+  }
+}
+
+class Refusal extends Error {
+  path = "";
+}
+
+/**
+ * Returns the value as JSON. Properties that are `undefined` are left out, and `toJSON` methods are used.
+ *
+ * @param what Names the value in errors.
+ * @param reference Returns the JSON object that stands for a blob.
+ */
+export function encode(value: unknown, what: string, reference: (blob: StoredBlob) => object): string {
+  function write(item: unknown, depth: number): string {
+    if (typeof item !== "object" || item === null) return writeScalar(item);
+    if (depth > DEPTH_MAX) throw new Refusal(`is nested more than ${DEPTH_MAX} levels deep, or contains itself. Flatten it`);
+    if (item instanceof StoredBlob) return JSON.stringify(reference(item));
+    if (item instanceof Date && Number.isNaN(item.getTime())) throw new Refusal("is an invalid Date. Pass a valid one, or null");
+    if (item instanceof ArrayBuffer || ArrayBuffer.isView(item)) throw new Refusal("is binary data. Store it with uploadBlob()");
+    if ("toJSON" in item && typeof item.toJSON === "function") return write(item.toJSON(), depth + 1);
+    const writePart = (part: unknown, key: string | number): string => {
+      try {
+        return (typeof key === "string" ? `${writeScalar(key)}:` : "") + write(part, depth + 1);
+      } catch (error) {
+        if (error instanceof Refusal) error.path = `/${key}${error.path}`;
+        throw error;
+      }
+    };
+    if (Array.isArray(item)) return `[${Array.from(item, writePart).join(",")}]`;
+    const kind = Object.prototype.toString.call(item).slice(8, -1);
+    if (kind === "Promise") throw new Refusal("is a Promise. Await it first");
+    if (kind !== "Object") throw new Refusal(`has the type ${kind}, which JSON cannot hold. Convert it to an object or an array`);
+    const entries = Object.entries(item).filter(([, part]) => part !== undefined);
+    return `{${entries.map(([key, part]) => writePart(part, key)).join(",")}}`;
+  }
+
+  try {
+    return write(value, 0);
+  } catch (error) {
+    if (!(error instanceof Refusal)) throw error;
+    throw new NotJsonError(`${what}${error.path && ` at ${error.path.slice(0, 200).toWellFormed()}`} ${error.message}`);
+  }
+}
+
+function writeScalar(item: unknown): string {
+  if (typeof item === "string") {
+    if (item.isWellFormed()) return JSON.stringify(item);
+    throw new Refusal("has half of a surrogate pair, as when slice() cuts an emoji. Call toWellFormed() on the text");
+  }
+  if (typeof item === "number") {
+    if (!Number.isFinite(item)) throw new Refusal(`is ${item}, which JSON cannot hold. Pass null or a string`);
+    // Without an exponent, a reader would take the rounded digits for an exact integer.
+    return Math.abs(item) > Number.MAX_SAFE_INTEGER ? item.toExponential() : String(item);
+  }
+  if (typeof item === "bigint") {
+    if (item >= BIGINT_MIN && item <= BIGINT_MAX) return String(item);
+    throw new Refusal("has more than 64 bits, so a Python agent would round it. Pass a string");
+  }
+  if (typeof item === "boolean" || item === null) return String(item);
+  throw new Refusal(`is ${item === undefined ? "undefined" : `a ${typeof item}`}, which JSON cannot hold. Pass null instead`);
+}
+
+/** Parses JSON. An integer that a `number` would round becomes a `bigint`. */
+export function decode(text: string): unknown {
+  return JSON.parse(text, /\d{16}/.test(text) ? exactly : undefined);
+}
+
+function exactly(_key: string, value: unknown, context?: { source?: string }): unknown {
+  if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
+  if (context?.source === undefined) throw new NotJsonError(`this runtime cannot read ${value} exactly. Use Node.js 22 or newer`);
+  return /^-?\d+$/.test(context.source) ? BigInt(context.source) : value;
+}
+
+export function isRecord(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}

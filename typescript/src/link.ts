@@ -1,0 +1,236 @@
+// Sends requests to any node of the cluster. A request is retried only if it cannot take effect twice.
+
+import { parseServers } from "./addresses.ts";
+import { ProblemError, UnreachableError } from "./errors.ts";
+import { Failure, rejected, unanswered } from "./failures.ts";
+
+/** A node that is silent for this long, beyond the request's own wait, is given up for the next one. */
+const SILENCE_MS = 10_000;
+const KEEP_ALIVE_MS = 15_000;
+const BACKOFF_FIRST_MS = 50;
+const BACKOFF_MAX_MS = 1_000;
+const RETRY_AFTER_MAX_MS = 5_000;
+
+export interface Connection {
+  /** A URL, several separated by commas, or a list. The default is `TASKQUORUM_SERVER`, or else `http://127.0.0.1:8080`. */
+  servers?: string | readonly string[];
+  /** The API token. The default is `TASKQUORUM_TOKEN`. */
+  token?: string;
+  /** The tenant to make requests for. The default is the token's tenant. */
+  tenant?: string;
+  /** How long to keep retrying a request. The default is 30,000. */
+  timeoutMs?: number;
+  /** Replaces the global `fetch`, for example to use a proxy or a client certificate. */
+  fetch?: typeof fetch;
+}
+
+export interface Abortable {
+  /** Ends the call with the signal's reason. A task that has been submitted keeps running. */
+  signal?: AbortSignal;
+}
+
+/** The method that a user has called, which can make several requests. */
+export interface Call extends Abortable {
+  name: string;
+  /** Whether to keep retrying beyond the timeout, provided that a node has ever responded. */
+  isPatient?: boolean;
+}
+
+export type Query = Record<string, string | number | boolean | undefined>;
+
+export interface Request {
+  method: string;
+  path: string;
+  query?: Query;
+  headers?: Record<string, string>;
+  body?: string | Uint8Array<ArrayBuffer>;
+  /** Whether the request can be sent twice. By default, only GET can. */
+  isSafe?: boolean;
+  /** Whether a repeated request is rejected if the first one has worked, so that the rejection proves nothing. */
+  conflictsWithItself?: boolean;
+  /** How long the node may hold the request before it responds. */
+  waitMs?: number;
+}
+
+export class Link {
+  readonly tenant: string | undefined;
+  readonly timeoutMs: number;
+  readonly #servers: string[];
+  readonly #headers: Record<string, string> = {};
+  readonly #fetch: typeof fetch | undefined;
+  #current = 0;
+  #hasReachedNode = false;
+
+  constructor({ servers, token, tenant, timeoutMs = 30_000, fetch, ...unknown }: Connection) {
+    const [name] = Object.keys(unknown);
+    if (name) throw new TypeError(`unknown option ${name}. Pass an object with servers, token, tenant, timeoutMs or fetch`);
+    if (!(timeoutMs > 0)) throw new TypeError(`timeoutMs must be a positive number, got ${timeoutMs}`);
+    const environment = globalThis.process?.env ?? {};
+    this.#servers = parseServers(servers ?? (environment.TASKQUORUM_SERVER?.trim() || "http://127.0.0.1:8080"));
+    const bearer = (token || environment.TASKQUORUM_TOKEN || "").trim();
+    if (/[^!-~]/.test(bearer)) throw new TypeError("the token has a space or a special character. Copy it again");
+    if (bearer) this.#headers.Authorization = `Bearer ${bearer}`;
+    this.tenant = tenant;
+    this.timeoutMs = timeoutMs;
+    this.#fetch = fetch;
+  }
+
+  /** The field that marks a blob reference. It is random, so that users' data is never mistaken for one. */
+  get blobField(): string {
+    this.#headers["Taskquorum-Blob-Member"] ??= `$blob-${crypto.randomUUID()}`;
+    return this.#headers["Taskquorum-Blob-Member"];
+  }
+
+  /** Returns the body of the response. */
+  async send(call: Call, request: Request): Promise<Uint8Array<ArrayBuffer>> {
+    const pauseAfter = this.#retries(call, request);
+    for (;;) {
+      const used = this.#current;
+      try {
+        const chunks: Uint8Array[] = [];
+        for await (const chunk of this.#exchange(call, request)) chunks.push(chunk);
+        const body = new Uint8Array(chunks.reduce((size, chunk) => size + chunk.length, 0));
+        let at = 0;
+        for (const chunk of chunks) {
+          body.set(chunk, at);
+          at += chunk.length;
+        }
+        return body;
+      } catch (error) {
+        await pauseAfter(error, used);
+      }
+    }
+  }
+
+  /** Yields server-sent events until the caller stops, and resumes after the last one if the connection ends. */
+  async *events(call: Call, path: string, query: Query): AsyncGenerator<{ id: string; data: string }, never> {
+    const headers: Record<string, string> = { Accept: "text/event-stream" };
+    const request = { method: "GET", path, query, headers, waitMs: KEEP_ALIVE_MS };
+    let pauseAfter = this.#retries(call, request);
+    for (;;) {
+      const used = this.#current;
+      const decoder = new TextDecoder();
+      let [rest, id, data] = ["", "", ""];
+      try {
+        for await (const chunk of this.#exchange(call, request)) {
+          const lines = decoder.decode(chunk, { stream: true }).split("\n");
+          lines[0] = rest + lines[0];
+          rest = lines.pop() ?? "";
+          for (const line of lines) {
+            if (line.startsWith("id: ")) id = line.slice(4);
+            if (line.startsWith("data: ")) data = line.slice(6);
+            if (line !== "") continue;
+            // A message without an id reports an error, which the next request gets as its response.
+            if (id !== "") headers["Last-Event-ID"] = id;
+            if (id !== "" && data !== "") {
+              call.signal?.throwIfAborted();
+              pauseAfter = this.#retries(call, request);
+              yield { id, data };
+            }
+            id = data = "";
+          }
+        }
+        throw new Failure("the stream has ended early");
+      } catch (error) {
+        await pauseAfter(error, used);
+      }
+    }
+  }
+
+  /** Sends the request once to the current server, and yields the response's body. Throws a `Failure`, or the signal's reason. */
+  async *#exchange({ signal }: Call, request: Request): AsyncGenerator<Uint8Array> {
+    signal?.throwIfAborted();
+    const url = new URL(this.#servers[this.#current] + request.path);
+    for (const [name, value] of Object.entries(request.query ?? {})) {
+      if (value !== undefined) url.searchParams.set(name, String(value));
+    }
+    const type = typeof request.body === "string" ? "application/json" : "application/octet-stream";
+    const headers = new Headers({ ...this.#headers, "Taskquorum-Blob-Member": this.blobField, ...request.headers });
+    if (request.body !== undefined) headers.set("Content-Type", type);
+
+    const controller = new AbortController();
+    const abort = (): void => controller.abort();
+    const limitMs = Math.min(SILENCE_MS, this.timeoutMs) + (request.waitMs ?? 0);
+    const inTime = async <T>(promise: Promise<T>): Promise<T> => {
+      const timer = setTimeout(abort, limitMs);
+      try {
+        return await promise;
+      } catch (error) {
+        signal?.throwIfAborted();
+        throw controller.signal.aborted ? new Failure(`it did not respond within ${limitMs} ms`) : unanswered(error);
+      } finally {
+        clearTimeout(timer);
+      }
+    };
+    signal?.addEventListener("abort", abort);
+    let isComplete = false;
+    try {
+      // Some frameworks replace `fetch` with one that caches.
+      const options = { method: request.method, body: request.body, headers, redirect: "manual", cache: "no-store" } as const;
+      const response = await inTime((this.#fetch ?? fetch)(url, { ...options, signal: controller.signal }));
+      if (!response.ok || response.headers.get("Content-Type")?.startsWith("text/html")) {
+        const failure = rejected(response, await inTime(response.text()));
+        this.#hasReachedNode ||= failure.problem !== undefined;
+        throw failure;
+      }
+      this.#hasReachedNode = true;
+      const reader = response.body?.getReader();
+      while (reader !== undefined) {
+        const { done, value } = await inTime(reader.read());
+        if (done) break;
+        yield value;
+      }
+      isComplete = true;
+    } finally {
+      signal?.removeEventListener("abort", abort);
+      if (!isComplete) abort();
+    }
+  }
+
+  /** Returns a function that takes each failure of one request, and either waits for the next try or throws. */
+  #retries(call: Call, request: Request): (failure: unknown, used: number) => Promise<void> {
+    const deadline = performance.now() + this.timeoutMs;
+    const hopeless = new Set<number>();
+    let [count, mayHaveApplied] = [0, false];
+    return async (failure, used) => {
+      if (!(failure instanceof Failure)) throw failure;
+      const { problem } = failure;
+      const isInDoubt = mayHaveApplied && request.conflictsWithItself && problem?.status === 409;
+      if (problem && failure.isFinal && !isInDoubt) throw new ProblemError(call.name, problem);
+      mayHaveApplied ||= request.method !== "GET" && failure.mayHaveApplied;
+      if (failure.isLasting) hopeless.add(used);
+      if (this.#current === used) this.#current = (used + 1) % this.#servers.length;
+
+      // Each server is tried once without a pause, but a rate limit applies to all of them.
+      const round = ++count - (problem?.status === 429 ? 1 : this.#servers.length);
+      const backoffMs = Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** round) * (0.5 + Math.random() / 2);
+      const pauseMs = round < 0 ? 0 : Math.max(backoffMs, Math.min(failure.retryAfterMs, RETRY_AFTER_MAX_MS));
+      const hasTime = performance.now() + pauseMs < deadline || (call.isPatient && this.#hasReachedNode);
+      const isSafe = !mayHaveApplied || (request.isSafe && !isInDoubt);
+      if (isSafe && hasTime && hopeless.size < this.#servers.length) return sleep(pauseMs, call.signal);
+
+      if (problem && !mayHaveApplied && !failure.mayHaveApplied) throw new ProblemError(call.name, problem);
+      const remedy = mayHaveApplied
+        ? ". The request may have been applied, so check that before you repeat it"
+        : failure.isLasting
+          ? ""
+          : ". Check the address, which TASKQUORUM_SERVER sets, or start a local cluster with `taskquorum dev`";
+      const { origin } = new URL(this.#servers[used] ?? "");
+      throw new UnreachableError(`${call.name}: ${origin}: ${failure.message}${remedy}`, mayHaveApplied, failure.cause);
+    };
+  }
+}
+
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const end = (): void => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", end);
+      if (signal?.aborted) reject(signal.reason);
+      else resolve();
+    };
+    const timer = setTimeout(end, ms);
+    signal?.addEventListener("abort", end);
+  });
+}
