@@ -22,6 +22,10 @@ unexport PYTHONDONTWRITEBYTECODE
 CARGO_ENVIRONMENT := $(shell $(PYTHON) -m tools.build_backend env 2>/dev/null)
 $(foreach variable,$(CARGO_ENVIRONMENT),$(eval export $(variable)))
 
+# Prefix for a command that needs Node.js. It prefers the one that `make javascript` installs.
+WITH_NODE := env PATH="$(CURDIR)/typescript/node_modules/.bin:$(CACHE)/node/bin:$$PATH"
+NPM_PACKAGES := $(addsuffix /node_modules/.package-lock.json,typescript examples/chat)
+
 CORES := $(shell getconf _NPROCESSORS_ONLN)
 # Prefix for a command that runs only on Linux. lossyfs needs Linux's FUSE.
 ON_LINUX := test "$$(uname)" != Linux ||
@@ -89,7 +93,7 @@ client:
 ##: release	Build the client wheel and a server wheel that depends on it (on Linux, needs a manylinux_2_28 compiler)
 .PHONY: release
 release: .venv/.runtime client
-	@$(BACKEND) wheel dist/release --kernels --server-only --manylinux manylinux_2_28
+	@$(BACKEND) wheel dist/release --kernels --whole-program --server-only --manylinux manylinux_2_28
 
 ##: sdist	Build the source archive dist/release/taskquorum-*.tar.gz
 .PHONY: sdist
@@ -169,11 +173,15 @@ kubernetes:
 nextest:
 	@test -x $(CACHE)/nextest/bin/cargo-nextest || micromamba create --yes --quiet --prefix $(CACHE)/nextest --channel conda-forge cargo-nextest
 
-##: javascript	Install Biome and tsc, which check the dashboard, from conda-forge (needs micromamba)
+##: javascript	Install the oldest supported Node.js from conda-forge (needs micromamba), and the packages from npm
 .PHONY: javascript
 javascript:
-	@test -x $(CACHE)/javascript/bin/biome -a -x $(CACHE)/javascript/bin/tsc || \
-		micromamba create --yes --quiet --prefix $(CACHE)/javascript --channel conda-forge biome=2.4 typescript=5.9
+	@test -x $(CACHE)/node/bin/node || micromamba create --yes --quiet --prefix $(CACHE)/node --channel conda-forge nodejs=22
+	@$(MAKE) --no-print-directory $(NPM_PACKAGES)
+
+$(NPM_PACKAGES): %/node_modules/.package-lock.json: %/package-lock.json
+	@cd $* && $(WITH_NODE) npm ci --silent --no-audit --no-fund --ignore-scripts
+	@touch $@
 
 # ---- checking ----------------------------------------------------------------------------------------------------
 
@@ -197,13 +205,13 @@ precheck: dev
 test-pinned:
 	$(BIN)/python -m pytest -q $(ORDINARY) --numprocesses 3 --dist loadfile $$(grep -v '^#' tests/quick.txt) $(PINNED_TESTS)
 
-##: test	Run the Rust and Python tests, including those that kill real processes
+##: test	Run the Rust, Python and TypeScript tests, including those that kill real processes
 .PHONY: test
 test:
 	@echo "make: the tests take about 20 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
 	@$(MAKE) --no-print-directory -j2 build linear-check
 	@$(MAKE) --no-print-directory -j2 -o build -o linear-check test-python compile-rust-tests
-	@$(MAKE) --no-print-directory test-rust
+	@$(MAKE) --no-print-directory -o build test-rust test-typescript
 
 # Optimising the test programs would take longer than it saves. Dependencies keep the wheel's settings.
 OWN_CRATES := $(filter-out lossyfs,$(notdir $(wildcard rust/*)))
@@ -236,11 +244,21 @@ test-python: build linear-check
 	$(BIN)/python -m tests.integrations $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,integrations)
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
 
+##: test-typescript	Run the tests of the TypeScript SDK against real nodes, if Node.js 22.18 or newer is installed
+.PHONY: test-typescript
+test-typescript: build
+	@if $(WITH_NODE) node -e 'process.exit(process.features.typescript ? 0 : 1)' 2>/dev/null; then \
+		$(MAKE) --no-print-directory $(NPM_PACKAGES); \
+		cd typescript && $(WITH_NODE) PYTHON="$(CURDIR)/$(BIN)/python" npm test --silent; \
+	else \
+		echo "make: the TypeScript tests were skipped, because they need Node.js 22.18 or newer. 'make javascript' installs it."; \
+		test -z "$(CI)"; fi
+
 ##: test-external	Run the tests that need Ray, Kubernetes (`make kubernetes`) or Chromium
 .PHONY: test-external
-test-external: build
+test-external: build javascript
 	$(BIN)/python -m pytest tests/ui --numprocesses 3 --dist loadfile $(call pytest-options,dashboard)
-	$(BIN)/python -m tests.integrations -m external --numprocesses 3 --dist loadfile $(call pytest-options,external)
+	$(WITH_NODE) $(BIN)/python -m tests.integrations -m external --numprocesses 3 --dist loadfile $(call pytest-options,external)
 
 ##: test-failpoints	Run the tests that need the build with failpoints
 .PHONY: test-failpoints
@@ -368,13 +386,16 @@ lint: .venv/.installed
 	$(BIN)/python tools/sync_client.py --check
 	$(BIN)/mypy
 
-# A file opts in to both checks with the comment `// @ts-check`, which is the per-file form of `tsc --checkJs`.
-##: lint-javascript	Check the formatting, lint rules and types of the dashboard's files that start with `// @ts-check`
+# A file of the dashboard opts in to both checks with the comment `// @ts-check`, which is the per-file form of `tsc --checkJs`.
+BIOME_FILES = typescript examples/chat $$(grep -rlx --include='*.js' '// @ts-check' pysrc/taskquorum_server/features/dashboard/ui)
+
+##: lint-javascript	Check the formatting, lint rules and types of the TypeScript SDK, the chat example and the dashboard
 .PHONY: lint-javascript
-lint-javascript: export PATH := $(CACHE)/javascript/bin:$(PATH)
 lint-javascript: javascript
-	biome ci --error-on-warnings $$(grep -rlx --include='*.js' '// @ts-check' pysrc/taskquorum_server/features/dashboard/ui)
-	CONDA_PREFIX=$(CACHE)/javascript tsc --project tsconfig.json
+	$(WITH_NODE) biome ci --error-on-warnings $(BIOME_FILES)
+	$(WITH_NODE) tsc --project tsconfig.json
+	$(WITH_NODE) tsc --project typescript
+	$(WITH_NODE) tsc --project examples/chat
 
 ##: fix	Format the sources, fix lint findings, and regenerate the synchronous client
 .PHONY: fix
@@ -391,10 +412,11 @@ fix: .venv/.installed
 docs: .venv/.installed
 	$(BIN)/zensical build --clean --strict
 
-##: reference	Regenerate the pages in docs/reference that are made from the code
+##: reference	Regenerate the pages in docs/reference that are made from the code, and the wire types of the TypeScript SDK
 .PHONY: reference
-reference: dev
+reference: dev javascript
 	$(BIN)/python -m tools.docs
+	$(BIN)/python -m tools.docs.openapi | $(WITH_NODE) node typescript/scripts/wire-types.ts
 
 # ---- measuring ---------------------------------------------------------------------------------------------------
 

@@ -60,6 +60,8 @@ nav:
       - guides/conflicts.md
       - guides/negotiation.md
       - guides/web-apps.md
+      - guides/typescript.md
+      - guides/chat.md
       - guides/http.md
       - guides/migrating.md
   - Integrations:

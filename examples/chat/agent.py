@@ -1,62 +1,94 @@
-"""The agent of the chat example: a support assistant that asks for approval before it refunds an order.
+"""The agents of the support assistant. Each message is a turn of a session, and each reply is a `UIMessage` of the AI SDK."""
 
-Install `taskquorum[openai]`, set OPENAI_API_KEY, and run `python agent.py` while `taskquorum dev` is running.
-"""
-
+import asyncio
 import json
 import os
+from typing import Any
 
 from openai import AsyncOpenAI
 
-from taskquorum import Agent, Context
+from taskquorum import Agent, Context, Task, TaskFailed
 from taskquorum.integrations.openai import durable
 
-MODEL = os.environ.get("CHAT_MODEL", "gpt-4o-mini")
-TURNS_MAX = 10
-INSTRUCTIONS = {"role": "system", "content": "You are the support assistant of a shop. You can refund orders."}
-REFUND = {
-    "type": "function",
-    "function": {
-        "name": "refund",
-        "description": "Refunds an order.",
-        "parameters": {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]},
-    },
-}
+Json = dict[str, Any]
 
-agent = Agent(strict_replay=True)
+MODEL = os.environ.get("CHAT_MODEL") or "gpt-4o-mini"
+ROUNDS_MAX = 10
+INSTRUCTIONS = "You are the support assistant of a shop. Investigate an order before you refund it."
+ORDER = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
+TOOLS: list[Any] = [
+    {"type": "function", "function": {"name": "investigate", "description": "Finds out an order's state.", "parameters": ORDER}},
+    {"type": "function", "function": {"name": "refund", "description": "Refunds an order.", "parameters": ORDER}},
+]
+
+agent = Agent(strict_replay=True, slots=32, version=os.environ.get("CHAT_VERSION", "1"))
 openai = durable(AsyncOpenAI())
 
 
-def refund(order: str) -> str:
+def read_tracking(customer: str, order: str) -> str:
+    return f"Order {order}: shipped on Monday, damaged at the depot."  # Read only this customer's orders here.
+
+
+def refund(customer: str, order: str) -> str:
     return f"Order {order} was refunded."  # Call your payment provider here.
 
 
-async def refund_if_approved(ctx: Context, order: str) -> str:
-    if not await ctx.ask(f"Refund order {order}?", schema={"type": "boolean"}):
-        return "The refund was declined."
-    outcome = await ctx.effect("refund", refund, order)
-    ctx.emit(outcome, kind="tool")
-    return outcome
+@agent.task
+async def investigate(ctx: Context, case: Json) -> str:
+    """The sub-agent. It runs as a child task, so its model call counts against the same budget."""
+    tracking = await ctx.step("read_tracking", read_tracking, case["customer"], case["order"])
+    prompt = f"Summarise this tracking record in one sentence: {tracking}"
+    response = await openai.chat.completions.create(model=MODEL, messages=[{"role": "user", "content": prompt}], max_tokens=200)
+    return response.choices[0].message.content or ""
+
+
+async def use_tool(ctx: Context, customer: str, call: Any, parts: list[Json]) -> str:
+    """Runs a tool call, shows it in the page, and returns its outcome for the model."""
+    name, order = call.function.name, str(json.loads(call.function.arguments).get("order"))
+    parts.append(part := {"type": f"tool-{name}", "toolCallId": call.id, "input": {"order": order}, "state": "input-available"})
+    ctx.emit(part, kind="ui")
+    if name != "refund":
+        part |= {"output": await ctx.call(Task("investigate", {"customer": customer, "order": order}))}
+    elif await ctx.ask(f"Refund order {order}?", name=f"ui:{call.id}", schema={"type": "boolean"}):
+        part |= {"output": await ctx.effect("refund", refund, customer, order)}
+    part["state"] = "output-available" if "output" in part else "output-denied"
+    ctx.emit(part, kind="ui")
+    return str(part.get("output", "The customer has declined."))
+
+
+async def write_reply(ctx: Context, customer: str, messages: list[Any], parts: list[Json]) -> None:
+    """Adds to `parts` until the model calls no more tools. The wrapped client records each call, and streams its text."""
+    for _ in range(ROUNDS_MAX):
+        parts.append(text := {"type": "text", "text": ""})
+        async with openai.chat.completions.stream(model=MODEL, messages=messages, tools=TOOLS, max_tokens=1000) as stream:
+            async for event in stream:
+                text["text"] += event.delta if event.type == "content.delta" else ""
+            calls = (await stream.get_final_completion()).choices[0].message.tool_calls
+        if not calls:
+            return
+        shown = [call.model_dump(include={"id": True, "type": True, "function": {"name", "arguments"}}) for call in calls]
+        messages.append({"role": "assistant", "content": text["text"], "tool_calls": shown})
+        for call in calls:
+            messages.append({"role": "tool", "tool_call_id": call.id, "content": await use_tool(ctx, customer, call, parts)})
 
 
 @agent.task
-async def chat(ctx: Context, history: list[dict]) -> str:
-    """Replies to the last message. The wrapped client records each model call and streams its text to followers."""
-    messages = [INSTRUCTIONS, *history]
-    for _ in range(TURNS_MAX):
-        async with openai.chat.completions.stream(model=MODEL, messages=messages, tools=[REFUND]) as stream:
-            message = (await stream.get_final_completion()).choices[0].message
-        if not message.tool_calls:
-            return message.content or ""
-        calls = [
-            {"id": call.id, "type": "function", "function": {"name": call.function.name, "arguments": call.function.arguments}}
-            for call in message.tool_calls
-        ]
-        messages.append({"role": "assistant", "content": message.content, "tool_calls": calls})
-        for call in message.tool_calls:
-            outcome = await refund_if_approved(ctx, json.loads(call.function.arguments)["order"])
-            messages.append({"role": "tool", "tool_call_id": call.id, "content": outcome})
-    return "I could not finish this request."
+async def chat(ctx: Context, turn: Json) -> Json:
+    messages = [{"role": "system", "content": INSTRUCTIONS}]
+    for message in [*await ctx.session.items(last=20), turn["message"]]:
+        content = "\n".join(part.get("text") or part.get("output", "") for part in message["parts"])
+        messages.append({"role": message["role"], "content": content})
+    reply: Json = {"id": ctx.task_id, "role": "assistant", "parts": []}
+    try:
+        await write_reply(ctx, turn["customer"], messages, reply["parts"])
+    except asyncio.CancelledError:  # The stop button keeps what has been written.
+        reply["metadata"] = {"notice": "Stopped."}
+    except TaskFailed as error:
+        if error.code != "budget_exhausted":
+            raise
+        reply["metadata"] = {"notice": "You have used up this month's allowance."}
+    ctx.session.append(turn["message"], reply)
+    return reply
 
 
 if __name__ == "__main__":
