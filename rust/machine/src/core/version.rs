@@ -40,7 +40,8 @@ pub const GROUPS_VERSION: u32 = 10;
 pub const CONSTRAINTS_VERSION: u32 = 11;
 /// First machine version that remembers the effects of discarded work, and repeats the search for an idle agent on which a
 /// suspected task can run alone. It also changes the priority of any unfinished task, counts checkpoints and queued signals
-/// toward a tenant's limit, gives scheduled tasks their due time, and applies an agent's defaults for a task type.
+/// toward a tenant's limit, gives scheduled tasks their due time, applies an agent's defaults for a task type, and keeps a
+/// journal with the SDK that has written it.
 const DOUBTS_VERSION: u32 = 12;
 
 impl Machine {
@@ -89,6 +90,10 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn tracks_effects(&self) -> bool {
+        self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn knows_other_sdks(&self) -> bool {
         self.machine.meta().machine_version >= DOUBTS_VERSION
     }
 

@@ -163,18 +163,23 @@ impl ApplyContext<'_> {
     }
 
     /// Checks that the agent supports the newer (journal) format of recorded steps. From then on, the task can run only on agents
-    /// with [`JOURNAL_LABEL`], because older agents cannot replay such steps.
+    /// with the same value of [`JOURNAL_LABEL`], because older agents and other SDKs cannot replay such steps.
     pub(super) fn require_journal(&mut self, id: TaskId, agent_id: &str) -> ApplyResult {
         if self.steps_of(id)?.has_entries() {
             return Ok(());
         }
-        if !self.has_label(agent_id, JOURNAL_LABEL) {
+        let (agent, knows_sdks) = (self.agents.row(agent_id), self.state.knows_other_sdks());
+        let writes_journal = |value: &str| value == "true" || (knows_sdks && !["", "false"].contains(&value));
+        let Some(own) = agent.labels.iter().find(|label| label.key == JOURNAL_LABEL && writes_journal(&label.value)) else {
             let detail =
                 format!("the agent {agent_id} cannot write journal entries: register it with the label {JOURNAL_LABEL}=true");
             return self.refuse_task(id, Refusal::JournalUnsupported, detail);
-        }
+        };
         self.steps_of(id)?.first_entry_number = self.next_number(id)?;
-        require_label(self.task(id)?, JOURNAL_LABEL);
+        let required = require_label(self.task(id)?, JOURNAL_LABEL);
+        if knows_sdks {
+            required.clone_from(&own.value);
+        }
         Ok(())
     }
 

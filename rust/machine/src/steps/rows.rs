@@ -34,12 +34,15 @@ pub(super) fn has_room(steps: &Steps, rows: u32, bytes: usize) -> bool {
     has_numbers(steps) && steps.count + rows <= STEPS_MAX && steps.bytes + bytes as u64 + ROW_OVERHEAD_BYTES <= STEP_BYTES_MAX
 }
 
-/// Restricts a task to agents that have this label set to `true`, which keeps it away from agents of older releases.
-pub(crate) fn require_label(row: &mut TaskRow, key: &str) {
+/// Restricts a task to agents that have this label set to `true`, which keeps it away from agents of older releases. A value that
+/// the task already requires is kept. Returns the required value.
+pub(crate) fn require_label<'a>(row: &'a mut TaskRow, key: &str) -> &'a mut String {
     let labels = &mut row.requirements.get_or_insert_default().labels;
-    if let Err(at) = labels.binary_search_by(|label| label.key.as_str().cmp(key)) {
+    let at = labels.binary_search_by(|label| label.key.as_str().cmp(key)).unwrap_or_else(|at| {
         labels.insert(at, Label { key: key.into(), value: "true".into() });
-    }
+        at
+    });
+    &mut labels[at].value
 }
 
 /// Records that the task's function will not continue, so it has nothing to clean up and its open questions are withdrawn. The

@@ -149,3 +149,22 @@ fn work_after(entries: u32) -> (usize, usize) {
 fn recording_waiting_and_answering_cost_the_same_in_a_long_journal() {
     assert_eq!(work_after(5_000), work_after(10));
 }
+
+#[test]
+fn a_journal_stays_with_its_sdk_from_version_12() {
+    for (machine_version, value, required) in
+        [(12, "typescript", Some("typescript")), (12, "false", None), (11, "typescript", None)]
+    {
+        let mut cluster = Cluster::of_version(machine_version);
+        let Body::RegisterAgent(mut agent) = register("a", "n1", 1) else { unreachable!() };
+        agent.labels[0].value = value.into();
+        cluster.run(vec![Body::RegisterAgent(agent), submit(spec(id(1)))]);
+        let agent_epoch = cluster.machine.agent("a").expect("an agent").row().agent_epoch;
+        let item = Assignment { task_id: id(1).to_vec(), agent_id: "a".into(), agent_epoch, ..Assignment::default() };
+        cluster.run(vec![Body::Assign(Assign { items: vec![item], ..Assign::default() })]);
+        cluster.run(vec![record(1, [entry(0, StepKind::Step)])]);
+        let labels = cluster.row(id(1)).expect("the task").requirements.unwrap_or_default().labels;
+        let found = labels.iter().find(|label| label.key == codec::row::JOURNAL_LABEL).map(|label| label.value.as_str());
+        assert_eq!(found, required, "{machine_version} {value}");
+    }
+}
