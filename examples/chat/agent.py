@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import logging
 import os
 from typing import Any
 
 from openai import AsyncOpenAI
+from shop import read_tracking, refund
 
-from taskquorum import Agent, Context, Task, TaskFailed
+from taskquorum import Agent, Context, Task
 from taskquorum.integrations.openai import durable
 
 Json = dict[str, Any]
@@ -23,14 +25,6 @@ TOOLS: list[Any] = [
 
 agent = Agent(strict_replay=True, slots=32, version=os.environ.get("CHAT_VERSION", "1"))
 openai = durable(AsyncOpenAI())
-
-
-def read_tracking(customer: str, order: str) -> str:
-    return f"Order {order}: shipped on Monday, damaged at the depot."  # Read only this customer's orders here.
-
-
-def refund(customer: str, order: str) -> str:
-    return f"Order {order} was refunded."  # Call your payment provider here.
 
 
 @agent.task
@@ -50,7 +44,9 @@ async def use_tool(ctx: Context, customer: str, call: Any, parts: list[Json]) ->
     if name != "refund":
         part |= {"output": await ctx.call(Task("investigate", {"customer": customer, "order": order}))}
     elif await ctx.ask(f"Refund order {order}?", name=f"ui:{call.id}", schema={"type": "boolean"}):
-        part |= {"output": await ctx.effect("refund", refund, customer, order)}
+        part |= {"state": "output-error", "errorText": "interrupted, so it may or may not have happened"}  # Unless it returns.
+        part |= {"output": await ctx.step("refund", refund, customer, order)}
+        del part["errorText"]
     part["state"] = "output-available" if "output" in part else "output-denied"
     ctx.emit(part, kind="ui")
     return str(part.get("output", "The customer has declined."))
@@ -76,17 +72,17 @@ async def write_reply(ctx: Context, customer: str, messages: list[Any], parts: l
 async def chat(ctx: Context, turn: Json) -> Json:
     messages = [{"role": "system", "content": INSTRUCTIONS}]
     for message in [*await ctx.session.items(last=20), turn["message"]]:
-        content = "\n".join(part.get("text") or part.get("output", "") for part in message["parts"])
+        content = "\n".join(part.get("text") or part.get("output") or part.get("errorText", "") for part in message["parts"])
         messages.append({"role": message["role"], "content": content})
     reply: Json = {"id": ctx.task_id, "role": "assistant", "parts": []}
     try:
         await write_reply(ctx, turn["customer"], messages, reply["parts"])
     except asyncio.CancelledError:  # The stop button keeps what has been written.
         reply["metadata"] = {"notice": "Stopped."}
-    except TaskFailed as error:
-        if error.code != "budget_exhausted":
-            raise
-        reply["metadata"] = {"notice": "You have used up this month's allowance."}
+    except Exception as error:  # A turn that fails changes nothing, so the history would lack what its tools have done.
+        logging.exception("the reply has failed")
+        is_budget = getattr(error, "code", "") == "budget_exhausted"
+        reply["metadata"] = {"notice": "You have used up this month's allowance." if is_budget else "Something went wrong."}
     ctx.session.append(turn["message"], reply)
     return reply
 

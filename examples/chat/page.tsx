@@ -2,10 +2,10 @@
 
 import { Chat, useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, generateId, getToolName, isToolUIPart, type UIMessage } from "ai";
-import { type ReactNode, useCallback, useEffect, useRef, useState } from "react";
+import { type MouseEventHandler, type ReactNode, useCallback, useEffect, useRef, useState } from "react";
 import { createRoot } from "react-dom/client";
 
-type Message = UIMessage<{ waiting?: string | null; notice?: string }, { question: { prompt: string } }>;
+type Message = UIMessage<{ waiting?: string | null; notice?: string; status?: string }, { question: { prompt: string } }>;
 
 const TOOLS: Record<string, string> = { investigate: "Checking the order", refund: "Refund" };
 const WAITS: Record<string, string> = { question: "Waiting for an approval.", agent: "Waiting for an assistant." };
@@ -32,17 +32,17 @@ async function call(path: string, body?: object): Promise<Response> {
 interface PartProps {
   part: Message["parts"][number];
   isOver: boolean;
-  act: (path: string, body: object) => void;
+  act: (path: string, body: object) => MouseEventHandler;
 }
 
 function Part({ part, isOver, act }: PartProps): ReactNode {
   const question = (id: string | undefined, prompt: string | undefined): ReactNode => (
     <div className="question">
       <p>{prompt}</p>
-      <button type="button" onClick={() => act("/answer", { id, approved: true })}>
+      <button type="button" onClick={act("/answer", { id, approved: true })}>
         Approve
       </button>
-      <button type="button" className="quiet" onClick={() => act("/answer", { id, approved: false })}>
+      <button type="button" className="quiet" onClick={act("/answer", { id, approved: false })}>
         Decline
       </button>
     </div>
@@ -52,7 +52,7 @@ function Part({ part, isOver, act }: PartProps): ReactNode {
   if (!isToolUIPart(part)) return null;
   if (part.state === "approval-requested") return question(part.approval.id, part.approval.requestReason);
   const open = part.state === "output-denied" ? "declined" : isOver ? "not finished" : "in progress";
-  return <p className="tool">{`${TOOLS[getToolName(part)] ?? getToolName(part)}: ${part.output ?? open}`}</p>;
+  return <p className="tool">{`${TOOLS[getToolName(part)] ?? getToolName(part)}: ${part.output ?? part.errorText ?? open}`}</p>;
 }
 
 function Page(): ReactNode {
@@ -104,7 +104,9 @@ function Page(): ReactNode {
     void sendMessage({ id: `user-${id}`, parts: [{ type: "text", text: draft }] }, { body: { id, text: draft } });
   }
 
-  const act = (path: string, body: object): void => void call(path, body).catch((error: Error) => setProblem(error.message));
+  /** The second half of a double click is ignored, because Stop appears in the place of Send. */
+  const act: PartProps["act"] = (path, body) => (click) =>
+    click.detail < 2 && call(path, body).catch((error: Error) => setProblem(error.message));
   const isReplying = status === "submitted" || status === "streaming" || stored?.isReplying;
   const note = problem || error?.message || WAITS[messages.at(-1)?.metadata?.waiting ?? ""];
   return (
@@ -119,7 +121,7 @@ function Page(): ReactNode {
           <article key={id} className={role}>
             {parts.map((part, at) => (
               // biome-ignore lint/suspicious/noArrayIndexKey: Parts have no id, and no state of their own.
-              <Part key={at} part={part} isOver={metadata?.notice !== undefined} act={act} />
+              <Part key={at} part={part} isOver={Boolean(metadata?.notice ?? metadata?.status)} act={act} />
             ))}
             {metadata?.notice && <p className="notice">{metadata.notice}</p>}
           </article>
@@ -134,7 +136,7 @@ function Page(): ReactNode {
         <output>{note}</output>
         <input aria-label="Message" value={draft} maxLength={4_000} required onChange={(event) => setDraft(event.target.value)} />
         {isReplying ? (
-          <button key="stop" type="button" className="quiet" onClick={() => act("/stop", {})}>
+          <button key="stop" type="button" className="quiet" onClick={act("/stop", {})}>
             Stop
           </button>
         ) : (

@@ -52,8 +52,7 @@ app.post("/api/chat/:chat", async (c) => {
 });
 
 app.get("/api/chat/:chat/stream", async (c) => {
-  const session = await client.session(c.var.session);
-  return session ? chatResponse(client, session.newest_turn, { errorText }) : c.body(null, 204);
+  return chatResponse(client, (await client.session(c.var.session))?.newest_turn, { errorText });
 });
 
 app.post("/api/chat/:chat/answer", async (c) => {

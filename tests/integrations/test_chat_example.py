@@ -129,6 +129,7 @@ def test_no_message_is_lost_or_doubled(shop, tmp_path: Path) -> None:
     (tmp_path / "agent.py").write_text((EXAMPLE / "agent.py").read_text().replace("You are the support", "You are the friendly"))
     shop.agent.stop()
     shop.agent.command[-1], shop.agent.environment["CHAT_VERSION"] = str(tmp_path / "agent.py"), "2"
+    shop.agent.environment["PYTHONPATH"] = str(EXAMPLE)
     shop.agent.start()
     shop.cluster.leader().kill()
     shop.server.kill()
@@ -152,6 +153,11 @@ def test_no_message_is_lost_or_doubled(shop, tmp_path: Path) -> None:
     second.get_by_role("button", name="Approve").wait_for()
     second.get_by_role("button", name="Stop").click()
     history += [asked, *REFUNDED[:3], "Refund: not finished", "Stopped."]
+    shows(second, *history)
+
+    say(second, asked)
+    second.get_by_role("button", name="Approve").dblclick()
+    history += [asked, *(text.replace("was refunded", "had already been refunded") for text in REFUNDED)]
     shows(second, *history)
 
     # The first limit leaves too little for a model call. The second is overdrawn, so the turn does not even start.

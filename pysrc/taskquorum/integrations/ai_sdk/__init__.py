@@ -45,7 +45,7 @@ async def chat_stream(
             the error, whose message may be confidential.
 
     Raises:
-        NotFoundError: The task does not exist.
+        NotFoundError: The task does not exist. A route that resumes a reply should then respond with the status 204.
     """
     _require_async(client)
     await client.get(task_id)
@@ -89,16 +89,20 @@ async def _read(client: AsyncClient, task_id: str, queue: asyncio.Queue[TaskEven
 
 
 def _frames(chunks: Iterable[Chunk]) -> str:
-    return "".join(f"data: {encode(_exact(chunk), 'the reply').decode()}\n\n" for chunk in chunks).replace(MEMBER, "$blob")
+    return "".join(f"data: {encode(_for_browser(chunk), 'the reply').decode()}\n\n" for chunk in chunks).replace(MEMBER, "$blob")
 
 
-def _exact(value: Any) -> Any:
-    """A browser would round a large integer, so it gets a string."""
+def _for_browser(value: Any) -> Any:
+    """A browser would round a large integer, and `useChat` stops at a field that could change a prototype."""
     if isinstance(value, dict):
-        return {name: _exact(item) for name, item in value.items()}
+        return {name + "_" * _is_refused(name, item): _for_browser(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_exact(item) for item in value]
+        return [_for_browser(item) for item in value]
     return str(value) if type(value) is int and abs(value) > _SAFE_INTEGER_MAX else value
+
+
+def _is_refused(name: str, item: Any) -> bool:
+    return name == "__proto__" or (name == "constructor" and isinstance(item, dict) and "prototype" in item)
 
 
 async def answer_chat(client: AsyncClient, task_id: str, question_id: str, value: Any, *, by: str | None = None) -> None:

@@ -67,7 +67,8 @@ def chunks_of(part: Part, part_id: str) -> list[Chunk]:
         case "approval-requested":
             chunks.append({**request, "reason": str(approval.get("requestReason") or "")})
         case "output-available":
-            chunks.append({"type": "tool-output-available", **call, "output": part.get("output")})
+            preliminary = {"preliminary": True} if part.get("preliminary") is True else {}
+            chunks.append({"type": "tool-output-available", **call, "output": part.get("output"), **preliminary})
         case "output-error":
             chunks.append({"type": "tool-output-error", **call, "errorText": error_text})
         case "output-denied":

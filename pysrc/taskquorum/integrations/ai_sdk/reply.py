@@ -100,7 +100,8 @@ class Reply:
         shown = {key_of(entry.part) or entry.id: entry for entry in self._entries}
         for question in self._questions.values():
             question_id, key = f"{question['task_id']}:{question['question']}", f"tool {question['name']}"
-            if key in shown and shown[key].part.get("state") != "approval-requested":
+            is_yes_or_no = not isinstance(question["schema"], dict) or question["schema"].get("type") == "boolean"
+            if is_yes_or_no and key in shown and shown[key].part.get("state") != "approval-requested":
                 approval = {"id": question_id, "requestReason": question["prompt"]}
                 shown[key] = replace(shown[key], part={**shown[key].part, "state": "approval-requested", "approval": approval})
             else:

@@ -1,0 +1,21 @@
+"""Stands in for the shop's own systems."""
+
+from taskquorum import Client, PreconditionFailedError
+
+client = Client()
+
+
+def read_tracking(customer: str, order: str) -> str:
+    return f"Order {order}: shipped on Monday, damaged at the depot."  # Read only this customer's orders here.
+
+
+def refund(customer: str, order: str) -> str:
+    """Refunds an order at most once, because a customer can stop a reply and ask again in a new turn.
+
+    A real payment provider does that if you give it the order as its idempotency key. Here, a key of the cluster does.
+    """
+    try:
+        client.kv_put(f"refunds/{customer}/{order}", True, if_absent=True)
+    except PreconditionFailedError:
+        return f"Order {order} had already been refunded."
+    return f"Order {order} was refunded."
