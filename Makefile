@@ -417,6 +417,7 @@ docs: .venv/.installed
 reference: dev javascript
 	$(BIN)/python -m tools.docs
 	$(BIN)/python -m tools.docs.openapi | $(WITH_NODE) node typescript/scripts/wire-types.ts
+	$(WITH_NODE) node typescript/scripts/reference.ts
 
 # ---- measuring ---------------------------------------------------------------------------------------------------
 

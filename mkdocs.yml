@@ -61,6 +61,7 @@ nav:
       - guides/negotiation.md
       - guides/web-apps.md
       - guides/typescript.md
+      - guides/typescript-agents.md
       - guides/chat.md
       - guides/http.md
       - guides/migrating.md
@@ -95,6 +96,7 @@ nav:
       - operations/upgrade-notes.md
   - Reference:
       - reference/python.md
+      - reference/typescript.md
       - reference/cli.md
       - reference/api.md
       - reference/configuration.md
@@ -109,6 +111,7 @@ nav:
       - reference/glossary.md
   - Internals:
       - internals/architecture.md
+      - internals/agent-protocol.md
       - internals/scheduler.md
       - internals/invariants.md
       - internals/testing.md

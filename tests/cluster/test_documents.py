@@ -40,6 +40,7 @@ NOT_RUN_HERE = {
     "reference/configuration.md",
     "reference/errors.md",
     "reference/python.md",
+    "reference/typescript.md",
 }
 
 

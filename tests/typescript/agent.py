@@ -45,6 +45,11 @@ async def delegate(ctx, prompt):
 
 
 @agent.task
+async def call(ctx, task_type):
+    return await ctx.call(Task(task_type, "from Python"))
+
+
+@agent.task
 async def collect(ctx, count):
     return [await ctx.wait_for_signal("a/b ü") for _ in range(count)]
 

@@ -1,6 +1,6 @@
 """Runs three nodes, an agent and a web server until standard input is closed. The first line of output has their addresses.
 
-The web server has the Python versions of the chat functions, and routes that kill the agent or the leader.
+The web server has the Python versions of the chat functions, and routes that kill the agent or nodes.
 """
 
 import asyncio
@@ -71,6 +71,13 @@ def application(cluster: Cluster, agent: Process, client: AsyncClient, stack: Ex
         (leader := cluster.leader()).kill()
         await asyncio.to_thread(cluster.leader, 60)
         await asyncio.to_thread(cluster.restart, leader)
+        return web.json_response(None)
+
+    @routes.post("/kill/cluster")
+    async def kill_cluster(request):
+        cluster.kill_all()
+        await asyncio.sleep(5)  # This is longer than an agent's lease.
+        await asyncio.to_thread(cluster.start)
         return web.json_response(None)
 
     @routes.post("/guarded")

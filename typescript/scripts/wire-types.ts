@@ -6,8 +6,9 @@ import openapiTypeScript, { astToString } from "openapi-typescript";
 
 const TARGET = new URL("../src/wire.ts", import.meta.url);
 /** The schemas that the SDK uses. Those to which they refer are added. */
-const USED = ["BlobUpload", "CancelBody", "Problem", "Retried", "RetryBody", "SessionItems", "SessionShown", "Submitted", "Task"];
-USED.push("TaskList", "TaskState", "TaskSubmit");
+const USED = `AwaitBody BlobUpload CancelBody HeartbeatAnswer OutputAnswer OutputWrite Problem RecordsChanged Registered
+  ReportAnswer Retried RetryBody SessionItems SessionShown StepPage StepRecord StreamLine Submitted Task TaskFinished TaskList
+  TaskState TaskSubmit TypeDefaults`.split(/\s+/);
 
 const { openapi, info, components } = JSON.parse(await readText(process.stdin));
 const names = new Set(USED);
@@ -15,7 +16,7 @@ for (const name of names) {
   for (const [, inner = ""] of JSON.stringify(components.schemas[name]).matchAll(/schemas\/(\w+)"/g)) names.add(inner);
 }
 const schemas = Object.fromEntries([...names].sort().map((name) => [name, components.schemas[name]]));
-const options = { rootTypes: true, rootTypesNoSchemaPrefix: true, defaultNonNullable: false };
+const options = { rootTypes: true, rootTypesNoSchemaPrefix: true, defaultNonNullable: false, emptyObjectsUnknown: true };
 const nodes = await openapiTypeScript({ openapi, info, components: { schemas } }, options);
 const text = `// Generated from the node's OpenAPI document by \`make reference\`. Do not edit it.\n\n${astToString(nodes)}`;
 

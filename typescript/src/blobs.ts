@@ -2,13 +2,13 @@
 
 import { path } from "./addresses.ts";
 import { NotJsonError, TaskquorumError, UnreachableError } from "./errors.ts";
-import { decode, encode, isRecord, StoredBlob } from "./json.ts";
+import { decode, encode, isRecord, Raw, StoredBlob } from "./json.ts";
 import type { Call, Link, Request } from "./link.ts";
 import type { BlobUpload } from "./wire.ts";
 
 const PART_BYTES = 1 << 20;
 /** A request can have 1 MiB, of which this leaves a part for the other fields. */
-const INLINE_BYTES_MAX = (1 << 20) - (64 << 10);
+export const INLINE_BYTES_MAX = (1 << 20) - (64 << 10);
 const VALUE_BYTES_MAX = 64 << 20;
 const LOADED_BYTES_MAX = 1 << 30;
 const COPIED_BYTES_PER_MS_MIN = 1_000;
@@ -18,11 +18,8 @@ async function sha256Of(bytes: Uint8Array<ArrayBuffer>): Promise<string> {
   return Array.from(digest, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-export function reference(blob: StoredBlob, field: string): object {
-  return { [field]: blob.sha256, bytes: blob.size ?? null, tenant: blob.tenant ?? null };
-}
-
-export async function upload(link: Link, call: Call, bytes: Uint8Array<ArrayBuffer>, tenant = link.tenant): Promise<StoredBlob> {
+export async function upload(link: Link, call: Call, bytes: Uint8Array<ArrayBuffer>): Promise<StoredBlob> {
+  const tenant = call.tenant ?? link.tenant;
   const sha256 = await sha256Of(bytes);
   const send = async (request: Request): Promise<BlobUpload> =>
     decode(new TextDecoder().decode(await link.send(call, { ...request, query: { tenant }, isSafe: true }))) as BlobUpload;
@@ -45,34 +42,43 @@ export async function upload(link: Link, call: Call, bytes: Uint8Array<ArrayBuff
 }
 
 export async function download(link: Link, call: Call, blob: StoredBlob): Promise<Uint8Array<ArrayBuffer>> {
-  const query = { tenant: blob.tenant ?? link.tenant };
+  const query = { tenant: call.tenant ?? blob.tenant ?? link.tenant };
   const bytes = await link.send(call, { method: "GET", path: path`/blobs/${blob.sha256}`, query });
   if ((await sha256Of(bytes)) === blob.sha256) return bytes;
   throw new TaskquorumError(`${call.name}: the blob ${blob.sha256} is damaged. Upload it again, or restore a backup`);
 }
 
-/** Returns the value if it fits into a request. Otherwise it uploads the value's JSON, and returns a reference to that. */
-export async function offload(
-  link: Link,
-  call: Call,
-  value: unknown,
-  tenant: () => Promise<string | undefined>,
-): Promise<unknown> {
-  if (value === undefined) return value;
-  const what = `${call.name}: the data`;
-  const held = new Map<string, StoredBlob>();
-  const write = (field: string): Uint8Array<ArrayBuffer> =>
-    new TextEncoder().encode(encode(value, what, (blob) => held.set(blob.sha256, blob) && reference(blob, field)));
-  let bytes = write("$blob");
-  if (bytes.length <= INLINE_BYTES_MAX) return value;
+/** Returns the JSON if it fits into a request. Otherwise it uploads the JSON, and returns a reference to that. */
+export async function fit(link: Link, call: Call, json: string, bytesMax = INLINE_BYTES_MAX): Promise<Raw> {
+  if (json.length * 3 <= bytesMax) return new Raw(json);
+  const encoder = new TextEncoder();
+  let bytes = encoder.encode(json);
+  if (bytes.length <= bytesMax) return new Raw(json);
   if (bytes.length > VALUE_BYTES_MAX) {
-    throw new NotJsonError(`${what} has ${bytes.length} bytes, but the limit is 64 MiB. Store its large parts with uploadBlob()`);
+    const remedy = "Store its large parts with uploadBlob()";
+    throw new NotJsonError(`${call.name}: the value has ${bytes.length} bytes, but the limit is 64 MiB. ${remedy}`);
   }
-  // The field's name depends only on the content, so that a repeated submit refers to the same blob.
-  const member = held.size > 0 ? `$blob-${(await sha256Of(bytes)).slice(0, 16)}` : undefined;
-  if (member !== undefined) bytes = write(member);
-  const holds = member && [...held.values()];
-  return { ...reference(await upload(link, call, bytes, await tenant()), link.blobField), json: true, member, holds };
+  // The cluster does not read the blob, so the reference lists the blobs inside it.
+  const field = link.blobField;
+  const held = new Set(
+    json.match(new RegExp(`\\{"\\${field}":"\\w{64}","bytes":\\w+,"tenant":(null|"(\\\\.|[^"\\\\])*")\\}`, "g")),
+  );
+  let inner = {};
+  if (held.size > 0) {
+    // This name depends only on the content, so that a repeated submit refers to the same blob.
+    const member = `$blob-${(await sha256Of(encoder.encode(json.replaceAll(field, "")))).slice(0, 16)}`;
+    bytes = encoder.encode(json.replaceAll(field, () => member));
+    inner = { member, holds: [...held].map(decode) };
+  }
+  const { sha256, size, tenant } = await upload(link, call, bytes);
+  return new Raw(JSON.stringify({ [field]: sha256, bytes: size, tenant, json: true, ...inner }));
+}
+
+/** Sends a request with a JSON body, and parses the response. With `loads`, it downloads the values that are in blobs. */
+export async function exchange<Body>(link: Link, call: Call, request: Request, value?: unknown, loads = true): Promise<Body> {
+  const body = value === undefined ? value : encode(value, `${call.name}: the value`, link);
+  const text = new TextDecoder().decode(await link.send(call, { ...request, body })) || "null";
+  return (loads ? await load(link, call, text) : decode(text)) as Body;
 }
 
 /** Parses a response. References become `StoredBlob`s, and values that were moved into blobs are downloaded. */

@@ -1,24 +1,30 @@
 // Submits tasks, follows them, and reads sessions.
 
 import { newId, path } from "./addresses.ts";
-import { download, load, offload, reference, upload } from "./blobs.ts";
-import { ProblemError } from "./errors.ts";
+import { download, exchange, fit, INLINE_BYTES_MAX, upload } from "./blobs.ts";
+import { type TaskId, type TaskType, typeOf } from "./definitions.ts";
 import type { TaskEvent } from "./events.ts";
 import { decode, encode, type StoredBlob } from "./json.ts";
 import { type Abortable, type Call, type Connection, Link, type Query, type Request } from "./link.ts";
+import { readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
 import type * as wire from "./wire.ts";
 
 /** Many proxies close a request that is idle for 30 or 60 seconds. */
 const WAIT_MS = 20_000;
+const KEEP_ALIVE_MS = 15_000;
 const SETTLED: readonly string[] = ["completed", "failed", "cancelled", "skipped", "parked"];
 
-export type Task<Result = unknown, Data = unknown> = Omit<wire.Task, "result" | "task_data"> & {
+export type Task<Result = unknown, Data = unknown> = Omit<wire.Task, "result" | "task_data" | "questions"> & {
   task_data: Data;
   result?: Result | null;
+  /** The open questions and waits for signals, oldest first. */
+  questions?: (wire.Question & { id: number })[];
 };
-export type SubmitOptions = Omit<wire.TaskSubmit, "task_type" | "task_data" | "parent_task_id"> & Abortable;
-export type Session<State = unknown> = Omit<wire.SessionShown, "state"> & { state: State | null };
-export type SessionItems<Item = unknown> = Omit<wire.SessionItems, "items" | "more"> & { items: Item[] };
+export type Submitted<Result = unknown> = wire.Submitted & { id: unknown extends Result ? string : TaskId<Result> };
+type Moments = { not_before?: string | Date; deadline?: string | Date };
+export type SubmitOptions = Omit<wire.TaskSubmit, "task_type" | "task_data" | "parent_task_id" | keyof Moments> &
+  Moments &
+  Abortable;
 
 /**
  * A connection to a cluster. Create one, and share it. It connects on first use, and does not need to be closed.
@@ -33,17 +39,21 @@ export class Client {
   }
 
   /** Submits a task. When this returns, the task has been written to disk on a majority of the nodes. */
-  async submit(type: string, data?: unknown, { signal, ...fields }: SubmitOptions = {}): Promise<wire.Submitted> {
-    const call = describe("submit", type, signal);
-    const tenant = fields.tenant ?? this.#link.tenant;
+  async submit<Data, Result>(
+    kind: TaskType<Data, Result>,
+    data?: NoInfer<Data>,
+    { signal, ...fields }: SubmitOptions = {},
+  ): Promise<Submitted<Result>> {
+    const [type, tenant] = [typeOf(kind), fields.tenant ?? this.#link.tenant];
+    const call = { ...describe("submit", type, signal), tenant };
     const id = fields.id ?? (fields.idempotency_key === undefined ? newId() : undefined);
-    const task_data = await offload(this.#link, call, data, async () => tenant);
+    const task_data = data === undefined ? data : await fit(this.#link, call, encode(data, `${call.name}: the data`, this.#link));
     const task = { ...fields, id, tenant, task_type: type, task_data };
     return this.#send(call, { method: "POST", path: "/tasks/distributed", isSafe: true }, task);
   }
 
   /** Returns the current state of a task. */
-  async get<Result = unknown, Data = unknown>(id: string, { signal }: Abortable = {}): Promise<Task<Result, Data>> {
+  async get<Result = unknown, Data = unknown>(id: TaskId<Result>, { signal }: Abortable = {}): Promise<Task<Result, Data>> {
     return this.#send(describe("get", id, signal), { method: "GET", path: path`/tasks/distributed/${id}` });
   }
 
@@ -56,6 +66,9 @@ export class Client {
     filters: Query = {},
     { signal }: Abortable = {},
   ): Promise<Omit<wire.TaskList, "items"> & { items: Task<Result, Data>[] }> {
+    // Leaving such a filter out would return the tasks of all users.
+    const [missing] = Object.entries(filters).find(([name, value]) => name !== "cursor" && (value ?? null) === null) ?? [];
+    if (missing) throw new TypeError(`list(): the filter ${missing} has no value. Give it one, or leave it out`);
     const query = { tenant: this.#link.tenant, ...filters };
     return this.#send({ name: "list()", signal }, { method: "GET", path: "/tasks/distributed", query });
   }
@@ -66,7 +79,7 @@ export class Client {
    * A task that has failed is returned too, so check its `status`. To limit the time, pass `signal: AbortSignal.timeout(ms)`.
    */
   async wait<Result = unknown, Data = unknown>(
-    id: string,
+    id: TaskId<Result>,
     { until, signal }: { until?: Task["status"] } & Abortable = {},
   ): Promise<Task<Result, Data>> {
     const call = { ...describe("wait", id, signal), isPatient: true };
@@ -89,14 +102,31 @@ export class Client {
    * `after` is the `id` of an event, or `"now"`. With `descendants`, the questions of child tasks are included.
    */
   async *follow<Result = unknown>(
-    id: string,
+    id: TaskId<Result>,
     { after, descendants, signal }: { after?: string; descendants?: boolean } & Abortable = {},
   ): AsyncGenerator<TaskEvent<Result>, void> {
     const call = { ...describe("follow", id, signal), isPatient: true };
-    for await (const message of this.#link.events(call, path`/tasks/${id}/follow`, { after, descendants })) {
-      const { result_href, ...fields } = decode(message.data) as Record<string, unknown>;
+    const headers: Record<string, string> = { Accept: "text/event-stream" };
+    const request = {
+      method: "GET",
+      path: path`/tasks/${id}/follow`,
+      query: { after, descendants },
+      headers,
+      waitMs: KEEP_ALIVE_MS,
+    };
+    let message: { id?: string; data?: string } = {};
+    for await (const line of this.#link.lines(call, () => request)) {
+      if (line?.startsWith("id: ")) message.id = line.slice(4);
+      if (line?.startsWith("data: ")) message.data = line.slice(6);
+      if (line) continue;
+      // A message without an id reports an error, which the next request gets as its response.
+      const { id: position, data } = line === "" ? message : {};
+      message = {};
+      if (position) headers["Last-Event-ID"] = position;
+      if (!position || !data) continue;
+      const { result_href, ...fields } = decode(data) as Record<string, unknown>;
       if (result_href !== undefined) fields.result = await this.#result(call, id);
-      yield { ...fields, id: message.id } as TaskEvent<Result>;
+      yield { ...fields, id: position } as TaskEvent<Result>;
       if (fields.type === "end") return;
     }
   }
@@ -137,36 +167,23 @@ export class Client {
   /** Runs a failed or parked task again, with its recorded steps. After a lost response, this call is not repeated. */
   async retry(id: string, { signal, ...fields }: wire.RetryBody & Abortable = {}): Promise<wire.Retried> {
     const call = describe("retry", id, signal);
-    const task_data = await offload(this.#link, call, fields.task_data, async () => (await this.get(id, { signal })).tenant);
+    const json = fields.task_data === undefined ? undefined : encode(fields.task_data, `${call.name}: the data`, this.#link);
+    if (json !== undefined && json.length * 3 > INLINE_BYTES_MAX) call.tenant = (await this.get(id, { signal })).tenant;
+    const task_data = json && (await fit(this.#link, call, json));
     return this.#send(call, { method: "POST", path: path`/tasks/${id}/retry` }, { ...fields, task_data });
   }
 
   /** Returns a session with its state and its `current_turn`, or `undefined` if it has had no turn or has been deleted. */
   async session<State = unknown>(name: string, { signal }: Abortable = {}): Promise<Session<State> | undefined> {
-    return this.#readSession(describe("session", name, signal), path`/sessions/${name}`, {});
+    return readSession(this.#link, describe("session", name, signal), name);
   }
 
   /** Returns a session's items, oldest first: the `last` ones, or those `after` an earlier `last_number`. */
   async sessionItems<Item = unknown>(
     name: string,
-    { last, after = 0, signal }: { last?: number; after?: number } & Abortable = {},
+    { signal, ...selection }: { last?: number; after?: number } & Abortable = {},
   ): Promise<SessionItems<Item>> {
-    const [call, itemsPath] = [describe("sessionItems", name, signal), path`/sessions/${name}/items`];
-    let found: SessionItems<Item> | undefined;
-    for (;;) {
-      const query = found === undefined ? { after, last } : { after: found.last_number };
-      const page = await this.#readSession<wire.SessionItems>(call, itemsPath, query);
-      if (page === undefined) return { items: [], last_number: 0, dropped: 0 };
-      if (found && (page.dropped !== found.dropped || page.last_number - page.items.length !== found.last_number)) {
-        found = undefined; // A turn has removed items since the previous page.
-        continue;
-      }
-      found ??= { items: [], last_number: page.last_number - page.items.length, dropped: page.dropped };
-      const items = page.items.slice(0, (last ?? Infinity) - found.items.length) as Item[];
-      found.items.push(...items);
-      found.last_number += items.length;
-      if (!page.more || found.items.length === last) return found;
-    }
+    return readItems(this.#link, describe("sessionItems", name, signal), name, selection);
   }
 
   /** Stores bytes, and returns a reference for a task's data. */
@@ -194,25 +211,12 @@ export class Client {
     return this.#send(describe("request", `${method} ${route}`, signal), request, body);
   }
 
-  async #send<Body>(call: Call, request: Request, value?: unknown): Promise<Body> {
-    const link = this.#link;
-    const body =
-      value === undefined ? value : encode(value, `${call.name}: the value`, (blob) => reference(blob, link.blobField));
-    const text = new TextDecoder().decode(await link.send(call, { ...request, body }));
-    return (await load(link, call, text || "null")) as Body;
+  #send<Body>(call: Call, request: Request, value?: unknown): Promise<Body> {
+    return exchange(this.#link, call, request, value);
   }
 
   #result<Result>(call: Call, id: string): Promise<Result> {
     return this.#send(call, { method: "GET", path: path`/tasks/${id}/result` });
-  }
-
-  async #readSession<Body>(call: Call, route: string, query: Query): Promise<Body | undefined> {
-    try {
-      return await this.#send(call, { method: "GET", path: route, query: { ...query, tenant: this.#link.tenant } });
-    } catch (error) {
-      if (error instanceof ProblemError && error.status === 404 && error.problem.field === "id") return undefined;
-      throw error;
-    }
   }
 }
 

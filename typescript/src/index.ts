@@ -1,6 +1,8 @@
-export { Client, type Session, type SessionItems, type SubmitOptions, type Task } from "./client.ts";
+export { Client, type SubmitOptions, type Submitted, type Task } from "./client.ts";
+export { defineTask, type Schema, type TaskDefinition, type TaskId } from "./definitions.ts";
 export { NotJsonError, ProblemError, TaskquorumError, UnreachableError } from "./errors.ts";
 export type { TaskEvent } from "./events.ts";
 export { StoredBlob } from "./json.ts";
 export type { Abortable, Connection } from "./link.ts";
+export type { Session, SessionItems } from "./sessions.ts";
 export type * as wire from "./wire.ts";

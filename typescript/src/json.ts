@@ -22,27 +22,49 @@ export class StoredBlob {
   }
 }
 
+/** JSON that has already been encoded. */
+export class Raw {
+  readonly text: string;
+
+  constructor(text: string) {
+    this.text = text;
+  }
+}
+
+export interface Encoding {
+  /** The field that marks a reference to a blob. */
+  blobField: string;
+  /** Whether half of a surrogate pair becomes U+FFFD, and `undefined` in an array null, because the value may have been paid for. */
+  repairs?: boolean;
+  /** Whether to refuse objects that would come back with another type, such as a `Date`. */
+  isPlain?: boolean;
+  sortsKeys?: boolean;
+}
+
 class Refusal extends Error {
   path = "";
 }
 
-/**
- * Returns the value as JSON. Properties that are `undefined` are left out, and `toJSON` methods are used.
- *
- * @param what Names the value in errors.
- * @param reference Returns the JSON object that stands for a blob.
- */
-export function encode(value: unknown, what: string, reference: (blob: StoredBlob) => object): string {
+/** Returns the value as JSON, without properties that are `undefined`. `what` names the value in errors. */
+export function encode(value: unknown, what: string, { blobField, repairs, isPlain, sortsKeys }: Encoding): string {
   function write(item: unknown, depth: number): string {
-    if (typeof item !== "object" || item === null) return writeScalar(item);
+    if (typeof item !== "object" || item === null) {
+      return writeScalar(!repairs ? item : typeof item === "string" ? item.toWellFormed() : (item ?? null));
+    }
+    if (item instanceof Raw) return item.text;
     if (depth > DEPTH_MAX) throw new Refusal(`is nested more than ${DEPTH_MAX} levels deep, or contains itself. Flatten it`);
-    if (item instanceof StoredBlob) return JSON.stringify(reference(item));
+    if (item instanceof StoredBlob) {
+      return JSON.stringify({ [blobField]: item.sha256, bytes: item.size ?? null, tenant: item.tenant ?? null });
+    }
     if (item instanceof Date && Number.isNaN(item.getTime())) throw new Refusal("is an invalid Date. Pass a valid one, or null");
     if (item instanceof ArrayBuffer || ArrayBuffer.isView(item)) throw new Refusal("is binary data. Store it with uploadBlob()");
+    if (isPlain && !Array.isArray(item) && Object.getPrototypeOf(Object.getPrototypeOf(item) ?? item) !== null) {
+      throw new Refusal(`is an instance of ${item.constructor?.name}, which a replay cannot restore. Convert it to plain data`);
+    }
     if ("toJSON" in item && typeof item.toJSON === "function") return write(item.toJSON(), depth + 1);
     const writePart = (part: unknown, key: string | number): string => {
       try {
-        return (typeof key === "string" ? `${writeScalar(key)}:` : "") + write(part, depth + 1);
+        return (typeof key === "string" ? `${write(key, depth)}:` : "") + write(part, depth + 1);
       } catch (error) {
         if (error instanceof Refusal) error.path = `/${key}${error.path}`;
         throw error;
@@ -53,6 +75,7 @@ export function encode(value: unknown, what: string, reference: (blob: StoredBlo
     if (kind === "Promise") throw new Refusal("is a Promise. Await it first");
     if (kind !== "Object") throw new Refusal(`has the type ${kind}, which JSON cannot hold. Convert it to an object or an array`);
     const entries = Object.entries(item).filter(([, part]) => part !== undefined);
+    if (sortsKeys) entries.sort(([one], [other]) => (one < other ? -1 : 1));
     return `{${entries.map(([key, part]) => writePart(part, key)).join(",")}}`;
   }
 

@@ -6,7 +6,6 @@ import { Failure, rejected, unanswered } from "./failures.ts";
 
 /** A node that is silent for this long, beyond the request's own wait, is given up for the next one. */
 const SILENCE_MS = 10_000;
-const KEEP_ALIVE_MS = 15_000;
 const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 1_000;
 const RETRY_AFTER_MAX_MS = 5_000;
@@ -34,9 +33,11 @@ export interface Call extends Abortable {
   name: string;
   /** Whether to keep retrying beyond the timeout, provided that a node has ever responded. */
   isPatient?: boolean;
+  /** The only tenant whose blobs and sessions the call uses. An agent sets it, because its token may cover all tenants. */
+  tenant?: string;
 }
 
-export type Query = Record<string, string | number | boolean | undefined>;
+export type Query = Record<string, string | number | boolean | null | undefined>;
 
 export interface Request {
   method: string;
@@ -52,11 +53,14 @@ export interface Request {
   waitMs?: number;
 }
 
+type Retries = (failure: unknown, used: number) => Promise<void>;
+
 export class Link {
   readonly tenant: string | undefined;
   readonly timeoutMs: number;
-  readonly #servers: string[];
-  readonly #headers: Record<string, string> = {};
+  /** The base URL of the API on each server. */
+  readonly servers: readonly string[];
+  readonly headers: Record<string, string> = {};
   readonly #fetch: typeof fetch | undefined;
   #current = 0;
   #hasReachedNode = false;
@@ -66,10 +70,10 @@ export class Link {
     if (name) throw new TypeError(`unknown option ${name}. Pass an object with servers, token, tenant, timeoutMs or fetch`);
     if (!(timeoutMs > 0)) throw new TypeError(`timeoutMs must be a positive number, got ${timeoutMs}`);
     const environment = globalThis.process?.env ?? {};
-    this.#servers = parseServers(servers ?? (environment.TASKQUORUM_SERVER?.trim() || "http://127.0.0.1:8080"));
+    this.servers = parseServers(servers ?? (environment.TASKQUORUM_SERVER?.trim() || "http://127.0.0.1:8080"));
     const bearer = (token || environment.TASKQUORUM_TOKEN || "").trim();
     if (/[^!-~]/.test(bearer)) throw new TypeError("the token has a space or a special character. Copy it again");
-    if (bearer) this.#headers.Authorization = `Bearer ${bearer}`;
+    if (bearer) this.headers.Authorization = `Bearer ${bearer}`;
     this.tenant = tenant;
     this.timeoutMs = timeoutMs;
     this.#fetch = fetch;
@@ -77,8 +81,8 @@ export class Link {
 
   /** The field that marks a blob reference. It is random, so that users' data is never mistaken for one. */
   get blobField(): string {
-    this.#headers["Taskquorum-Blob-Member"] ??= `$blob-${crypto.randomUUID()}`;
-    return this.#headers["Taskquorum-Blob-Member"];
+    this.headers["Taskquorum-Blob-Member"] ??= `$blob-${crypto.randomUUID()}`;
+    return this.headers["Taskquorum-Blob-Member"];
   }
 
   /** Returns the body of the response. */
@@ -102,50 +106,44 @@ export class Link {
     }
   }
 
-  /** Yields server-sent events until the caller stops, and resumes after the last one if the connection ends. */
-  async *events(call: Call, path: string, query: Query): AsyncGenerator<{ id: string; data: string }, never> {
-    const headers: Record<string, string> = { Accept: "text/event-stream" };
-    const request = { method: "GET", path, query, headers, waitMs: KEEP_ALIVE_MS };
-    let pauseAfter = this.#retries(call, request);
+  /**
+   * Yields the lines of a response until the caller stops. If the connection ends, it yields `undefined`, and sends the request
+   * that `next` then returns.
+   */
+  async *lines(call: Call, next: () => Request): AsyncGenerator<string | undefined, never> {
+    let pauseAfter: Retries | undefined;
     for (;;) {
-      const used = this.#current;
-      const decoder = new TextDecoder();
-      let [rest, id, data] = ["", "", ""];
+      const [used, decoder, request, openedAt] = [this.#current, new TextDecoder(), next(), performance.now()];
+      let rest = "";
       try {
         for await (const chunk of this.#exchange(call, request)) {
           const lines = decoder.decode(chunk, { stream: true }).split("\n");
           lines[0] = rest + lines[0];
           rest = lines.pop() ?? "";
           for (const line of lines) {
-            if (line.startsWith("id: ")) id = line.slice(4);
-            if (line.startsWith("data: ")) data = line.slice(6);
-            if (line !== "") continue;
-            // A message without an id reports an error, which the next request gets as its response.
-            if (id !== "") headers["Last-Event-ID"] = id;
-            if (id !== "" && data !== "") {
-              call.signal?.throwIfAborted();
-              pauseAfter = this.#retries(call, request);
-              yield { id, data };
-            }
-            id = data = "";
+            call.signal?.throwIfAborted();
+            yield line;
           }
+          if (performance.now() - openedAt > BACKOFF_MAX_MS) pauseAfter = undefined;
         }
         throw new Failure("the stream has ended early");
       } catch (error) {
+        pauseAfter ??= this.#retries(call, request);
         await pauseAfter(error, used);
       }
+      yield undefined;
     }
   }
 
   /** Sends the request once to the current server, and yields the response's body. Throws a `Failure`, or the signal's reason. */
   async *#exchange({ signal }: Call, request: Request): AsyncGenerator<Uint8Array> {
     signal?.throwIfAborted();
-    const url = new URL(this.#servers[this.#current] + request.path);
+    const url = new URL(this.servers[this.#current] + request.path);
     for (const [name, value] of Object.entries(request.query ?? {})) {
-      if (value !== undefined) url.searchParams.set(name, String(value));
+      if (value !== undefined && value !== null) url.searchParams.set(name, String(value));
     }
     const type = typeof request.body === "string" ? "application/json" : "application/octet-stream";
-    const headers = new Headers({ ...this.#headers, "Taskquorum-Blob-Member": this.blobField, ...request.headers });
+    const headers = new Headers({ ...this.headers, "Taskquorum-Blob-Member": this.blobField, ...request.headers });
     if (request.body !== undefined) headers.set("Content-Type", type);
 
     const controller = new AbortController();
@@ -188,7 +186,7 @@ export class Link {
   }
 
   /** Returns a function that takes each failure of one request, and either waits for the next try or throws. */
-  #retries(call: Call, request: Request): (failure: unknown, used: number) => Promise<void> {
+  #retries(call: Call, request: Request): Retries {
     const deadline = performance.now() + this.timeoutMs;
     const hopeless = new Set<number>();
     let [count, mayHaveApplied] = [0, false];
@@ -199,15 +197,15 @@ export class Link {
       if (problem && failure.isFinal && !isInDoubt) throw new ProblemError(call.name, problem);
       mayHaveApplied ||= request.method !== "GET" && failure.mayHaveApplied;
       if (failure.isLasting) hopeless.add(used);
-      if (this.#current === used) this.#current = (used + 1) % this.#servers.length;
+      if (this.#current === used) this.#current = (used + 1) % this.servers.length;
 
       // Each server is tried once without a pause, but a rate limit applies to all of them.
-      const round = ++count - (problem?.status === 429 ? 1 : this.#servers.length);
+      const round = ++count - (problem?.status === 429 ? 1 : this.servers.length);
       const backoffMs = Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** round) * (0.5 + Math.random() / 2);
       const pauseMs = round < 0 ? 0 : Math.max(backoffMs, Math.min(failure.retryAfterMs, RETRY_AFTER_MAX_MS));
       const hasTime = performance.now() + pauseMs < deadline || (call.isPatient && this.#hasReachedNode);
       const isSafe = !mayHaveApplied || (request.isSafe && !isInDoubt);
-      if (isSafe && hasTime && hopeless.size < this.#servers.length) return sleep(pauseMs, call.signal);
+      if (isSafe && hasTime && hopeless.size < this.servers.length) return sleep(pauseMs, call.signal);
 
       if (problem && !mayHaveApplied && !failure.mayHaveApplied) throw new ProblemError(call.name, problem);
       const remedy = mayHaveApplied
@@ -215,7 +213,7 @@ export class Link {
         : failure.isLasting
           ? ""
           : ". Check the address, which TASKQUORUM_SERVER sets, or start a local cluster with `taskquorum dev`";
-      const { origin } = new URL(this.#servers[used] ?? "");
+      const { origin } = new URL(this.servers[used] ?? "");
       throw new UnreachableError(`${call.name}: ${origin}: ${failure.message}${remedy}`, mayHaveApplied, failure.cause);
     };
   }

@@ -4,6 +4,107 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        /** AgentCommand */
+        AgentCommand: {
+            /** @enum {string} */
+            kind: "budget" | "cancel" | "drain" | "reconcile" | "revoke";
+            reason: string;
+            task_id?: string;
+            epoch?: number;
+        };
+        /** Answer */
+        Answer: {
+            name: string;
+            /** @enum {string} */
+            from: "input" | "otherwise" | "signal";
+            value: unknown;
+        };
+        /** Assignment */
+        Assignment: {
+            task_id: string;
+            epoch: number;
+            attempt: number;
+            task_type: string;
+            tenant: string;
+            task_data: unknown;
+            inputs: Record<string, unknown>;
+            checkpoint: unknown;
+            deadline: string | null;
+            run_ms: number;
+            /** @description The quota that this attempt counts against. */
+            quota: string | null;
+            /**
+             * Format: date-time
+             * @description The time for which a schedule has submitted the task or its ancestor.
+             */
+            due_at?: string;
+            /** @description The session of which the task is a turn. */
+            session?: string;
+            /** @description The session of the turn from which the task was forked. A fork cannot read or change it. */
+            forked_session?: string;
+            /** @description The W3C Trace Context of the attempt. Present only if the node exports traces. */
+            traceparent?: string;
+            tracestate?: string;
+            /** @description Present if the task was prefetched. The agent starts it when one of the listed tasks finishes. Only agents that registered with `prefetch` receive such assignments. */
+            after?: string[];
+            /** @description The answers to questions that earlier attempts asked, oldest first. */
+            answers?: components["schemas"]["Answer"][];
+            /** @description True if earlier attempts recorded steps. Read them with `GET /tasks/{id}/steps`. */
+            has_steps?: boolean;
+            /** @description The effects that an earlier run of this work has started, although the journal has no record of them. The agent must not call such an effect without a decision. The field is present, and often empty, once the task has had a child. */
+            effects_in_doubt?: components["schemas"]["EffectInDoubt"][];
+            /** @description The task was cancelled while it was suspended. This attempt replays it so that it can clean up. */
+            cancel_requested?: boolean;
+            /** @description The units that the task's budgets and `max_cost` limit. Present only if there are any. */
+            budget_units?: string[];
+            /** @description The cluster's currency. Present only if it is not USD. */
+            currency?: string;
+            clone_of?: string;
+            /** @description True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a report, and wait for the response, before it calls the task function. */
+            confirm_start?: boolean;
+        };
+        /**
+         * AwaitBody
+         * @description Suspends the task until a condition is met.
+         *
+         *         The task becomes ready when a total of `calls_ended` of its children have finished, at the time `until_cluster_us`, or when
+         *         its budget can cover `needs`. It is also woken by an answer to an open question, including an answer recorded after
+         *         `seen_number`, the last step number that the agent has read. `notes` replaces the task's notes.
+         */
+        AwaitBody: {
+            agent_id: string;
+            epoch: number;
+            /** @default 0 */
+            calls_ended?: number;
+            /** @default 0 */
+            until_cluster_us?: number;
+            /** @default {} */
+            needs?: {
+                [key: string]: number | (number | string);
+            };
+            /** @default {} */
+            cost?: {
+                [key: string]: number | (number | string);
+            };
+            seen_number?: number;
+            notes?: unknown;
+            /**
+             * @description The `ceiling` of the step whose estimate is `needs`.
+             * @default {}
+             */
+            ceiling?: {
+                [key: string]: number | (number | string);
+            };
+            /**
+             * @description The `least_share` of that step.
+             * @default {}
+             */
+            least_share?: {
+                [key: string]: number | (number | string);
+            };
+            /** @description Returns the task to the queue, and excludes the version in the agent's label `taskquorum.version`. */
+            hand_back?: components["schemas"]["HandBackBody"];
+        };
         /** BlobCopy */
         BlobCopy: {
             node_id: string;
@@ -27,6 +128,23 @@ export interface components {
             copies: components["schemas"]["BlobCopy"][];
             /** @description The offset of the next part to upload. Equals `bytes` when no more parts are needed. */
             received: number;
+        };
+        /**
+         * Call
+         * @description A call for bids on a task that the agent could run. `task_data` is null if it is larger than 64 KiB.
+         */
+        Call: {
+            task_id: string;
+            round: number;
+            /** @enum {string} */
+            about: "capability" | "deadline" | "writes";
+            subject: string | null;
+            task_type: string;
+            task_data: unknown;
+            task_bytes: number;
+            size_hint: number;
+            requirements: Record<string, unknown>;
+            deadline: string | null;
         };
         /** CancelBody */
         CancelBody: {
@@ -195,6 +313,23 @@ export interface components {
             strategy: "dataflow" | "map_reduce" | "planner" | "template";
             args?: unknown;
         };
+        /**
+         * EffectInDoubt
+         * @description The name and key of an effect. A field that is left out stands for any value.
+         */
+        EffectInDoubt: {
+            name?: string;
+            key?: string;
+        };
+        /** FailureError */
+        FailureError: {
+            code: string;
+            /** @default  */
+            message?: string;
+            /** @default true */
+            retryable?: boolean;
+            retry_after_ms?: number;
+        };
         /** Fault */
         Fault: {
             code: string;
@@ -211,6 +346,30 @@ export interface components {
         Gang: {
             id: string;
             size: number;
+        };
+        /**
+         * HandBackBody
+         * @description The error with which the task fails if no agent of another version takes it within `wait_ms`.
+         */
+        HandBackBody: {
+            code: string;
+            message: string;
+            wait_ms: number;
+        };
+        /** HeartbeatAnswer */
+        HeartbeatAnswer: {
+            held: components["schemas"]["HeldAnswer"][];
+            commands: components["schemas"]["AgentCommand"][];
+            lease_ms: number;
+            heartbeat_ms: number;
+            /** @description Revoked attempts that keep their resources until the agent confirms that they have stopped. */
+            stopping: components["schemas"]["HeldAnswer"][];
+            machine_version: number;
+        };
+        /** HeldAnswer */
+        HeldAnswer: {
+            task_id: string;
+            epoch: number;
         };
         /**
          * Holder
@@ -274,6 +433,93 @@ export interface components {
             otherwise?: "fail" | "queue";
         };
         /**
+         * OutputAnswer
+         * @description One outcome per write, in the order of the request.
+         */
+        OutputAnswer: {
+            items: components["schemas"]["OutputWritten"][];
+        };
+        /**
+         * OutputEvent
+         * @description An event that lies before the text at `offset`.
+         *
+         *         `data` is the text of a JSON object. For a `custom` event it has `kind` and `value`. For a `wait` event it has the `reason`,
+         *         `name` and `step` of a wait, or is empty when the wait is over. A `discard` event withdraws the earlier output of `step`.
+         */
+        OutputEvent: {
+            /** @enum {string} */
+            type: "custom" | "discard" | "wait";
+            offset: number;
+            /** @default {} */
+            data?: string;
+            /** @default  */
+            step?: string;
+            /** @default 0 */
+            run?: number;
+        };
+        /**
+         * OutputSpan
+         * @description Attributes the text from `offset` up to the next span to a step.
+         *
+         *         `step` is empty for text emitted outside steps. `run` distinguishes several runs of the same step within the attempt.
+         */
+        OutputSpan: {
+            offset: number;
+            /** @default  */
+            step?: string;
+            /** @default 0 */
+            run?: number;
+        };
+        /**
+         * OutputWrite
+         * @description A piece of an attempt's output that starts at `offset`.
+         *
+         *         `oldest` is the lowest offset from which the agent can resend, and `size` is the number of bytes emitted so far. `last` means
+         *         that the attempt emits no more than `size` bytes.
+         *
+         *         Events are numbered from 0. `first_event` is the number of the first item of `events`, `oldest_event` is the lowest number
+         *         from which the agent can resend, and `event_count` is the number of events emitted so far.
+         */
+        OutputWrite: {
+            task_id: string;
+            epoch: number;
+            offset: number;
+            text: string;
+            /** @default 0 */
+            oldest?: number;
+            /** @default 0 */
+            size?: number;
+            /** @default false */
+            last?: boolean;
+            /** @default [] */
+            spans?: components["schemas"]["OutputSpan"][];
+            /** @default [] */
+            events?: components["schemas"]["OutputEvent"][];
+            /** @default 0 */
+            first_event?: number;
+            /** @default 0 */
+            oldest_event?: number;
+            /** @default 0 */
+            event_count?: number;
+        };
+        /**
+         * OutputWritten
+         * @description The outcome of one write.
+         *
+         *         After `ok`, continue at `offset`, which can be lower than the data already sent if the leader has changed. After `deferred`,
+         *         resend the write in `retry_after_ms`. `stale_epoch` means that the attempt no longer holds the task.
+         */
+        OutputWritten: {
+            /** @enum {string} */
+            status: "deferred" | "ok" | "stale_epoch";
+            /** @default 0 */
+            offset?: number;
+            /** @default 0 */
+            retry_after_ms?: number;
+            /** @description The number of the event at which to continue. Present after `ok` if the attempt has emitted events. */
+            event_count?: number;
+        };
+        /**
          * Problem
          * @description An error response (RFC 9457).
          *
@@ -323,12 +569,84 @@ export interface components {
             id?: number;
         };
         /**
+         * QuestionBody
+         * @description A question for a person, or a wait for a signal (docs/guides/approvals.md).
+         *
+         *         A question has a `prompt` and optionally a `schema` for the answer. A wait has a `signal`. If there is no answer by the
+         *         `deadline`, the task continues with the value of `otherwise`, or fails with `input_timeout` if that is not set.
+         */
+        QuestionBody: {
+            /** @default  */
+            name?: string;
+            /** @default  */
+            prompt?: string;
+            schema?: unknown;
+            /**
+             * Format: date-time
+             * @description An RFC 3339 time with a time zone.
+             */
+            deadline?: string;
+            otherwise?: unknown;
+            /** @default  */
+            signal?: string;
+        };
+        /**
          * RateLimit
          * @description A rate limit. Tasks with the same `key` start at most `per_minute` times a minute, evenly spaced.
          */
         RateLimit: {
             key: string;
             per_minute: number;
+        };
+        /** RecordsChanged */
+        RecordsChanged: {
+            /** @description The outcomes in the order of the request. For null, send the item to `POST /tasks/{id}/steps`, which gives the reason. */
+            items: (components["schemas"]["StepsChanged"] | null)[];
+        };
+        /** Registered */
+        Registered: {
+            agent_id: string;
+            agent_epoch: number;
+            lease_ms: number;
+            heartbeat_ms: number;
+            machine_version: number;
+            revision: number;
+            /**
+             * @description True if the server supports `/agents/{id}/stream` and `/agents/{id}/report`.
+             * @default true
+             */
+            stream?: boolean;
+        };
+        /**
+         * ReportAnswer
+         * @description The outcomes of a report. Each list has the same order as in the request.
+         */
+        ReportAnswer: {
+            begun: components["schemas"]["ReportedItem"][];
+            results: components["schemas"]["ReportedResult"][];
+            progress: components["schemas"]["ReportedItem"][];
+            bids?: components["schemas"]["ReportedItem"][];
+        };
+        /**
+         * ReportedItem
+         * @description The outcome of one reported item: either `accepted` is true, or `problem` says why the item was rejected.
+         *
+         *         `task_id` and `epoch` are null if the item could not be parsed.
+         */
+        ReportedItem: {
+            task_id: string | null;
+            epoch: number | null;
+            accepted: boolean;
+            problem?: components["schemas"]["Problem"];
+        };
+        /** ReportedResult */
+        ReportedResult: {
+            task_id: string | null;
+            epoch: number | null;
+            accepted: boolean;
+            problem?: components["schemas"]["Problem"];
+            /** @description The id of a conflict. Present if the result was accepted but discarded because keys that the task read have changed. */
+            conflict?: string;
         };
         /**
          * Requirements
@@ -442,6 +760,171 @@ export interface components {
             state?: unknown;
         };
         /**
+         * SessionUpdate
+         * @description A turn's changes to its session, which are committed with its result.
+         *
+         *         `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+         *         is added. The state and the new items may take 1 MiB together.
+         */
+        SessionUpdate: {
+            state?: unknown;
+            /** @default [] */
+            append?: unknown[];
+            /** @default 0 */
+            drop_last?: number;
+            keep_last?: number;
+        };
+        /**
+         * StepError
+         * @description The error of a failed step. `details` is up to 16 KiB of JSON that only the SDK interprets.
+         */
+        StepError: {
+            code: string;
+            /** @default  */
+            message?: string;
+            details?: unknown;
+        };
+        /** StepIdentity */
+        StepIdentity: {
+            name: string;
+            /** @default  */
+            key?: string;
+            /** @default 0 */
+            n?: number;
+        };
+        /**
+         * StepPage
+         * @description A page of a task's steps. Pages read earlier remain valid as long as `generation` and `submit_revision` are unchanged.
+         */
+        StepPage: {
+            generation: number;
+            submit_revision: number;
+            calls_ended: number;
+            cluster_us: number;
+            last_number: number;
+            /** @description The highest `sequence` with which the current attempt has recorded steps, or 0. */
+            last_sequence: number;
+            notes: Record<string, unknown>;
+            /** @description Number of failed attempts that count against `max_attempts`. */
+            failures: number;
+            max_attempts: number;
+            /** @description Number of times that a retry or fork changed the task's data while the task had steps. */
+            data_version: number;
+            items: components["schemas"]["StepShown"][];
+            next_after: number | null;
+            warnings?: components["schemas"]["TaskWarning"][];
+            /** @description On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it. */
+            replacement?: unknown;
+            /** @description The version of the agent that recorded the last step. It is missing before machine version 11. */
+            version?: string;
+            /** @description For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key. */
+            written_revisions?: {
+                [key: string]: number;
+            };
+        };
+        /**
+         * StepRecord
+         * @description A record of one step. A step is identified by `name`, `key` and `n`, the number of earlier calls with that name and key.
+         *
+         *         The status `begun` records that an effect is about to run, and `open` marks a step that contains other entries. `sleeping`
+         *         needs `sleep_ms` or `until`, and `asked` needs a `question`. `abandoned` records nothing and settles the reservation of
+         *         `round`; its `retry_after_ms` closes the quota for that long. With `advances`, a newly completed entry resets the task's count
+         *         of failed attempts.
+         *
+         *         Three statuses modify an existing entry. `cancel` stores `cancelled_after` next to any outcome, and with `cancel_child` also
+         *         cancels an unfinished child task. `reopen` removes an error and a cancellation. `reopen_at_retry` does the same when the task
+         *         is next retried.
+         */
+        StepRecord: {
+            name: string;
+            /** @default  */
+            key?: string;
+            /** @default 0 */
+            n?: number;
+            /**
+             * @default completed
+             * @enum {string}
+             */
+            status?: "abandoned" | "asked" | "begun" | "cancel" | "completed" | "defer" | "failed" | "open" | "reopen" | "reopen_at_retry" | "sleeping";
+            result?: unknown;
+            error?: components["schemas"]["StepError"];
+            /** @default {} */
+            cost?: {
+                [key: string]: number | (number | string);
+            };
+            /** @default 0 */
+            round?: number;
+            /** @default 0 */
+            sleep_ms?: number;
+            /** @default 0 */
+            retry_after_ms?: number;
+            /**
+             * Format: date-time
+             * @description An RFC 3339 time with a time zone.
+             */
+            until?: string;
+            question?: components["schemas"]["QuestionBody"];
+            /** @default false */
+            advances?: boolean;
+            /** @default 0 */
+            cancelled_after?: number;
+            /** @default false */
+            cancel_child?: boolean;
+            /** @enum {string} */
+            kind?: "child" | "effect" | "question" | "signal" | "sleep" | "step";
+            /** @description The `order` of the last outcome that the task function had seen when it made the call, or 0 if it had seen none. */
+            called_after?: number;
+            /** @description The enclosing step. */
+            parent?: components["schemas"]["StepIdentity"] | null;
+            /** @description A JSON object of up to 2 KiB that only the SDK interprets. */
+            notes?: unknown;
+        };
+        /**
+         * StepShown
+         * @description A recorded step.
+         *
+         *         It gets a higher `number` each time it changes. Steps recorded by SDKs without the journal have no `kind`.
+         */
+        StepShown: {
+            number: number;
+            name: string;
+            key: string;
+            n: number;
+            /** @enum {string} */
+            status: "asked" | "begun" | "called" | "completed" | "failed" | "open" | "sleeping";
+            epoch: number;
+            revision: number;
+            /** Format: date-time */
+            at: string;
+            result?: unknown;
+            error?: components["schemas"]["StepError"];
+            /** @description When an answer or a child's outcome arrived. If a sleep was due before, record its end, and then `defer` this step. */
+            arrived_cluster_us?: number;
+            until_cluster_us?: number;
+            child_id?: string;
+            cost?: {
+                [key: string]: number;
+            };
+            read_revisions?: {
+                [key: string]: number;
+            };
+            /** @enum {string} */
+            kind?: "child" | "effect" | "question" | "signal" | "sleep" | "step";
+            /** @description The `number` that the step got when its outcome was recorded. Later changes do not affect it. */
+            order?: number;
+            called_after?: number;
+            parent?: components["schemas"]["StepIdentity"];
+            notes?: Record<string, unknown>;
+            cancelled_after?: number;
+            reopened?: boolean;
+            reopens_at_retry?: boolean;
+            question?: components["schemas"]["Question"];
+            /** @description The `name` and the `token` of whoever has answered the question. */
+            answered_by?: {
+                [key: string]: string | null;
+            };
+        };
+        /**
          * StepSummary
          * @description A summary of a task's steps.
          *
@@ -459,6 +942,51 @@ export interface components {
             cost_unrecorded: {
                 [key: string]: number;
             };
+        };
+        /** StepsChanged */
+        StepsChanged: {
+            /** @description True if a step in the request had already been recorded. Read the stored step to get its outcome. */
+            replayed: boolean;
+            /** @description Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`. After a record, `tenant_bytes` means that the tenant has no room for further steps, so do not start any. */
+            held_back: ("budget" | "quota" | "tenant_bytes") | null;
+            wait_ms: number;
+            calls_ended: number;
+            cluster_us: number;
+            /** @description The number of the task's newest step record. It is 0 before machine version 7. */
+            last_number: number;
+            revision: number;
+            /** @description The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored. */
+            reserved?: {
+                [key: string]: number;
+            };
+            /** @description True if the step could have reserved more by waiting. Before machine version 12, `least_share` is ignored. */
+            is_share?: boolean;
+        };
+        /**
+         * StepsNotice
+         * @description Tells a running attempt that an answer or a child's outcome may have arrived. Read the steps if `last_number` is new.
+         */
+        StepsNotice: {
+            task_id: string;
+            epoch: number;
+            last_number: number;
+        };
+        /**
+         * StreamLine
+         * @description One line of an agent's stream. Exactly one field is set.
+         *
+         *         `ping` is the first line, and is sent again after 5 s without other lines. `end` gives the reason why the stream closes. After
+         *         `stopping`, connect to another node. After `stale_agent` or `unknown_agent`, register again. `superseded` means that the agent
+         *         has opened a newer stream.
+         */
+        StreamLine: {
+            assign?: components["schemas"]["Assignment"];
+            command?: components["schemas"]["AgentCommand"];
+            call?: components["schemas"]["Call"];
+            steps?: components["schemas"]["StepsNotice"];
+            ping?: number;
+            /** @enum {string} */
+            end?: "stale_agent" | "stopping" | "superseded" | "unknown_agent";
         };
         /**
          * Submitted
@@ -574,6 +1102,31 @@ export interface components {
             retryable: boolean;
             /** @description The root cause. Present only for the code `child_failed`, and only when a single task is read. */
             cause?: components["schemas"]["Cause"];
+        };
+        /**
+         * TaskFinished
+         * @description The outcome of an attempt. Send `result` with the status `completed`, or `error` with the status `failed`.
+         */
+        TaskFinished: {
+            task_id: string;
+            epoch: number;
+            /** @enum {string} */
+            status: "completed" | "failed";
+            result?: unknown;
+            error?: components["schemas"]["FailureError"];
+            /** @default {} */
+            cost?: {
+                [key: string]: number | (number | string);
+            };
+            quality?: number;
+            /**
+             * @description The keys that the result depends on, each with the revision that was read, or 0 for a missing key.
+             * @default {}
+             */
+            read_revisions?: {
+                [key: string]: number;
+            };
+            session?: components["schemas"]["SessionUpdate"];
         };
         /**
          * TaskList
@@ -726,6 +1279,15 @@ export interface components {
             total_ms?: number;
         };
         /**
+         * TypeDefaults
+         * @description The retry policy and the time limit of an attempt, for the tasks of one type that have none of their own.
+         */
+        TypeDefaults: {
+            retry?: components["schemas"]["RetryPolicy"];
+            /** @default 0 */
+            run_ms?: number;
+        };
+        /**
          * Waits
          * @description One link in a deadlock cycle: an owner and the lock that it is waiting for.
          */
@@ -752,8 +1314,13 @@ export interface components {
     headers: never;
     pathItems: never;
 }
+export type AgentCommand = components['schemas']['AgentCommand'];
+export type Answer = components['schemas']['Answer'];
+export type Assignment = components['schemas']['Assignment'];
+export type AwaitBody = components['schemas']['AwaitBody'];
 export type BlobCopy = components['schemas']['BlobCopy'];
 export type BlobUpload = components['schemas']['BlobUpload'];
+export type Call = components['schemas']['Call'];
 export type CancelBody = components['schemas']['CancelBody'];
 export type CapabilityNeed = components['schemas']['CapabilityNeed'];
 export type Cause = components['schemas']['Cause'];
@@ -761,32 +1328,59 @@ export type Child = components['schemas']['Child'];
 export type Concurrency = components['schemas']['Concurrency'];
 export type ConflictRule = components['schemas']['ConflictRule'];
 export type Decompose = components['schemas']['Decompose'];
+export type EffectInDoubt = components['schemas']['EffectInDoubt'];
+export type FailureError = components['schemas']['FailureError'];
 export type Fault = components['schemas']['Fault'];
 export type Gang = components['schemas']['Gang'];
+export type HandBackBody = components['schemas']['HandBackBody'];
+export type HeartbeatAnswer = components['schemas']['HeartbeatAnswer'];
+export type HeldAnswer = components['schemas']['HeldAnswer'];
 export type Holder = components['schemas']['Holder'];
 export type JoinState = components['schemas']['JoinState'];
 export type KeptEffect = components['schemas']['KeptEffect'];
 export type KeyVersion = components['schemas']['KeyVersion'];
 export type Negotiate = components['schemas']['Negotiate'];
+export type OutputAnswer = components['schemas']['OutputAnswer'];
+export type OutputEvent = components['schemas']['OutputEvent'];
+export type OutputSpan = components['schemas']['OutputSpan'];
+export type OutputWrite = components['schemas']['OutputWrite'];
+export type OutputWritten = components['schemas']['OutputWritten'];
 export type Problem = components['schemas']['Problem'];
 export type Question = components['schemas']['Question'];
+export type QuestionBody = components['schemas']['QuestionBody'];
 export type RateLimit = components['schemas']['RateLimit'];
+export type RecordsChanged = components['schemas']['RecordsChanged'];
+export type Registered = components['schemas']['Registered'];
+export type ReportAnswer = components['schemas']['ReportAnswer'];
+export type ReportedItem = components['schemas']['ReportedItem'];
+export type ReportedResult = components['schemas']['ReportedResult'];
 export type Requirements = components['schemas']['Requirements'];
 export type Retried = components['schemas']['Retried'];
 export type RetryBody = components['schemas']['RetryBody'];
 export type RetryPolicy = components['schemas']['RetryPolicy'];
 export type SessionItems = components['schemas']['SessionItems'];
 export type SessionShown = components['schemas']['SessionShown'];
+export type SessionUpdate = components['schemas']['SessionUpdate'];
+export type StepError = components['schemas']['StepError'];
+export type StepIdentity = components['schemas']['StepIdentity'];
+export type StepPage = components['schemas']['StepPage'];
+export type StepRecord = components['schemas']['StepRecord'];
+export type StepShown = components['schemas']['StepShown'];
 export type StepSummary = components['schemas']['StepSummary'];
+export type StepsChanged = components['schemas']['StepsChanged'];
+export type StepsNotice = components['schemas']['StepsNotice'];
+export type StreamLine = components['schemas']['StreamLine'];
 export type Submitted = components['schemas']['Submitted'];
 export type Task = components['schemas']['Task'];
 export type TaskError = components['schemas']['TaskError'];
+export type TaskFinished = components['schemas']['TaskFinished'];
 export type TaskList = components['schemas']['TaskList'];
 export type TaskState = components['schemas']['TaskState'];
 export type TaskSubmit = components['schemas']['TaskSubmit'];
 export type TaskWarning = components['schemas']['TaskWarning'];
 export type TimelineEvent = components['schemas']['TimelineEvent'];
 export type Timeouts = components['schemas']['Timeouts'];
+export type TypeDefaults = components['schemas']['TypeDefaults'];
 export type Waits = components['schemas']['Waits'];
 export type Warned = components['schemas']['Warned'];
 export type $defs = Record<string, never>;

@@ -15,7 +15,7 @@ const statusOf = (error: unknown) => new Response(null, { status: error instance
 const languages = {
   TypeScript: {
     stream(id: string, events?: object[]) {
-      const scripted = { get() {}, follow: () => (decode(JSON.stringify(events)) as object[]).values() };
+      const scripted = { get: async () => {}, follow: () => (decode(JSON.stringify(events)) as object[]).values() };
       return chatResponse(events ? (scripted as unknown as Client) : client, id).catch(statusOf);
     },
     answer: (id: string, question: string, value: unknown) =>
@@ -119,6 +119,16 @@ const SCRIPTS: [string, object[], string[]][] = [
     "large integers become strings",
     [ui({ type: "data-id", id: "1", data: 1 }), ui({ type: "data-id", id: "1", data: [JSON.rawJSON("9007199254740993")] })],
     ['data-id ["9007199254740993"]'],
+  ],
+  [
+    "fields that useChat would refuse are renamed",
+    [ui({ type: "data-a", data: JSON.parse('{"__proto__": 1, "constructor": {"prototype": 2}, "in": {"constructor": 3}}') })],
+    ['data-a {"__proto___":1,"constructor_":{"prototype":2},"in":{"constructor":3}}'],
+  ],
+  [
+    "a question that needs more than yes or no is not an approval",
+    [ui(tool("output-available", { preliminary: true })), { ...question("c1", 1), schema: { type: "string" } }],
+    ["find output-available", 'data-question {"prompt":"Go?","schema":{"type":"string"}}'],
   ],
   ["a string result is shown if no text was", [ui(tool("output-denied")), end("No.")], ["find output-denied", "No."]],
   ["a string result replaces text with a gap", [text("a", "Hel"), { type: "gap" }, end("Hello")], ["Hello"]],
@@ -227,7 +237,7 @@ for (const [language, { stream, answer }] of Object.entries(languages)) {
       const { page, done } = open((await client.submit("fail_unless", false)).id);
       await done;
       assert.deepEqual([page.status, page.error?.message], ["error", "The reply could not be completed."]);
-      assert.equal((await stream(ID)).status, 404);
+      assert.equal((await stream(ID)).status, language === "Python" ? 404 : 204);
     });
   });
 }

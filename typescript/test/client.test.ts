@@ -101,6 +101,7 @@ test("errors name the call and the remedy", async (t) => {
   await assert.rejects(client.get(crypto.randomUUID()), { name: "ProblemError", status: 404, code: "not_found" });
   await assert.rejects(client.follow(crypto.randomUUID()).next(), { status: 404, message: /^follow/ });
   await assert.rejects(client.wait({ id: "a" } as never), /For a task, pass its id/);
+  await assert.rejects(client.list({ session: undefined, cursor: null }), /the filter session has no value/);
   await assert.rejects(client.session(".."), /cannot be used as an id or a name/);
   assert.throws(() => new Client("localhost:8080"), /must have the form http:/);
   assert.throws(() => new Client("http://me:secret@localhost"), /^(?!.*secret).*without a password/);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { decode, encode } from "../src/json.ts";
 
-const write = (value: unknown) => encode(value, "the data", () => ({}));
+const write = (value: unknown) => encode(value, "the data", { blobField: "$blob" });
 
 test("ordinary values are written as JSON.stringify writes them", () => {
   class Order {

@@ -1,17 +1,22 @@
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { spawn, spawnSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { PYTHON, ROOT, startSite } from "./support.ts";
+import { PYTHON, ROOT, startSite, until } from "./support.ts";
 
 const PACKAGE = join(ROOT, "typescript");
 const read = (name: string) => readFileSync(join(ROOT, name), "utf8");
-const run = (cwd: string, [command = "", ...rest]: string[], options = {}) =>
-  execFileSync(command, rest, { cwd, encoding: "utf8", maxBuffer: 1 << 24, ...options });
 
-test("the wire types, the version and the licence are those of the server", () => {
+function run(cwd: string, [command = "", ...rest]: string[], options = {}): string {
+  const { status, stdout, stderr } = spawnSync(command, rest, { cwd, encoding: "utf8", maxBuffer: 1 << 24, ...options });
+  assert.equal(status, 0, `${command} has failed: ${stdout}${stderr}`);
+  return stdout;
+}
+
+test("the generated files, the version and the licence are up to date", () => {
+  run(PACKAGE, ["node", "scripts/reference.ts", "--check"]);
   const input = run(ROOT, [PYTHON, "-m", "tools.docs.openapi"]);
   run(PACKAGE, ["node", "scripts/wire-types.ts", "--check"], { input });
   assert.equal(JSON.parse(read("typescript/package.json")).version, JSON.parse(input).info.version);
@@ -24,7 +29,7 @@ test("the lock files name no registry", () => {
 });
 
 test("the packed SDK passes publint and attw, and runs the examples of the manual outside the checkout", async (t) => {
-  const { servers } = await startSite();
+  const { servers, client } = await startSite();
   const folder = mkdtempSync(join(tmpdir(), "taskquorum-package-"));
   t.after(() => rmSync(folder, { recursive: true }));
   const archive = join(folder, run(PACKAGE, ["npm", "pack", "--silent", "--pack-destination", folder]).trim());
@@ -47,4 +52,48 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
   run(folder, [join(PACKAGE, "node_modules/.bin/tsc"), "--strict", "--module", "nodenext", "main.ts"]);
   const output = run(folder, ["node", "main.js"], { env: { ...process.env, TASKQUORUM_SERVER: servers }, timeout: 60_000 });
   assert.equal(output, "completed 5\n204\n200\n200\n");
+
+  for (const name of ["ai", "zod", "@types"])
+    symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
+  const files = [...read("docs/guides/typescript-agents.md").matchAll(/```ts title="(.+?)"\n(.*?)```/gs)];
+  for (const [, name = "", code = ""] of files) writeFileSync(join(folder, name), code);
+  const rest = `import { MockLanguageModelV4 } from "ai/test";
+    import { Client } from "taskquorum";
+    import { assist } from "./assistant.mjs";
+    import { agent, refund } from "./refund.mjs";
+    const usage = { inputTokens: { total: 1 }, outputTokens: { total: 1 } };
+    const parts = [{ type: "text-start", id: "t" }, { type: "text-delta", id: "t", delta: "Hi" }, { type: "finish", usage, finishReason: { unified: "stop" } }];
+    const model = new MockLanguageModelV4({ doStream: async () => ({ stream: (ReadableStream as any).from(parts) }) });
+    const [client, stop] = [new Client(), new AbortController()];
+    const serving = agent.task("assist", (ctx) => assist(ctx, "Hello", model)).serve(stop.signal);
+    // @ts-expect-error
+    const wrong = () => client.submit(refund, { orders: ["1"] });
+    const { id } = await client.submit(refund, { orders: [1, 2] }, { deadline: new Date(Date.now() + 60_000) });
+    await client.answer(id, (await client.wait(id, { until: "input_required" })).questions![0].id, true);
+    console.log((await client.wait(id)).result?.toUpperCase(), (await client.wait((await client.submit("assist")).id)).result);
+    stop.abort();
+    await serving;`;
+  writeFileSync(join(folder, "rest.mts"), rest);
+  const options = ["--strict", "--skipLibCheck", "--module", "nodenext", "rest.mts", "agent.mts", "count.mts"];
+  run(folder, [join(PACKAGE, "node_modules/.bin/tsc"), ...options]);
+  const env = { ...process.env, TASKQUORUM_SERVER: servers };
+  assert.equal(run(folder, ["node", "rest.mjs"], { env, timeout: 60_000 }), "RECEIPT FOR 30 Hi\n");
+
+  const printed = { agent: "", count: "" };
+  const start = (name: keyof typeof printed) => {
+    const child = spawn("node", [`${name}.mts`], { cwd: folder, env });
+    child.stdout.on("data", (text) => {
+      printed[name] += text;
+    });
+    t.after(() => child.kill("SIGKILL"));
+    return child;
+  };
+  const first = start("agent");
+  start("count");
+  await until(() => printed.agent.includes("working on 3"));
+  first.kill("SIGKILL");
+  start("agent");
+  await until(() => printed.count);
+  assert.deepEqual([printed.count, printed.agent.match(/\d/g)?.join("")], ["15\n", "123345"]);
+  assert.equal((await client.list({ task_type: "count" })).items[0]?.attempts, 2);
 });

@@ -8,22 +8,23 @@ import { createInterface } from "node:readline";
 import { after, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { Agent, type AgentOptions, type Context } from "../src/agent/index.ts";
 import { Client } from "../src/index.ts";
 
 export const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 export const PYTHON = process.env.PYTHON ?? `${ROOT}.venv/bin/python`;
 
-export async function startSite() {
+export async function startSite(onEnd: (close: () => Promise<unknown>) => void = after) {
   const child = spawn(PYTHON, ["-m", "tests.typescript.site"], { cwd: ROOT, stdio: ["pipe", "pipe", "inherit"] });
   const ended = once(child, "exit");
-  after(() => {
+  onEnd(() => {
     child.stdin.end();
     return ended;
   });
   const { value: line } = await createInterface(child.stdout)[Symbol.asyncIterator]().next();
   const { servers, web } = JSON.parse(line) as { servers: string; web: string };
   const post = (path: string, body: unknown = null) => fetch(web + path, { method: "POST", body: JSON.stringify(body) });
-  const kill = async (whom: "agent" | "leader") => {
+  const kill = async (whom: "agent" | "leader" | "cluster") => {
     if (!(await post(`/kill/${whom}`)).ok) throw new Error(`the ${whom} could not be killed and restarted`);
   };
   return { servers, client: new Client({ servers }), post, kill };
@@ -56,4 +57,19 @@ export async function serve(t: TestContext, listener?: RequestListener): Promise
   if (listener === undefined) server.close();
   else t.after(() => server.close().closeAllConnections());
   return url;
+}
+
+type Work = (ctx: Context, data: never) => unknown;
+
+/** Runs an agent in this process until the test ends, or until `stop` is called. */
+export function startAgent(t: TestContext, servers: string, tasks: Record<string, Work>, options: AgentOptions = {}) {
+  const [agent, controller] = [new Agent({ servers, drainGraceMs: 0, ...options }), new AbortController()];
+  for (const [type, work] of Object.entries(tasks)) agent.task(type, work, { retry: { backoff_ms: 10 } });
+  const serving = agent.serve(controller.signal);
+  const stop = () => {
+    controller.abort();
+    return serving;
+  };
+  t.after(stop);
+  return { agent, stop, serving };
 }

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import sys
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -82,23 +82,25 @@ class Taskquorum:
 
 
 @contextlib.asynccontextmanager
-async def started(directory: Path, environment: Mapping[str, str]) -> AsyncIterator[Taskquorum]:
-    """`environment` is that of the agents."""
+async def started(
+    directory: Path, environment: Mapping[str, str], program: Sequence[str] = (), count: int = WORKERS
+) -> AsyncIterator[Taskquorum]:
+    """Starts `count` agents in `environment`. `program` replaces their command."""
     from bench.cluster import WarmCluster
     from tests.support.process import Process
 
     with WarmCluster(3) as cluster, contextlib.ExitStack() as stack:
         server = f"http://127.0.0.1:{cluster.leader().http_port}"
-        command = [sys.executable, "-m", __name__, server]
-        workers = [stack.enter_context(Process(command, directory / "workers.log", environment)) for _ in range(WORKERS)]
+        command, environment = [*program] or [sys.executable, "-m", __name__], {**environment, "TASKQUORUM_SERVER": server}
+        workers = [stack.enter_context(Process(command, directory / "workers.log", environment)) for _ in range(count)]
         async with AsyncClient(server) as client:
-            while len((await client.agents()).items) < WORKERS:
+            while len((await client.agents()).items) < count:
                 await asyncio.sleep(0.1)
             yield Taskquorum(client, [node.pid for node in cluster.alive], [worker.pid for worker in workers])
 
 
 if __name__ == "__main__":
-    agent = Agent(sys.argv[1], slots=SLOTS, strict_replay=True)
+    agent = Agent(slots=SLOTS, strict_replay=True)
     for function in (steps, timed, turns, wait, stream):
         agent.add(function.__name__, function)
     agent.run()

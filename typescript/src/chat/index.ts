@@ -2,6 +2,7 @@
 
 import type { Client } from "../client.ts";
 import { ProblemError } from "../errors.ts";
+import { isRecord } from "../json.ts";
 import type { Abortable } from "../link.ts";
 import type { Chunk } from "./parts.ts";
 import { type End, FOR_PAGE, Reply } from "./reply.ts";
@@ -23,10 +24,17 @@ export interface ChatOptions {
 /**
  * Returns the response that `useChat` reads: one assistant message, whose id is the task's, from its start until the task ends.
  *
- * Call it again with the same task to resume after a reload. Throws `ProblemError` if the task does not exist.
+ * Call it again with the same task to resume after a reload. If there is no such task, the response has the status 204, which
+ * tells `useChat` that there is nothing to resume.
  */
-export async function chatResponse(client: Client, taskId: string, { errorText }: ChatOptions = {}): Promise<Response> {
-  await client.get(taskId);
+export async function chatResponse(
+  client: Client,
+  taskId: string | null | undefined,
+  { errorText }: ChatOptions = {},
+): Promise<Response> {
+  const isMissing = (error: unknown): boolean | Promise<never> =>
+    (error instanceof ProblemError && error.status === 404) || Promise.reject(error);
+  if (!taskId || (await client.get(taskId).then(() => false, isMissing))) return new Response(null, { status: 204 });
   const reply = new Reply(errorText ?? (() => "The reply could not be completed."));
   const closed = new AbortController();
   const events = client.follow(taskId, { descendants: true, signal: closed.signal });
@@ -51,10 +59,20 @@ export async function chatResponse(client: Client, taskId: string, { errorText }
   return new Response(body, { headers: HEADERS });
 }
 
-/** A browser would round a large integer, so it gets a string. */
 function frames(chunks: Chunk[]): string {
-  const exact = (_key: string, value: unknown): unknown => (typeof value === "bigint" ? String(value) : value);
-  return chunks.map((chunk) => `data: ${JSON.stringify(chunk, exact)}\n\n`).join("");
+  return chunks.map((chunk) => `data: ${JSON.stringify(chunk, forBrowser)}\n\n`).join("");
+}
+
+/** A browser would round a large integer, and `useChat` stops at a field that could change a prototype. */
+function forBrowser(_key: string, value: unknown): unknown {
+  if (typeof value === "bigint") return String(value);
+  if (!isRecord(value)) return value;
+  const isRefused = ([name, item]: [string, unknown]): boolean =>
+    name === "__proto__" || (name === "constructor" && isRecord(item) && Object.hasOwn(item, "prototype"));
+  const entries = Object.entries(value);
+  return entries.some(isRefused)
+    ? Object.fromEntries(entries.map((entry) => [entry[0] + (isRefused(entry) ? "_" : ""), entry[1]]))
+    : value;
 }
 
 /**

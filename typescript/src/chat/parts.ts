@@ -61,7 +61,8 @@ export function chunksOf(part: Part, id: string): Chunk[] {
   const approvalId = String(approval.id ?? toolCallId);
   const request = { type: "tool-approval-request", toolCallId, approvalId };
   if (state === "approval-requested") chunks.push({ ...request, reason: String(approval.requestReason ?? "") });
-  if (state === "output-available") chunks.push({ type: "tool-output-available", toolCallId, output: part.output ?? null });
+  const output = { output: part.output ?? null, ...(part.preliminary === true && { preliminary: true }) };
+  if (state === "output-available") chunks.push({ type: "tool-output-available", toolCallId, ...output });
   if (state === "output-error") chunks.push({ type: "tool-output-error", toolCallId, errorText });
   if (state === "output-denied") {
     chunks.push(request, { type: "tool-approval-response", approvalId, approved: false });

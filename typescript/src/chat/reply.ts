@@ -117,7 +117,8 @@ export class Reply {
     for (const { task_id, question, name, prompt, schema } of this.#questions.values()) {
       const id = `${task_id}:${question}`;
       const call = shown.get(`tool ${name}`);
-      if (call !== undefined && call.part.state !== "approval-requested") {
+      const isYesOrNo = !isRecord(schema) || schema.type === "boolean";
+      if (isYesOrNo && call !== undefined && call.part.state !== "approval-requested") {
         const part = { ...call.part, state: "approval-requested", approval: { id, requestReason: prompt } };
         shown.set(`tool ${name}`, { ...call, part });
       } else shown.set(id, this.#entry("", { type: "data-question", id, data: { prompt, schema } }));

@@ -1,0 +1,20 @@
+// Faults to plant in the SDK: a file in src, a part of it, and what replaces that part.
+
+export const MUTANTS: Record<string, [string, string, string]> = {
+  "outcomes in the order of calls": [
+    "replay/journal.ts",
+    "(one.order ?? 0) - (other.order ?? 0)",
+    "(one.called_after ?? 0) - (other.called_after ?? 0) || idOf(one).localeCompare(idOf(other))",
+  ],
+  "turns of 20 microtasks": [
+    "replay/run.ts",
+    "#turn(action: () => void): Promise<void> {",
+    `async #turn(action: () => void): Promise<void> {
+      this.#isInTurn = true;
+      scope.run({ run: this }, action);
+      for (let count = 0; count < 20; count++) await null;
+      if (this) return;`,
+  ],
+  "withdrawals are not recorded": ["replay/run.ts", "if (isStarted && row?.cancelled_after === undefined)", "if (false)"],
+  "effects need no decision": ["replay/effects.ts", 'const hasBegun = row?.status === "begun";', "const hasBegun = false;"],
+};

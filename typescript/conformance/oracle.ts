@@ -1,0 +1,45 @@
+// Judges one task from the ledger alone. It knows nothing about the SDK or the journal.
+//
+// The last run of the function is the witness, because it is an uninterrupted run. The task is right if everything that happened
+// in the outside world, in any attempt, belongs to that run and happened once.
+
+import type { Task } from "../src/index.ts";
+import type { Program } from "./generate.ts";
+
+export type Line = Record<"type" | "task" | "run" | "op" | "input" | "value" | "token" | "result", string> & {
+  is_failing?: boolean;
+  process?: number;
+};
+export type Verdict = "right" | "wrong" | "refused" | "failed" | "stuck";
+
+const REFUSALS = ["not_durable", "needs_key", "replay_diverged", "step_changed"];
+
+export function judge(task: Task, lines: Line[], program: Program): [Verdict, string] {
+  const [works, seen] = [lines.filter(({ type }) => type === "work"), lines.filter(({ type }) => type === "see")];
+  const swapped = seen.find(({ op, input, value }) => op !== "sleep" && op !== "signal" && !value.startsWith(`${input}|`));
+  if (swapped) return ["wrong", `the call ${swapped.input} received ${swapped.value}`];
+
+  const delivered = new Set<string>();
+  const successes = new Set(works.filter((work) => !work.is_failing).map((work) => work.token));
+  for (const line of lines) {
+    if (line.type === "see" && successes.has(line.value)) delivered.add(line.input);
+    if (line.type === "work" && delivered.has(line.input)) return ["wrong", `${line.input} ran again after its result was used`];
+  }
+  const effects = works.filter(({ op }) => op === "effect").map(({ input }) => input);
+  if (new Set(effects).size < effects.length) return ["wrong", `an effect happened twice among ${effects}`];
+
+  const { code = "", message = "" } = task.error ?? {};
+  if (task.status === "failed" && REFUSALS.includes(code)) return ["refused", `${code}: ${message}`];
+  if (task.status === "failed" && message.includes("|")) return ["failed", "a step's error was not handled"];
+  if (task.status !== "completed") return ["stuck", `${task.status} ${code} ${message}`];
+
+  const last = lines.findLast((line) => line.type === "return" && line.result === task.result);
+  if (last === undefined) return ["wrong", "no run returned the task's result"];
+  const calls = new Set(lines.filter((line) => line.type === "call" && line.run === last.run).map((line) => line.input));
+  const stray = lines.find((line) => (line.type === "work" || line.type === "asked") && !calls.has(line.input));
+  if (stray) return ["wrong", `${stray.input} happened, but the finished run never called it`];
+
+  const signals = seen.filter((line) => line.run === last.run && line.op === "signal").map((line) => line.value);
+  const isEachOnce = signals.length === program.signals && new Set(signals).size === signals.length;
+  return isEachOnce ? ["right", ""] : ["wrong", `the signals received were ${signals}`];
+}

@@ -1,0 +1,198 @@
+// One attempt of a task on this agent: its requests, its output, and whether it may still work.
+
+import { setMaxListeners } from "node:events";
+import { exchange, fit, load } from "../blobs.ts";
+import { ProblemError } from "../errors.ts";
+import { encode, type Raw } from "../json.ts";
+import { type Call, type Link, type Query, sleep } from "../link.ts";
+import { type Amounts, addTo } from "../replay/call.ts";
+import type * as wire from "../wire.ts";
+import { persist } from "./batches.ts";
+import type { Channel } from "./channel.ts";
+import type { Held, Lease } from "./lease.ts";
+import { Output } from "./output.ts";
+
+const LEASE_POLL_MS = 20;
+/** Larger records do not share a request with those of other tasks. */
+const SHARED_CHARACTERS_MAX = 64 << 10;
+
+export class Attempt {
+  readonly held: Held;
+  assignment: wire.Assignment;
+  readonly channel: Channel;
+  /** Aborts when the attempt has ended or is lost. */
+  readonly signal: AbortSignal;
+  /** Describes the attempt's requests to `link`. */
+  readonly call: Call;
+  /** The cost that no record of a step has charged. */
+  readonly cost: Amounts = {};
+  isCancelled: boolean;
+  /** True once the function has finished or is suspended. */
+  isEnding = false;
+  /** Is called when the cluster has a new outcome for the journal. */
+  onNotice: ((lastNumber: number) => void) | undefined;
+  readonly #lease: Lease;
+  readonly #controller = new AbortController();
+  readonly #followers = new Set<AbortController>();
+  readonly #running = new Set<Promise<unknown>>();
+  #output: Output | undefined;
+  #started: Promise<void> | undefined;
+  #isWoken = false;
+  #wake: (() => void) | undefined;
+
+  constructor(assignment: wire.Assignment, channel: Channel, lease: Lease) {
+    const { task_id, epoch, tenant } = assignment;
+    this.held = { task_id, epoch };
+    this.assignment = assignment;
+    this.channel = channel;
+    this.signal = this.#controller.signal;
+    setMaxListeners(0, this.signal);
+    this.call = { name: `task ${task_id}`, signal: this.signal, tenant };
+    this.isCancelled = assignment.cancel_requested === true;
+    this.#lease = lease;
+  }
+
+  get epoch(): number {
+    return this.held.epoch;
+  }
+
+  get link(): Link {
+    return this.channel.link;
+  }
+
+  get output(): Output {
+    this.#output ??= new Output((write, size) => this.channel.output.add({ ...this.held, ...write }, size), this.signal);
+    return this.#output;
+  }
+
+  async closeOutput(): Promise<void> {
+    await this.#output?.close();
+  }
+
+  // ---- requests ----
+
+  /** Repeats a request for as long as the agent holds the attempt. */
+  persist<T>(request: () => Promise<T>): Promise<T> {
+    return persist(request, this.signal);
+  }
+
+  /** Makes a request about the task. */
+  request<Body>(method: string, route: string, body?: object, query?: Query): Promise<Body> {
+    const claim = body && { agent_id: this.channel.agentId, epoch: this.epoch, ...body };
+    const request = {
+      method,
+      path: `/tasks/${this.held.task_id}${route}`,
+      query,
+      isSafe: true,
+      waitMs: Number(query?.wait_ms ?? 0),
+    };
+    return this.persist(() => exchange<Body>(this.link, this.call, request, claim));
+  }
+
+  /** Records steps. `size` estimates the length of their JSON. */
+  async record(body: object, size: number): Promise<wire.StepsChanged> {
+    const item = { ...this.held, agent_id: this.channel.agentId, ...body };
+    // If the shared request has no outcome for the item, a request of its own gives the reason.
+    const shared = size <= SHARED_CHARACTERS_MAX ? await this.channel.records.add(item, size).catch(() => null) : null;
+    const changed = shared ?? (await this.request<wire.StepsChanged>("POST", "/steps", body));
+    this.#started ??= Promise.resolve();
+    return changed;
+  }
+
+  /** Returns JSON that fits into a request, after moving it into a blob if necessary. */
+  fit(json: string, bytesMax?: number): Promise<Raw> {
+    return this.persist(() => fit(this.link, this.call, json, bytesMax));
+  }
+
+  /** Returns a value as it is recorded, and the copy that a replay would get. */
+  async store(value: unknown, what: string): Promise<[Raw, unknown]> {
+    const json = encode(value, what, { blobField: this.link.blobField, repairs: true, isPlain: true });
+    return [await this.fit(json), await load(this.link, this.call, json)];
+  }
+
+  addCost(amounts: Amounts): void {
+    addTo(this.cost, amounts);
+  }
+
+  // ---- permission to work ----
+
+  /** Tells the cluster that the attempt has started. Until it knows, it may give the task to another agent. */
+  reportStart(): Promise<void> {
+    this.#started ??= this.channel.report(this.held).catch((error: unknown) => {
+      if (error instanceof ProblemError && error.problem.task_status === "cancelling") this.cancel();
+      else this.stop(error);
+    });
+    return this.#started;
+  }
+
+  /** Waits until the start is confirmed and the lease is valid, so that no other agent can be running the same step. */
+  async mayWork(signal: AbortSignal): Promise<void> {
+    await this.reportStart();
+    while (!this.#lease.isValid) await sleep(LEASE_POLL_MS, signal);
+    this.signal.throwIfAborted();
+    signal.throwIfAborted();
+  }
+
+  cancel(): void {
+    this.isCancelled = true;
+    this.wake();
+  }
+
+  stop(reason: unknown): void {
+    this.#controller.abort(reason);
+    for (const follower of this.#followers) follower.abort(reason);
+    this.wake();
+  }
+
+  /** Aborts the controller when the attempt stops, unless the returned function has been called. */
+  whenStopped(controller: AbortController): () => void {
+    if (this.signal.aborted) controller.abort(this.signal.reason);
+    this.#followers.add(controller);
+    return () => this.#followers.delete(controller);
+  }
+
+  unlessStopped<T>(promise: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.signal.throwIfAborted();
+      const stop = (): void => reject(this.signal.reason);
+      this.signal.addEventListener("abort", stop);
+      promise.then(resolve, reject).finally(() => this.signal.removeEventListener("abort", stop));
+    });
+  }
+
+  /** Notes a function of the user, which may continue after the attempt is lost. */
+  track<T>(running: Promise<T>): Promise<T> {
+    const end = (): boolean => this.#running.delete(running);
+    this.#running.add(running);
+    running.then(end, end);
+    return running;
+  }
+
+  /** Resolves when all functions that `track` has noted have ended. */
+  async stopped(): Promise<void> {
+    await new Promise(setImmediate); // The engine first notes a task function that is still running.
+    await Promise.allSettled(this.#running);
+  }
+
+  // ---- waiting for a change ----
+
+  wake(): void {
+    this.#isWoken = true;
+    this.#wake?.();
+  }
+
+  /** Waits for `wake`, unless that has been called since the last wait. Returns true if `ms` have passed first. */
+  async wait(ms = Infinity): Promise<boolean> {
+    if (!this.#isWoken) {
+      let timer: NodeJS.Timeout | undefined;
+      await new Promise<void>((resolve) => {
+        this.#wake = resolve;
+        if (ms < Infinity) timer = setTimeout(resolve, ms);
+      });
+      clearTimeout(timer);
+    }
+    const hasTimedOut = !this.#isWoken;
+    [this.#isWoken, this.#wake] = [false, undefined];
+    return hasTimedOut;
+  }
+}

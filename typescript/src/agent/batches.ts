@@ -1,0 +1,63 @@
+// Lets the attempts of one agent share requests, because a request costs more than an item does.
+
+import { ProblemError, UnreachableError } from "../errors.ts";
+import { sleep } from "../link.ts";
+
+const PAUSE_MS = 500;
+const ITEMS_MAX = 500;
+const CHARACTERS_MAX = 256 << 10;
+
+export function isTemporary(status: number): boolean {
+  return status === 429 || status >= 500;
+}
+
+/** Repeats a request through an outage, a full disk or a faulty proxy, because it may contain a paid result. */
+export async function persist<T>(request: () => Promise<T>, signal: AbortSignal): Promise<T> {
+  for (;;) {
+    try {
+      return await request();
+    } catch (error) {
+      if (!(error instanceof UnreachableError || (error instanceof ProblemError && isTemporary(error.status)))) throw error;
+      await sleep(PAUSE_MS, signal);
+    }
+  }
+}
+
+/** Sends the items that arrive during one request together in the next. */
+export class Batches<Item, Outcome> {
+  readonly #send: (items: Item[]) => Promise<Outcome[]>;
+  #waiting: ({ item: Item; size: number } & PromiseWithResolvers<Outcome>)[] = [];
+  #isSending = false;
+
+  constructor(send: (items: Item[]) => Promise<Outcome[]>) {
+    this.#send = send;
+  }
+
+  /** `size` estimates the length of the item's JSON. */
+  add(item: Item, size = 0): Promise<Outcome> {
+    const waiter = { item, size, ...Promise.withResolvers<Outcome>() };
+    this.#waiting.push(waiter);
+    if (!this.#isSending) void this.#sendAll();
+    return waiter.promise;
+  }
+
+  async #sendAll(): Promise<void> {
+    this.#isSending = true;
+    do {
+      await new Promise(setImmediate);
+      let size = 0;
+      const end = this.#waiting.findIndex((one, at) => {
+        size += one.size;
+        return at > 0 && (at === ITEMS_MAX || size > CHARACTERS_MAX);
+      });
+      const batch = this.#waiting.splice(0, end < 0 ? Infinity : end);
+      try {
+        const outcomes = await this.#send(batch.map(({ item }) => item));
+        for (const [at, { resolve }] of batch.entries()) resolve(outcomes[at] as Outcome);
+      } catch (error) {
+        for (const { reject } of batch) reject(error);
+      }
+    } while (this.#waiting.length > 0);
+    this.#isSending = false;
+  }
+}

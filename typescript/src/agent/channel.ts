@@ -1,0 +1,62 @@
+// The requests that the attempts of one registration share: reports, records of steps, and output.
+
+import { exchange } from "../blobs.ts";
+import { ProblemError } from "../errors.ts";
+import { type Link, sleep } from "../link.ts";
+import type * as wire from "../wire.ts";
+import { Batches, isTemporary, persist } from "./batches.ts";
+import type { Held } from "./lease.ts";
+
+const DEFERRED_MS = 200;
+
+/** The start of an attempt, or with `status` its end. `log` is a line for the task's log. */
+export type Report = Held & Partial<wire.TaskFinished> & { log?: string };
+
+export class Channel {
+  readonly link: Link;
+  readonly agentId: string;
+  readonly path: string;
+  /** Aborts when the registration ends. */
+  readonly signal: AbortSignal;
+  readonly records: Batches<object, wire.StepsChanged | null>;
+  readonly output: Batches<wire.OutputWrite, wire.OutputWritten>;
+  readonly #reports: Batches<Report, wire.ReportedItem>;
+
+  constructor(link: Link, path: string, { agent_id, agent_epoch }: wire.Registered, signal: AbortSignal) {
+    this.link = link;
+    this.agentId = agent_id;
+    this.path = path;
+    this.signal = signal;
+    this.records = new Batches(async (items) => (await this.post<wire.RecordsChanged>("/steps", { items })).items);
+    this.output = new Batches(async (writes) => (await this.post<wire.OutputAnswer>("/output", { writes })).items);
+    this.#reports = new Batches(async (items) => {
+      const begun = items.filter(({ status }) => status === undefined);
+      const results = items.filter(({ status }) => status !== undefined).map((item) => ({ ...item, log: undefined }));
+      const logged = items.filter(({ log }) => log !== undefined);
+      const progress = logged.map(({ task_id, epoch, log }) => ({
+        task_id,
+        epoch,
+        sequence: 1,
+        log: [{ level: "error", text: log }],
+      }));
+      const answer = await this.post<wire.ReportAnswer>("/report", { agent_epoch, begun, results, progress });
+      return items.map(({ status }) => (status === undefined ? answer.begun : answer.results).shift() as wire.ReportedItem);
+    });
+  }
+
+  post<Body>(route: string, body: object): Promise<Body> {
+    const { link, signal } = this;
+    const request = { method: "POST", path: this.path + route, isSafe: true };
+    return persist(() => exchange<Body>(link, { name: `POST ${request.path}`, signal }, request, body, false), signal);
+  }
+
+  /** Resolves when the cluster has accepted the report, and throws `ProblemError` if it never will. */
+  async report(item: Report, size = 0): Promise<void> {
+    for (;;) {
+      const { problem } = await this.#reports.add(item, size);
+      if (problem === undefined) return;
+      if (!isTemporary(problem.status)) throw new ProblemError(`the report of task ${item.task_id}`, problem);
+      await sleep(DEFERRED_MS, this.signal);
+    }
+  }
+}

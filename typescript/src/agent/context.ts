@@ -1,0 +1,255 @@
+// The object through which a task function makes durable calls.
+
+import { download, upload } from "../blobs.ts";
+import type { SubmitOptions } from "../client.ts";
+import { type TaskType, typeOf } from "../definitions.ts";
+import { encode, Raw, type StoredBlob } from "../json.ts";
+import { type Amounts, addTo, asRefusal, type CallOptions, orRefusal, scope } from "../replay/call.ts";
+import { refusal } from "../replay/failures.ts";
+import type { Entry, Write } from "../replay/journal.ts";
+import type { Run } from "../replay/run.ts";
+import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
+import { type SessionChanges, TurnSession } from "./session.ts";
+
+const EVENT_BYTES_MAX = 64 << 10;
+const CALL = ["key", "match", "signal"];
+const WORK = [...CALL, "timeoutMs", "quota", "estimate"];
+
+export interface ChildOptions extends CallOptions {
+  /** Further fields of the child, such as `retry` or `max_cost`. */
+  task?: Omit<SubmitOptions, "id" | "dependencies" | "session" | "when_busy" | "idempotency_key" | "signal">;
+}
+
+export interface AskOptions extends CallOptions {
+  /** Identifies the question. A chat page sees only those whose name starts with `ui:`. */
+  name?: string;
+  /** The JSON Schema that the answer must match. */
+  schema?: object;
+}
+
+/** What a task function gets as its first argument. */
+export class Context {
+  /** The session of which the task is a turn. */
+  readonly session: TurnSession;
+  /** Aborts when the task is cancelled, or when the agent loses it. Steps have their own signals. */
+  readonly signal: AbortSignal;
+  readonly #run: Run;
+  readonly #changes: SessionChanges;
+  #hasEmitted = false;
+
+  constructor(run: Run, changes: SessionChanges, signal: AbortSignal) {
+    this.#run = run;
+    this.#changes = changes;
+    this.session = new TurnSession(run, changes);
+    this.signal = signal;
+  }
+
+  /** The task's id. */
+  get taskId(): string {
+    return this.#run.attempt.held.task_id;
+  }
+
+  /** The task's tenant. */
+  get tenant(): string {
+    return this.#run.attempt.assignment.tenant;
+  }
+
+  /** The number of this attempt, from 1. It also rises after each wait, so use it only inside steps. */
+  get attempt(): number {
+    return this.#run.attempt.assignment.attempt;
+  }
+
+  /** The results of the task's dependencies, by name. */
+  get inputs(): Record<string, unknown> {
+    return this.#run.attempt.assignment.inputs;
+  }
+
+  /** The value of the last `restart`, or null. */
+  get checkpoint(): unknown {
+    return this.#run.attempt.assignment.checkpoint;
+  }
+
+  /** The units that the task's budgets and `max_cost` limit. */
+  get budgetUnits(): readonly string[] {
+    return this.#run.attempt.assignment.budget_units ?? [];
+  }
+
+  /** True if an earlier attempt has already run the current code. Use it to leave out repeated log lines. */
+  get isReplaying(): boolean {
+    return this.#run.isReplaying && scope.getStore()?.step === undefined;
+  }
+
+  /** Runs `work` and records its result or error. Inside another step, it runs `work` without a record. */
+  step<T>(name: string, work: StepFunction<T>, options: StepOptions = {}): Promise<T> {
+    check("step", work, options, [...WORK, "attempts", "backoffMs"]);
+    const [run, outer] = [this.#run, scope.getStore()?.step];
+    if (outer !== undefined) return runNested(run, outer, work, options);
+    return run.call("step", name, options, (call) => void startWork(run, call, work, options));
+  }
+
+  /**
+   * Like `step`, but for work that must not happen twice. If its earlier outcome is unknown, `verify` or a person decides.
+   *
+   * The result is `true` if a person has confirmed that the effect had already happened.
+   */
+  effect<T>(name: string, work: StepFunction<T>, options: EffectOptions<NoInfer<T>> = {}): Promise<T | true> {
+    check("effect", work, options, [...WORK, "verify"]);
+    const run = this.#run;
+    return run.call("effect", name, options, (call) => void startWork(run, call, work, options));
+  }
+
+  /** Waits for a time. After a second, the task gives up its agent. */
+  sleep(ms: number, options: CallOptions = {}): Promise<void> {
+    checkNames("sleep", options, CALL);
+    if (typeof ms !== "number" || !(ms < 2 ** 53)) throw refusal("invalid_option", `ctx.sleep needs milliseconds, got ${ms}`);
+    return this.#wait("sleep", "sleep", options, { status: "sleeping", sleep_ms: Math.max(0, Math.ceil(ms)) });
+  }
+
+  /** Returns a signal that aborts after a durable sleep. Pass it to other calls to limit their time. */
+  timeout(ms: number): AbortSignal {
+    const controller = new AbortController();
+    const expire = (): void => controller.abort(new DOMException(`the time limit of ${ms} ms has passed`, "TimeoutError"));
+    this.sleep(ms, { key: "timeout" }).then(expire, () => {});
+    return controller.signal;
+  }
+
+  /** Runs a child task, which may be written in any language, and returns its result. */
+  call<Data, Result>(task: TaskType<Data, Result>, data?: NoInfer<Data>, options: ChildOptions = {}): Promise<Result> {
+    checkNames("call", options, [...CALL, "task"]);
+    const [run, task_type] = [this.#run, typeOf(task)];
+    const json = this.#json(data === undefined ? {} : data, "the child's data");
+    const fields = JSON.parse(this.#json(options.task ?? {}, "the child's fields"));
+    return run.call("child", task_type, { match: data, ...options }, async (call) => {
+      run.working++;
+      try {
+        const task_data = await run.attempt.fit(json);
+        if (run.isPending(call)) void run.journal.write({ ...call.entry, task: { ...fields, task_type, task_data } });
+      } catch (error) {
+        run.refuse(asRefusal(error));
+      }
+      run.working--;
+      run.attempt.wake();
+    });
+  }
+
+  /** Asks a person, and returns the answer. The task gives up its agent meanwhile. */
+  ask<Answer = unknown>(prompt: string, options: AskOptions = {}): Promise<Answer> {
+    checkNames("ask", options, [...CALL, "name", "schema"]);
+    const { name = "question", schema } = options;
+    if (schema !== undefined && "~standard" in schema) {
+      throw refusal(
+        "invalid_option",
+        'ctx.ask needs a JSON Schema, such as { type: "boolean" }, because the cluster checks the answer',
+      );
+    }
+    const question = JSON.parse(this.#json({ name, prompt, schema }, "the question"));
+    const match = "match" in options ? [prompt, options.match ?? null] : prompt;
+    return this.#wait("question", name, { ...options, match }, { status: "asked", question });
+  }
+
+  /** Waits for a signal that a client sends with `sendSignal`, and returns its value. */
+  waitForSignal<Value = unknown>(name: string, options: CallOptions = {}): Promise<Value> {
+    checkNames("waitForSignal", options, CALL);
+    return this.#wait("signal", name, options, { status: "asked", question: { name, signal: name } });
+  }
+
+  /** Returns the current time in milliseconds since 1970, and the same time in every replay. */
+  now(): Promise<number> {
+    return this.step("now", Date.now, { match: null });
+  }
+
+  /** Returns a random UUID, and the same one in every replay. */
+  uuid(): Promise<string> {
+    return this.step("uuid", () => crypto.randomUUID(), { match: null });
+  }
+
+  /** Returns a random number from 0 to 1, and the same one in every replay. */
+  random(): Promise<number> {
+    return this.step("random", Math.random, { match: null });
+  }
+
+  /** Awaits something that cannot be recorded, such as an import or a connection. It runs again in every replay. */
+  local<T>(work: () => T | PromiseLike<T>): Promise<T> {
+    return this.#run.local(work);
+  }
+
+  /** Deletes the journal, and calls the task function again with this value as `ctx.checkpoint`. It never returns. */
+  restart(checkpoint: unknown): Promise<never> {
+    if (scope.getStore()?.step) throw refusal("not_durable", "ctx.restart was called inside a step. Move it out of the step");
+    if (this.#changes.isChanged)
+      throw refusal("not_durable", "ctx.restart would lose the changes to the session. Make them after it");
+    return this.#run.restart(new Raw(this.#json(checkpoint ?? null, "the checkpoint", true)));
+  }
+
+  /** Reports what the current step has cost, such as `{ tokens: 120 }`. The unit `money` counts millionths. */
+  addCost(amounts: Amounts): void {
+    const { run, step } = scope.getStore() ?? {};
+    if (step === undefined)
+      throw refusal("not_durable", "a replay would repeat ctx.addCost outside a step. Call it inside the step");
+    if (step.isOver) run?.attempt.addCost(amounts);
+    else addTo(step.cost, amounts);
+  }
+
+  /** Streams text to the clients that follow the task, or with `kind` a custom event of up to 64 KiB. */
+  emit(value: unknown, { kind }: { kind?: string } = {}): void {
+    const { attempt, journal } = this.#run;
+    const step = scope.getStore()?.step;
+    if (kind === undefined && typeof value !== "string") throw refusal("invalid_event", "ctx.emit needs a string, or { kind }");
+    const data = kind === undefined ? "" : this.#json({ kind, value: value ?? null }, "the event");
+    if (kind === "" || Buffer.byteLength(data) > EVENT_BYTES_MAX)
+      throw refusal("invalid_event", "an event needs a kind, and at most 64 KiB");
+    if (step === undefined ? this.#run.isReplaying : step.isOver) return;
+    const isRetried = attempt.assignment.attempt > 1 && journal.page.last_number === 0 && !this.#hasEmitted;
+    if (step === undefined && isRetried) attempt.output.discard();
+    this.#hasEmitted = true;
+    if (step !== undefined) step.hasEmitted = true;
+    if (kind === undefined) attempt.output.text(String(value), step?.call.entry);
+    else
+      attempt.output.event(
+        "custom",
+        data.replaceAll(attempt.link.blobField, () => "$blob"),
+        step?.call.entry,
+      );
+  }
+
+  /** Stores bytes, and returns a reference for a result or a child's data. Call it inside the step that makes the bytes. */
+  uploadBlob(bytes: Uint8Array): Promise<StoredBlob> {
+    if (!(bytes instanceof Uint8Array)) throw refusal("invalid_option", "ctx.uploadBlob needs a Uint8Array or a Buffer");
+    const copy = new Uint8Array(bytes);
+    return this.#transfer((attempt) => upload(attempt.link, attempt.call, copy));
+  }
+
+  /** Returns the bytes of a blob. Outside a step, every replay reads them again. */
+  downloadBlob(blob: StoredBlob): Promise<Uint8Array<ArrayBuffer>> {
+    return this.#transfer((attempt) => download(attempt.link, attempt.call, blob));
+  }
+
+  #transfer<T>(request: (attempt: Run["attempt"]) => Promise<T>): Promise<T> {
+    const { attempt } = this.#run;
+    return this.#run.local(() => attempt.persist(() => request(attempt)));
+  }
+
+  #wait<T>(kind: Entry["kind"], name: string, options: CallOptions, fields: Partial<Write>): Promise<T> {
+    return this.#run.call(kind, name, options, ({ entry }) => void this.#run.journal.write({ ...entry, ...fields }));
+  }
+
+  #json(value: unknown, what: string, isPlain = false): string {
+    return orRefusal(() => encode(value, what, { blobField: this.#run.attempt.link.blobField, repairs: true, isPlain }));
+  }
+}
+
+function checkNames(method: string, options: object, known: string[]): void {
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw refusal("invalid_option", `ctx.${method} has no option ${unknown}. Use ${known.join(", ")}`);
+}
+
+function check(method: string, work: unknown, options: StepOptions, known: string[]): void {
+  if (typeof work !== "function")
+    throw refusal("invalid_option", `ctx.${method} needs a name and a function, as in () => fetchPage(url)`);
+  checkNames(method, options, known);
+  for (const name of ["attempts", "backoffMs", "timeoutMs"] as const) {
+    if (!((options[name] ?? 0) >= 0))
+      throw refusal("invalid_option", `${name} must be a non-negative number, got ${options[name]}`);
+  }
+  addTo({}, options.estimate);
+}

@@ -1,0 +1,83 @@
+// Keeps the agent's lease. Heartbeats come from a thread of their own, so that they continue while a task blocks the event loop.
+
+import { Worker } from "node:worker_threads";
+import type { Link } from "../link.ts";
+import type * as wire from "../wire.ts";
+
+/** The agent starts no work after this share of its lease. The rest allows for clock drift and network delay. */
+const USABLE_SHARE = 0.75;
+
+/** The thread's program is a string, because bundlers neither copy a second file nor keep a function's source unchanged. */
+const PROGRAM = `
+  const { parentPort, workerData: { urls, headers, agent_epoch, heartbeat_ms } } = process.getBuiltinModule("node:worker_threads");
+  let [held, server, intervalMs] = [[], 0, heartbeat_ms];
+  parentPort.on("message", (list) => (held = list));
+  async function beat() {
+    const [sent, sentAt] = [held, [Date.now(), performance.timeOrigin + performance.now()]];
+    let pauseMs = 50;
+    try {
+      const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent }) };
+      const response = await fetch(urls[server], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
+      const body = await response.json();
+      if (response.status >= 500 || response.status === 429 || !(response.ok || body.code)) throw new Error();
+      parentPort.postMessage(response.ok ? { sent, sentAt, answer: body } : { problem: body });
+      pauseMs = intervalMs = body.heartbeat_ms ?? intervalMs;
+    } catch {
+      server = (server + 1) % urls.length;
+    }
+    setTimeout(beat, pauseMs);
+  }
+  beat();
+`;
+
+export type Held = { task_id: string; epoch: number };
+type Clocks = [wallMs: number, steadyMs: number];
+type Message = { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer } | { problem: wire.Problem };
+
+/** The steady clock can stop while the machine sleeps, and the wall clock can be set back, so the lease must hold on both. */
+export function clocks(): Clocks {
+  return [Date.now(), performance.timeOrigin + performance.now()];
+}
+
+export interface LeaseEvents {
+  renewed(sent: Held[], answer: wire.HeartbeatAnswer): void;
+  rejected(problem: wire.Problem): void;
+  failed(error: unknown): void;
+}
+
+export class Lease {
+  readonly #thread: Worker;
+  #until: Clocks = [0, 0];
+
+  constructor(link: Link, path: string, registered: wire.Registered, sentAt: Clocks, events: LeaseEvents) {
+    this.#extend(sentAt, registered.lease_ms);
+    const urls = link.servers.map((server) => `${server}${path}/heartbeat`);
+    const workerData = { ...registered, urls, headers: { ...link.headers, "Content-Type": "application/json" } };
+    // The thread needs none of the loaders and hooks with which the process was started.
+    this.#thread = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {} });
+    this.#thread.on("error", events.failed).on("message", (message: Message) => {
+      if ("problem" in message) return events.rejected(message.problem);
+      // The attempts that were lost must stop before the others may continue.
+      events.renewed(message.sent, message.answer);
+      this.#extend(message.sentAt, message.answer.lease_ms);
+    });
+  }
+
+  get isValid(): boolean {
+    const [wallMs, steadyMs] = clocks();
+    return wallMs < this.#until[0] && steadyMs < this.#until[1];
+  }
+
+  /** Sets the attempts that the next heartbeats list. */
+  hold(held: Held[]): void {
+    this.#thread.postMessage(held);
+  }
+
+  async close(): Promise<void> {
+    await this.#thread.terminate();
+  }
+
+  #extend([wallMs, steadyMs]: Clocks, leaseMs: number): void {
+    this.#until = [wallMs + leaseMs * USABLE_SHARE, steadyMs + leaseMs * USABLE_SHARE];
+  }
+}

@@ -1,0 +1,127 @@
+// A turn's view of its session. Reads are steps, and changes are committed together with the turn's result.
+
+import { encode, type Raw } from "../json.ts";
+import { orRefusal, scope } from "../replay/call.ts";
+import { refusal } from "../replay/failures.ts";
+import type { Run } from "../replay/run.ts";
+import { startWork } from "../replay/steps.ts";
+import { readItems, readSession } from "../sessions.ts";
+import type * as wire from "../wire.ts";
+
+const ITEMS_MAX = 1_000;
+/** The state and the new items may take 1 MiB together. */
+const CHANGES_BYTES_MAX = 512 << 10;
+
+export class TurnSession {
+  readonly #run: Run;
+  readonly #changes: SessionChanges;
+
+  constructor(run: Run, changes: SessionChanges) {
+    this.#run = run;
+    this.#changes = changes;
+  }
+
+  /** The session's name, or `undefined` if the task is not a turn. */
+  get id(): string | undefined {
+    const { session, forked_session } = this.#run.attempt.assignment;
+    return session ?? forked_session;
+  }
+
+  /** Returns the newest items as they were before this turn, oldest first. Without `last`, each turn records all items. */
+  items<Item = unknown>({ last }: { last?: number } = {}): Promise<Item[]> {
+    if (last !== undefined) checkCount(last);
+    return this.#read("session.items", last, async (name) => {
+      const { link, call } = this.#run.attempt;
+      return (await readItems<Item>(link, call, name, { last })).items;
+    });
+  }
+
+  /** Returns the state as it was before this turn. It is null at first. */
+  state<State = unknown>(): Promise<State | null> {
+    return this.#read("session.state", null, async (name) => {
+      const { link, call } = this.#run.attempt;
+      return (await readSession<State>(link, call, name))?.state ?? null;
+    });
+  }
+
+  /** Adds up to 1,000 items in one turn. */
+  append(...items: unknown[]): void {
+    const { append } = this.#change();
+    if (append.length + items.length > ITEMS_MAX) throw refusal("too_many_items", "a turn can append at most 1,000 items");
+    append.push(...items.map((item) => this.#json(item)));
+  }
+
+  /** Replaces the state. */
+  setState(state: unknown): void {
+    this.#change().state = this.#json(state);
+  }
+
+  /** Removes all items except the newest ones. */
+  keep({ last }: { last: number }): void {
+    const changes = this.#change();
+    const older = checkCount(last) - changes.append.length;
+    if (older < 0) changes.append.splice(0, -older);
+    changes.keepLast = Math.min(changes.keepLast ?? Infinity, Math.max(0, older));
+  }
+
+  /** Removes the newest items. */
+  dropLast(count: number): void {
+    const changes = this.#change();
+    const older = Math.max(0, checkCount(count) - changes.append.length);
+    changes.append.length -= count - older;
+    changes.dropLast += older;
+    if (changes.keepLast !== undefined) changes.keepLast = Math.max(0, changes.keepLast - older);
+  }
+
+  #read<T>(name: string, match: unknown, read: (session: string) => Promise<T>): Promise<T> {
+    const run = this.#run;
+    const work = (): Promise<T> => {
+      const { session } = run.attempt.assignment;
+      if (session === undefined) throw refusal("no_session", "the task is not a turn of a session. Submit it with session");
+      return run.attempt.persist(() => read(session));
+    };
+    if (scope.getStore()?.step) return work();
+    return run.call("step", name, { match }, (call) => void startWork(run, call, work, {}));
+  }
+
+  #change(): SessionChanges {
+    if (this.id === undefined) throw refusal("no_session", "the task is not a turn of a session. Submit it with session");
+    if (scope.getStore()?.step) {
+      const error = refusal("not_durable", "a replay skips steps, so a step cannot change the session. Do that after the step");
+      this.#run.refuse(error);
+      throw error;
+    }
+    this.#changes.isChanged = true;
+    return this.#changes;
+  }
+
+  #json(value: unknown): string {
+    return orRefusal(() =>
+      encode(value, "a value of the session", { blobField: this.#run.attempt.link.blobField, repairs: true }),
+    );
+  }
+}
+
+export class SessionChanges {
+  isChanged = false;
+  readonly append: string[] = [];
+  state: string | undefined;
+  dropLast = 0;
+  keepLast: number | undefined;
+
+  /** Returns the changes for the turn's result. If they are too large, the largest values move into blobs. */
+  async toWire(fit: (json: string, bytesMax: number) => Promise<Raw>): Promise<wire.SessionUpdate> {
+    const values = [...this.append, ...(this.state === undefined ? [] : [this.state])];
+    const total = values.reduce((sum, json) => sum + Buffer.byteLength(json), 0);
+    const bytesMax = total <= CHANGES_BYTES_MAX ? CHANGES_BYTES_MAX : CHANGES_BYTES_MAX / values.length;
+    const fitted = [];
+    for (const json of values) fitted.push(await fit(json, bytesMax));
+    const state = this.state === undefined ? undefined : fitted.pop();
+    return { append: fitted, state, drop_last: this.dropLast, keep_last: this.keepLast };
+  }
+}
+
+function checkCount(count: number): number {
+  if (Number.isSafeInteger(count) && count >= 0) return count;
+  throw refusal("invalid_count", `the number of items must be a non-negative integer, got ${count}`);
+}

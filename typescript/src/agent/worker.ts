@@ -1,0 +1,237 @@
+// Registers an agent, receives its assignments, and takes it out of the cluster again.
+
+import { setMaxListeners } from "node:events";
+import { hostname } from "node:os";
+import { path } from "../addresses.ts";
+import { exchange } from "../blobs.ts";
+import { ProblemError, TaskquorumError, UnreachableError } from "../errors.ts";
+import { decode } from "../json.ts";
+import { type Link, sleep } from "../link.ts";
+import type * as wire from "../wire.ts";
+import { Attempt } from "./attempt.ts";
+import { isTemporary } from "./batches.ts";
+import { Channel } from "./channel.ts";
+import { clocks, type Held, Lease } from "./lease.ts";
+import { type Handler, Lost, Runner } from "./runner.ts";
+import type { Settings } from "./settings.ts";
+
+const MACHINE_VERSION_MIN = 12;
+const REGISTER_PAUSE_MS = 1_000;
+const CLOSE_MS = 3_000;
+const CHECK_MS = 50;
+/** An idle agent tries for at least this long to reach the cluster, which outlasts an election. */
+const UNREACHABLE_MS = 10_000;
+/** A stream on a lagging node can repeat an assignment, so this many finished attempts are remembered. */
+const FINISHED_MAX = 16_384;
+const ENDED = new Lost("the attempt has ended");
+
+const keyOf = ({ task_id, epoch }: Held): string => `${task_id} ${epoch}`;
+const randomId = (): string => crypto.randomUUID().replaceAll("-", "");
+
+export class Worker {
+  readonly #link: Link;
+  readonly #settings: Settings;
+  readonly #handlers: ReadonlyMap<string, Handler>;
+  readonly #runner: Runner;
+  readonly #path: string;
+  readonly #process = randomId();
+  readonly #attempts = new Map<string, Attempt>();
+  /** Attempts that are over, but whose functions are still running. */
+  readonly #stopping = new Map<string, Promise<void>>();
+  readonly #finished = new Set<string>();
+  #stream: AbortController | undefined;
+  #count = 0;
+  #idleSince = performance.now();
+  #isListStale = false;
+
+  constructor(link: Link, settings: Settings, handlers: ReadonlyMap<string, Handler>) {
+    this.#link = link;
+    this.#settings = settings;
+    this.#handlers = handlers;
+    this.#runner = new Runner(settings, handlers);
+    this.#path = path`/agents/${settings.id}`;
+  }
+
+  /** Works until `stop` aborts or a limit is reached, and registers again whenever the registration has expired. */
+  async serve(stop: AbortSignal): Promise<void> {
+    while (!stop.aborted) {
+      const [registered, sentAt] = (await this.#register(stop)) ?? [];
+      if (registered === undefined || sentAt === undefined) return;
+      const ended = new AbortController();
+      setMaxListeners(0, ended.signal);
+      const channel = new Channel(this.#link, this.#path, registered, ended.signal);
+      const lease = new Lease(this.#link, this.#path, registered, sentAt, {
+        renewed: (sent, answer) => this.#renewed(channel, sent, answer),
+        rejected: (problem) => ended.abort(new ProblemError("the agent's heartbeat", problem)),
+        failed: (error) => ended.abort(error),
+      });
+      this.#receive(channel, lease, registered).catch((error: unknown) => ended.abort(error));
+      try {
+        return await this.#workUntil(stop, ended.signal, lease);
+      } catch (error) {
+        if (!(error instanceof ProblemError && ["stale_agent", "unknown_agent"].includes(error.code))) throw error;
+        console.error("taskquorum: the agent's registration has ended, so it registers again");
+      } finally {
+        this.#loseAll("the agent's registration has ended");
+        ended.abort(ENDED);
+        await lease.close();
+      }
+    }
+  }
+
+  async #register(stop: AbortSignal): Promise<[wire.Registered, ReturnType<typeof clocks>] | undefined> {
+    const { id, slots, maxTasks, maxIdleMs, labels, capabilities, resources, version } = this.#settings;
+    const body = {
+      ...{ id, labels, capabilities, version, process: this.#process, request: randomId() },
+      resources: { slots: Math.min(slots, maxTasks), ...resources },
+      task_types: [...this.#handlers.keys()],
+      defaults: Object.fromEntries([...this.#handlers].map(([type, { defaults }]) => [type, defaults])),
+      // The node would otherwise assume that the agent runs on its machine.
+      node_id: this.#link.servers.length > 1 ? `host:${hostname().slice(0, 64)}` : undefined,
+    };
+    const deadline = performance.now() + Math.max(maxIdleMs, UNREACHABLE_MS);
+    for (let shown = ""; !stop.aborted; await sleep(REGISTER_PAUSE_MS, stop).catch(() => {})) {
+      const sentAt = clocks();
+      try {
+        const request = { method: "POST", path: "/agents", isSafe: true };
+        const registered = await exchange<wire.Registered>(
+          this.#link,
+          { name: "the agent's registration", signal: stop },
+          request,
+          body,
+        );
+        if (!(registered.machine_version >= MACHINE_VERSION_MIN)) {
+          await this.#request("DELETE", "");
+          throw new TaskquorumError("TypeScript agents need taskquorum 0.6 on every node. Upgrade the cluster");
+        }
+        console.error(`taskquorum: registered as ${id}; task types: ${body.task_types.join(", ")}`);
+        return [registered, sentAt];
+      } catch (error) {
+        const isProblem = error instanceof ProblemError && (isTemporary(error.status) || error.code === "agent_id_in_use");
+        if (stop.aborted) break;
+        if (!(error instanceof UnreachableError || isProblem) || performance.now() > deadline) throw error;
+        if (error.message !== shown) console.error(`taskquorum: ${error.message}. Retrying`);
+        shown = error.message;
+      }
+    }
+    return undefined;
+  }
+
+  /** Reads the agent's stream until the registration ends. */
+  async #receive(channel: Channel, lease: Lease, { agent_epoch }: wire.Registered): Promise<void> {
+    let seq = 0;
+    const next = () => {
+      const body = JSON.stringify({ agent_epoch, seq: ++seq, held: this.#held() });
+      return { method: "POST", path: `${this.#path}/stream`, body, isSafe: true, waitMs: 6_000 };
+    };
+    for (;;) {
+      this.#stream = new AbortController();
+      const signal = AbortSignal.any([channel.signal, this.#stream.signal]);
+      try {
+        for await (const line of this.#link.lines({ name: "the agent's stream", signal, isPatient: true }, next)) {
+          const { assign, command, steps } = line ? (decode(line) as wire.StreamLine) : {};
+          if (assign !== undefined) void this.#run(new Attempt(assign, channel, lease), line ?? "");
+          if (command !== undefined) this.#obey(command);
+          if (steps !== undefined) this.#attempts.get(keyOf(steps))?.onNotice?.(steps.last_number);
+        }
+      } catch (error) {
+        if (signal.aborted && !channel.signal.aborted) continue;
+        if (!(error instanceof UnreachableError || (error instanceof ProblemError && isTemporary(error.status)))) throw error;
+        await sleep(REGISTER_PAUSE_MS, channel.signal);
+      }
+    }
+  }
+
+  async #run(attempt: Attempt, line: string): Promise<void> {
+    const key = keyOf(attempt.held);
+    if (this.#attempts.has(key) || this.#finished.has(key) || this.#count >= this.#settings.maxTasks) return;
+    this.#count++;
+    this.#attempts.set(key, attempt);
+    this.#isListStale = true;
+    // A node that lags can revoke an attempt by mistake, which is then delivered again.
+    await this.#stopping.get(key);
+    await this.#runner.run(attempt, line);
+    const isLost = attempt.signal.aborted;
+    attempt.stop(ENDED);
+    if (this.#attempts.get(key) === attempt && isLost) this.#lose(key, "the attempt is lost");
+    else if (!isLost) this.#attempts.delete(key);
+    this.#isListStale = true;
+    this.#idleSince = performance.now();
+    if (!isLost) this.#finished.add(key);
+    if (this.#finished.size > FINISHED_MAX) this.#finished.delete(this.#finished.values().next().value ?? "");
+  }
+
+  /** The cluster keeps a revoked attempt's claims, and its session, until the agent confirms that its functions have stopped. */
+  #lose(key: string, reason: string): void {
+    const attempt = this.#attempts.get(key);
+    if (attempt === undefined) return;
+    this.#attempts.delete(key);
+    attempt.stop(new Lost(reason));
+    const stopped = Promise.all([this.#stopping.get(key), attempt.stopped()]).then(() => {
+      if (this.#stopping.get(key) === stopped) this.#stopping.delete(key);
+      if (!this.#attempts.has(key)) this.#confirmStopped(attempt.channel, [attempt.held]);
+    });
+    this.#stopping.set(key, stopped);
+  }
+
+  #obey({ kind, reason, task_id = "", epoch = 0 }: wire.AgentCommand): void {
+    const key = keyOf({ task_id, epoch });
+    if (kind === "revoke" || kind === "reconcile") this.#lose(key, `the attempt was revoked (${reason})`);
+    if (kind === "cancel") this.#attempts.get(key)?.cancel();
+  }
+
+  #renewed(channel: Channel, sent: Held[], { held, commands, stopping }: wire.HeartbeatAnswer): void {
+    const kept = new Set(held.map(keyOf));
+    // An attempt that is reporting its end is no longer listed either, and gets the outcome in the response to its report.
+    const lost = sent.map(keyOf).filter((key) => !kept.has(key) && this.#attempts.get(key)?.isEnding === false);
+    for (const key of lost) this.#lose(key, "the attempt was revoked");
+    if (lost.length > 0) this.#stream?.abort(); // Only a new stream repeats an assignment.
+    for (const command of commands) if (command.kind === "cancel") this.#obey(command);
+    const stopped = stopping.filter((one) => !this.#attempts.has(keyOf(one)) && !this.#stopping.has(keyOf(one)));
+    if (stopped.length > 0) this.#confirmStopped(channel, stopped.slice(0, 1_000));
+  }
+
+  #confirmStopped(channel: Channel, attempts: Held[]): void {
+    channel.post("/stopped", { attempts }).catch(() => {}); // The next heartbeat lists them again.
+  }
+
+  #held(): Held[] {
+    return [...this.#attempts.values()].map(({ held }) => held);
+  }
+
+  #loseAll(reason: string): void {
+    for (const key of [...this.#attempts.keys()]) this.#lose(key, reason);
+  }
+
+  /** Returns when the agent has left the cluster, and throws the reason if the registration ends first. */
+  async #workUntil(stop: AbortSignal, ended: AbortSignal, lease: Lease): Promise<void> {
+    const { maxTasks, maxIdleMs, drainGraceMs, stopMs } = this.#settings;
+    const until = async (condition: () => boolean): Promise<void> => {
+      while (!condition()) {
+        await sleep(CHECK_MS, ended);
+        if (this.#isListStale) lease.hold(this.#held());
+        this.#isListStale = false;
+      }
+    };
+    const isIdle = (): boolean => this.#attempts.size === 0;
+    this.#idleSince = performance.now();
+    await until(() => stop.aborted || this.#count >= maxTasks || (isIdle() && performance.now() - this.#idleSince >= maxIdleMs));
+    await this.#request("POST", "/drain");
+    await until(() => stop.aborted || isIdle());
+
+    if (!isIdle()) console.error(`taskquorum: waiting up to ${drainGraceMs} ms for ${this.#attempts.size} running tasks`);
+    let deadline = performance.now() + drainGraceMs;
+    await until(() => isIdle() || performance.now() > deadline);
+    // Leaving releases the claims of all attempts, so their functions must stop first.
+    this.#loseAll("the agent is stopping");
+    deadline = performance.now() + stopMs;
+    await until(() => (isIdle() && this.#stopping.size === 0) || performance.now() > deadline);
+    await this.#request("DELETE", "");
+  }
+
+  /** Makes a request while the agent is leaving. If it fails, the lease expires instead. */
+  async #request(method: string, route: string): Promise<void> {
+    const call = { name: "the agent's departure", signal: AbortSignal.timeout(CLOSE_MS) };
+    await this.#link.send(call, { method, path: this.#path + route, isSafe: true }).catch(() => {});
+  }
+}

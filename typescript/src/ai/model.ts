@@ -1,0 +1,164 @@
+// A middleware that makes each model call a step with its cost. The AI SDK sees a response only after it has been recorded.
+
+import { APICallError, type LanguageModelMiddleware, wrapLanguageModel } from "ai";
+import type { Context } from "../agent/context.ts";
+import { type Amounts, fingerprint, scope } from "../replay/call.ts";
+import { refusal, TaskFailed } from "../replay/failures.ts";
+import { pack, unpack } from "./values.ts";
+
+type Arguments = Parameters<NonNullable<LanguageModelMiddleware["wrapGenerate"]>>[0];
+type Params = Arguments["params"];
+type Generated = Awaited<ReturnType<Arguments["doGenerate"]>>;
+type StreamPart = Awaited<ReturnType<Arguments["doStream"]>>["stream"] extends ReadableStream<infer Part> ? Part : never;
+
+/** Ordinary text has about four bytes for each token. */
+const BYTES_PER_TOKEN = 3;
+const FILE_TOKENS = 2_000;
+/** What a quota counts for the output of a call that has no limit. */
+const OUTPUT_TOKENS = 1_000;
+
+/** The prices of a million tokens, in the cluster's currency. Those for the cache default to `input`. */
+export interface Price {
+  input: number;
+  output: number;
+  cacheRead?: number;
+  cacheWrite?: number;
+}
+
+export interface ModelOptions {
+  /** Without a price, only tokens are charged. */
+  price?: Price;
+  /** The quota that each call waits for. */
+  quota?: string;
+  /** How often a request is sent if the provider has a temporary error. The default is 3. */
+  attempts?: number;
+  /** The time limit of one request. */
+  timeoutMs?: number;
+  /** `streamText` hides errors, so a stream that fails ends the attempt. Set this if you handle them in its `onError`. */
+  handlesStreamErrors?: boolean;
+}
+
+/** For each task, the number of pending calls with the same messages. */
+const pendingCalls = new WeakMap<Context, Map<string, number>>();
+
+/** Returns the model with each call as a step. Call it inside the task function. */
+export function durableModel(
+  ctx: Context,
+  model: Parameters<typeof wrapLanguageModel>[0]["model"],
+  options: ModelOptions = {},
+): ReturnType<typeof wrapLanguageModel> {
+  const middleware: LanguageModelMiddleware = {
+    wrapGenerate: ({ model, params }) =>
+      record(ctx, model.modelId, params, options, async (abortSignal) => {
+        const { request, response, ...generated } = await model.doGenerate({ ...params, abortSignal });
+        const { id, timestamp, modelId } = response ?? {};
+        return [{ ...generated, response: { id, timestamp, modelId } }, generated.usage];
+      }),
+    async wrapStream({ model, params }) {
+      const { run, step } = scope.getStore() ?? {};
+      const parts = await record(ctx, model.modelId, params, options, async (abortSignal) => {
+        const { stream } = await model.doStream({ ...params, abortSignal });
+        return collect(stream, params.responseFormat?.type === "json" ? undefined : ctx);
+      }).catch((error: unknown) => {
+        if (!options.handlesStreamErrors && step === undefined && !ctx.signal.aborted) run?.throw(error);
+        throw error;
+      });
+      const start = (controller: ReadableStreamDefaultController<StreamPart>): void => {
+        for (const part of parts) controller.enqueue(part);
+        controller.close();
+      };
+      return { stream: new ReadableStream({ start }) };
+    },
+  };
+  return wrapLanguageModel({ model, middleware });
+}
+
+async function record<T>(
+  ctx: Context,
+  modelId: string,
+  params: Params,
+  { price, quota, attempts = 3, timeoutMs }: ModelOptions,
+  request: (signal: AbortSignal) => Promise<[T, Generated["usage"] | undefined]>,
+): Promise<T> {
+  ctx.signal.throwIfAborted(); // The AI SDK passes a tool's cancellation on to the model as an ordinary error.
+  const estimate = estimateOf(ctx, params, price, quota);
+  const work = async ({ signal }: { signal: AbortSignal }): Promise<unknown> => {
+    const { call } = scope.getStore()?.step ?? {};
+    try {
+      const [response, usage] = await request(
+        isNested && params.abortSignal ? AbortSignal.any([signal, params.abortSignal]) : signal,
+      );
+      const [input_tokens, output_tokens] = [usage?.inputTokens.total, usage?.outputTokens.total];
+      if (usage && input_tokens !== undefined && output_tokens !== undefined) ctx.addCost(costOf(usage, price));
+      if (call && !isNested) Object.assign(call.entry.notes, { model: modelId.slice(0, 100), input_tokens, output_tokens });
+      return pack(response);
+    } catch (error) {
+      if (!APICallError.isInstance(error)) throw error;
+      const { statusCode = 0, isRetryable, responseHeaders = {} } = error;
+      if (statusCode >= 400) ctx.addCost({ tokens: 0, ...(price && { money: 0 }) });
+      const retryAfterMs =
+        Number(responseHeaders["retry-after-ms"]) || 1_000 * Number(responseHeaders["retry-after"]) || undefined;
+      const failure = new TaskFailed("model_error", error.message, { retryable: isRetryable || statusCode < 400, retryAfterMs });
+      throw Object.assign(failure, { name: error.name, status: error.statusCode });
+    }
+  };
+  const isNested = scope.getStore()?.step !== undefined;
+  if (isNested) return unpack(await ctx.step("model", work, { attempts, timeoutMs, quota, estimate })) as T;
+
+  // The messages identify the call, so a deploy may change the instructions. These count only between otherwise equal calls.
+  const { prompt, tools, responseFormat, abortSignal: signal } = params;
+  const key = fingerprint(pack(prompt.filter(({ role }) => role !== "system")), "a model call").slice(0, 12);
+  const pending = pendingCalls.get(ctx) ?? new Map<string, number>();
+  const match = pending.get(key) ? pack([modelId, prompt, tools, responseFormat]) : null;
+  pendingCalls.set(ctx, pending.set(key, (pending.get(key) ?? 0) + 1));
+  try {
+    return unpack(await ctx.step("model", work, { key, match, signal, attempts, timeoutMs, quota, estimate })) as T;
+  } finally {
+    pending.set(key, (pending.get(key) ?? 1) - 1);
+  }
+}
+
+/** Reads a response to its end, streams its text to the followers of `ctx`, and joins the pieces of each text. */
+async function collect(stream: ReadableStream<StreamPart>, ctx?: Context): Promise<[StreamPart[], Generated["usage"]]> {
+  const parts: StreamPart[] = [];
+  for await (const part of stream) {
+    if (part.type === "error") throw part.error;
+    if (part.type === "text-delta") ctx?.emit(part.delta);
+    const last = parts.at(-1);
+    const continues = last && "delta" in last && "delta" in part && last.type === part.type && last.id === part.id;
+    if (continues && !part.providerMetadata) last.delta += part.delta;
+    else if (part.type !== "raw" && part.type !== "ping") parts.push({ ...part });
+  }
+  const finish = parts.findLast((part) => part.type === "finish");
+  if (finish === undefined) throw new TaskFailed("model_error", "the model's stream has ended before its last event");
+  return [parts, finish.usage];
+}
+
+/** Returns the most that the call can cost, if a budget or a quota needs to know. */
+function estimateOf(ctx: Context, params: Params, price: Price | undefined, quota: string | undefined): Amounts | undefined {
+  const isLimited = ctx.budgetUnits.some((unit) => unit === "tokens" || unit === "money");
+  if (!isLimited && quota === undefined) return undefined;
+  if (ctx.budgetUnits.includes("money") && price === undefined) {
+    throw refusal("price_unknown", "the task's money is limited, so durableModel needs the model's price");
+  }
+  if (isLimited && params.maxOutputTokens === undefined) {
+    throw refusal("cost_not_bounded", "the task's cost is limited, so each model call needs maxOutputTokens");
+  }
+  let files = 0;
+  const withoutFiles = (_key: string, item: { type?: string } | null): unknown =>
+    item?.type === "file" && ++files ? null : item;
+  const text = JSON.stringify(pack([params.prompt, params.tools, params.responseFormat]), withoutFiles);
+  const input = Math.ceil(Buffer.byteLength(text) / BYTES_PER_TOKEN) + files * FILE_TOKENS;
+  const output = params.maxOutputTokens ?? OUTPUT_TOKENS;
+  const money = price && Math.ceil(input * Math.max(price.input, price.cacheWrite ?? 0) + output * price.output);
+  return { tokens: input + output, ...(money !== undefined && { money }) };
+}
+
+function costOf({ inputTokens, outputTokens }: Generated["usage"], price: Price | undefined): Amounts {
+  const [{ total: input = 0, cacheRead = 0, cacheWrite = 0 }, { total: output = 0 }] = [inputTokens, outputTokens];
+  if (price === undefined) return { tokens: input + output };
+  const cached = cacheRead * (price.cacheRead ?? price.input) + cacheWrite * (price.cacheWrite ?? price.input);
+  const money = Math.max(0, input - cacheRead - cacheWrite) * price.input + cached + output * price.output;
+  // Without the rounding, 100 tokens at 1.1 would cost 111 millionths.
+  return { tokens: input + output, money: Math.ceil(Number(money.toFixed(6))) };
+}

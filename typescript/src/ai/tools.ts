@@ -1,0 +1,101 @@
+// Makes each call of a tool a step, and each approval a question.
+
+import type { Tool, ToolSet } from "ai";
+import type { Context } from "../agent/context.ts";
+import { FOR_PAGE } from "../chat/reply.ts";
+import { isRecord } from "../json.ts";
+import { scope } from "../replay/call.ts";
+import { refusal, TaskFailed } from "../replay/failures.ts";
+import { pack, unpack } from "./values.ts";
+
+const SHOWN_CHARACTERS_MAX = 10_000;
+const PROMPT_CHARACTERS_MAX = 1_000;
+
+type Options = Parameters<NonNullable<Tool["execute"]>>[1];
+
+export interface ToolOptions<Name extends string = string> {
+  /** The tools that must not run twice. If the outcome of a call is unknown, a person decides before the tool runs again. */
+  effects?: readonly Name[];
+  /** Whether a chat page answers the approvals. By default, they are only in the inbox. */
+  asksPage?: boolean;
+}
+
+/** Returns the tools with each call as a step. A tool with `needsApproval` first asks a person. Call it inside the task function. */
+export function durableTools<Tools extends ToolSet>(
+  ctx: Context,
+  tools: Tools,
+  { effects = [], asksPage = false }: ToolOptions<keyof Tools & string> = {},
+): Tools {
+  const unknown = effects.find((name) => !tools[name]?.execute);
+  if (unknown !== undefined)
+    throw refusal("invalid_option", `effects names ${unknown}, but no such tool has an execute function`);
+
+  function wrap(name: string, tool: Tool): Tool {
+    const { execute, needsApproval } = tool;
+    if (execute === undefined) return tool;
+    /** The calls of an effect run in turn. They have no key, because a model gives its retry a new id. */
+    let previous: Promise<unknown> = Promise.resolve();
+
+    async function isDeclined(input: unknown, options: Options): Promise<boolean> {
+      const key = options.toolCallId;
+      const check = typeof needsApproval === "function" && (async () => Boolean(await needsApproval(input, options)));
+      if (!(check ? await ctx.step(`${name} needs approval`, check, { key }) : needsApproval)) return false;
+      const shown = JSON.stringify(input) ?? "";
+      const prompt = `Call ${name} with ${shown.length > PROMPT_CHARACTERS_MAX ? `${shown.slice(0, PROMPT_CHARACTERS_MAX)}… (cut)` : shown}?`;
+      const question = { name: asksPage ? FOR_PAGE + key : name, key, match: pack(input), schema: { type: "boolean" } };
+      return !(await ctx.ask(prompt, question));
+    }
+
+    async function run(input: unknown, options: Options): Promise<unknown> {
+      const work = async ({ signal }: { signal: AbortSignal }): Promise<unknown> =>
+        pack(await lastOf(execute?.call(tool, input, { ...options, abortSignal: signal })));
+      // A schema's defaults can differ in a replay, so the call's id alone identifies it.
+      const { toolCallId, abortSignal } = options;
+      const signal = scope.getStore()?.step ? undefined : abortSignal;
+      if (!effects.includes(name)) return unpack(await ctx.step(name, work, { key: toolCallId, signal }));
+      const call = previous.then(() => {
+        ctx.signal.throwIfAborted();
+        return ctx.effect(name, work, { match: toolCallId, signal });
+      });
+      previous = call.catch(() => {});
+      return unpack(await call);
+    }
+
+    async function showAndRun(input: unknown, options: Options): Promise<unknown> {
+      const show = (state: string, fields: object = {}): void =>
+        ctx.emit(
+          { type: `tool-${name}`, toolCallId: options.toolCallId, input: shortened(input), state, ...fields },
+          { kind: "ui" },
+        );
+      show("input-available");
+      if (await isDeclined(input, options)) {
+        show("output-denied");
+        throw new TaskFailed("declined", "The user has declined this call.", { retryable: false });
+      }
+      const output = await run(input, options).catch((error: unknown) => {
+        show("output-error");
+        throw error;
+      });
+      show("output-available", { output: shortened(output) });
+      return output;
+    }
+
+    return { ...tool, needsApproval: undefined, execute: showAndRun } as Tool;
+  }
+
+  return Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, wrap(name, tool as Tool)])) as Tools;
+}
+
+/** A tool can yield preliminary outputs before its final one. */
+async function lastOf(output: unknown): Promise<unknown> {
+  if (!isRecord(output) || !(Symbol.asyncIterator in output)) return output;
+  let last: unknown;
+  for await (last of output as AsyncIterable<unknown>);
+  return last;
+}
+
+/** Returns a value for an event, which has a limited size. */
+function shortened(value: unknown): unknown {
+  const text = JSON.stringify(value, (_key, item) => (typeof item === "bigint" ? String(item) : item)) ?? "null";
+  return text.length > SHOWN_CHARACTERS_MAX ? `${text.slice(0, SHOWN_CHARACTERS_MAX)}… (cut)` : JSON.parse(text);
+}

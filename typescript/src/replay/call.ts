@@ -1,0 +1,94 @@
+// One durable call, and the scope that tells which run and which step the current code belongs to.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { hash } from "node:crypto";
+import { NotJsonError } from "../errors.ts";
+import { encode } from "../json.ts";
+import { refusal } from "./failures.ts";
+import type { Entry, Identity } from "./journal.ts";
+import type { Run } from "./run.ts";
+
+/** Whole amounts by unit, such as `{ tokens: 500 }`. The unit `money` counts millionths of the cluster's currency. */
+export type Amounts = Record<string, number>;
+
+export interface CallOptions {
+  /** Distinguishes calls that have the same name, like the key of a list item in React. */
+  key?: string | number;
+  /** A value that the call depends on. If it differs in a replay, the task fails with `step_changed`. */
+  match?: unknown;
+  /** Withdraws the call when it aborts. It must come from `ctx.timeout`, or be aborted by the task function itself. */
+  signal?: AbortSignal;
+}
+
+export interface Call {
+  id: string;
+  /** The key that the function has given. */
+  key: string;
+  entry: Entry;
+  start(call: Call): void;
+  resolve(value: unknown): void;
+  reject(error: unknown): void;
+  /** Removes the listener of the call's signal. */
+  forget?(): void;
+  /** Aborts the function of a step. */
+  controller?: AbortController;
+  /** Returns the cost that the running function has reported, if the record of its withdrawal must charge it. */
+  takeCost?(): Amounts | undefined;
+  /** Resolves when an effect's function has really ended. */
+  ended?: Promise<unknown>;
+  /** What the call waits for before it starts again: a person's decision, or room in the budget. */
+  blocked?: { isOver(): boolean; question?: Identity; needs?: Amounts };
+  /** The number of the call's next reservation, and of its tries so far. */
+  rounds?: number;
+  tries?: number;
+}
+
+/** One execution of a step's function. */
+export interface Execution {
+  call: Call;
+  signal: AbortSignal;
+  quota: string | undefined;
+  cost: Amounts;
+  isOver: boolean;
+  hasEmitted?: boolean;
+}
+
+export const scope = new AsyncLocalStorage<{ run: Run; step?: Execution }>();
+
+export function titleOf({ kind, name, key, n }: Identity & { kind?: string }): string {
+  const own = key.replace(/\?$/, "");
+  return `the ${kind} ${JSON.stringify(name)}${own && ` with the key ${JSON.stringify(own)}`}${n ? ` (call ${n + 1})` : ""}`;
+}
+
+export function fingerprint(value: unknown, title: string): string {
+  const json = orRefusal(() =>
+    encode(value ?? null, `match of ${title}`, { blobField: "$blob", repairs: true, sortsKeys: true }),
+  );
+  return hash("sha256", json, "base64url").slice(0, 22);
+}
+
+/** A value that is not JSON would be refused in every attempt, so its error is final. */
+export function orRefusal<T>(convert: () => T): T {
+  try {
+    return convert();
+  } catch (error) {
+    throw asRefusal(error);
+  }
+}
+
+export function asRefusal(error: unknown): unknown {
+  return error instanceof NotJsonError ? refusal("not_json", error.message) : error;
+}
+
+export function addTo(sums: Amounts, amounts: Amounts = {}): Amounts {
+  for (const [unit, amount] of Object.entries(amounts)) {
+    if (!(amount >= 0 && amount <= Number.MAX_SAFE_INTEGER) || typeof amount !== "number") {
+      throw refusal("invalid_cost", `the amount of ${unit} must be a non-negative number, got ${String(amount)}`);
+    }
+    if (!Number.isInteger(amount)) {
+      throw refusal("invalid_cost", `the amount of ${unit} must be whole, got ${amount}. Money is counted in millionths`);
+    }
+    sums[unit] = (sums[unit] ?? 0) + amount;
+  }
+  return sums;
+}

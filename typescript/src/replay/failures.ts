@@ -1,0 +1,103 @@
+// The errors of tasks and steps, and the form in which they are recorded.
+
+import { isRecord } from "../json.ts";
+import type * as wire from "../wire.ts";
+
+/** A recorded error with this prefix was thrown by a step's function, and may not happen again. */
+const RAISED = "raised:";
+const SECRET_NAME = /(API_KEY|TOKEN|PASSWORD|SECRET)$/;
+
+/** Throw this to fail a step or a task with your own code. With `retryable: false`, it is not tried again. */
+export class TaskFailed extends Error {
+  override name = "TaskFailed";
+  readonly code: string;
+  readonly retryable: boolean;
+  /** The time to wait before the next try, if it is longer than the usual pause. */
+  readonly retryAfterMs: number | undefined;
+
+  constructor(code: string, message = code, options: { retryable?: boolean; retryAfterMs?: number; cause?: unknown } = {}) {
+    super(message, "cause" in options ? { cause: options.cause } : {});
+    this.code = code;
+    this.retryable = options.retryable ?? true;
+    this.retryAfterMs = options.retryAfterMs;
+  }
+}
+
+/** The reason with which pending calls are rejected when the task is cancelled. */
+export class TaskCancelled extends TaskFailed {
+  override name = "TaskCancelled";
+
+  constructor() {
+    super("cancelled", "the task was cancelled", { retryable: false });
+  }
+}
+
+/**
+ * The error of a step, an effect, a child or a question. The first attempt gets this class too, so that `instanceof` cannot differ
+ * in a replay. It has the `name`, `message`, `code` and `status` of the original error.
+ */
+export class StepError extends TaskFailed {
+  /** The original's `status` or `statusCode`. */
+  readonly status: number | undefined;
+
+  constructor({ code, message = "", details }: wire.StepError) {
+    super(code.startsWith(RAISED) ? code.slice(RAISED.length) : code, message, { retryable: code.startsWith(RAISED) });
+    const { name = "StepError", status, traceback } = isRecord(details) ? details : {};
+    this.name = String(name);
+    this.status = typeof status === "number" ? status : undefined;
+    if (typeof traceback === "string") this.stack = traceback;
+  }
+}
+
+export function refusal(code: string, message: string): TaskFailed {
+  return new TaskFailed(code, message, { retryable: false });
+}
+
+export function isRetryable({ code }: wire.StepError): boolean {
+  return code.startsWith(RAISED);
+}
+
+export function recordOf(thrown: unknown): wire.StepError {
+  const { code, message, retryable, ...details } = describe(thrown);
+  return { code: retryable ? RAISED + code : code, message, details };
+}
+
+interface Described {
+  code: string;
+  message: string;
+  retryable: boolean;
+  name: string;
+  status?: number;
+  traceback?: string;
+}
+
+/** Describes any thrown value within the cluster's limits, and without the secrets of this process. */
+export function describe(thrown: unknown): Described {
+  try {
+    const error = isRecord(thrown) ? thrown : { message: String(thrown) };
+    const name = (typeof error.name === "string" && cut(error.name, 60)) || "Error";
+    const status = error.status ?? error.statusCode;
+    return {
+      code: (typeof error.code === "string" && cut(error.code, 60)) || name,
+      message: cut(masked(String(error.message ?? JSON.stringify(error))), 1_000),
+      retryable: !(thrown instanceof TaskFailed) || thrown.retryable,
+      name,
+      status: Number.isInteger(status) ? Number(status) : undefined,
+      traceback: typeof error.stack === "string" ? cut(masked(error.stack), 2_000) : undefined,
+    };
+  } catch {
+    return { code: "Error", message: "the thrown value cannot be shown as text", retryable: true, name: "Error" };
+  }
+}
+
+function cut(text: string, length: number): string {
+  return text.slice(0, length).toWellFormed().replaceAll("\0", "\uFFFD");
+}
+
+function masked(text: string): string {
+  let shown = text.slice(0, 10_000).replace(/(:\/\/)[^/\s@]{1,500}@/g, "$1***@");
+  for (const [name, value = ""] of Object.entries(process.env)) {
+    if (value.length >= 12 && SECRET_NAME.test(name)) shown = shown.replaceAll(value, "***");
+  }
+  return shown;
+}

@@ -1,0 +1,174 @@
+// Reads and writes the journal of one task. Requests are sent one at a time and in order.
+
+import type { Attempt } from "../agent/attempt.ts";
+import { ProblemError } from "../errors.ts";
+import { Raw } from "../json.ts";
+import type * as wire from "../wire.ts";
+import { recordOf, refusal } from "./failures.ts";
+
+const BATCH_RECORDS_MAX = 500;
+const BATCH_CHARACTERS_MAX = 1 << 20;
+
+export type Identity = { name: string; key: string; n: number };
+export type Notes = Record<string, unknown>;
+export type Entry = Identity & { kind: NonNullable<wire.StepShown["kind"]>; called_after: number; notes: Notes };
+export type Row = Identity & Omit<wire.StepShown, "number" | "epoch" | "revision" | "at">;
+/** A record, or with `task` the call of a child. `value` is not sent. It is what a read of `result` would give. */
+export type Write = Identity & wire.StepRecord & { task?: object; value?: unknown };
+
+export function idOf({ name, key, n }: Identity): string {
+  return `${n} ${name.length} ${name}${key}`;
+}
+
+export class Journal {
+  readonly rows = new Map<string, Row>();
+  /** The rows that have an outcome, in the order of their outcomes. An entry is obsolete if its row has got another order. */
+  readonly outcomes: { id: string; order: number }[] = [];
+  page: Omit<wire.StepPage, "items" | "next_after" | "cluster_us"> = {
+    ...{ generation: 0, submit_revision: 0, calls_ended: 0, last_number: 0, last_sequence: 0 },
+    ...{ failures: 0, max_attempts: 0, data_version: 0, notes: {} },
+  };
+  isBusy = false;
+  /** True if the tenant has no room for further steps. */
+  isFull = false;
+  #attempt: Attempt;
+  #unsent: { record: Write; sent: () => void }[] = [];
+  #wantsPage = false;
+  #clockOffsetUs = 0;
+
+  constructor(attempt: Attempt) {
+    this.#attempt = attempt;
+  }
+
+  get clusterUs(): number {
+    return performance.now() * 1000 + this.#clockOffsetUs;
+  }
+
+  /** Continues in a later attempt. Returns false if rows have been deleted since they were read. */
+  async moveTo(attempt: Attempt): Promise<boolean> {
+    const { generation, submit_revision } = this.page;
+    this.#attempt = attempt;
+    this.isFull = false;
+    await this.read();
+    return generation === this.page.generation && [0, this.page.submit_revision].includes(submit_revision);
+  }
+
+  /** Resolves when the record is stored and `rows` shows it. It stays pending if the attempt is lost. */
+  write(record: Write): Promise<void> {
+    return new Promise((sent) => {
+      this.#unsent.push({ record, sent });
+      this.#sendSoon();
+    });
+  }
+
+  /** Schedules a read, which picks up the results of children and the answers to questions. */
+  refresh(): void {
+    this.#wantsPage = true;
+    this.#sendSoon();
+  }
+
+  /** Reads the rows that have changed since the last read. */
+  async read(): Promise<void> {
+    const rows = new Map<string, Row>();
+    for (let after: number | null = this.page.last_number; after !== null; ) {
+      const page: wire.StepPage = await this.#attempt.request("GET", "/steps", undefined, { after });
+      const { items, next_after, cluster_us, ...rest } = page;
+      for (const row of items) rows.set(idOf(row), row);
+      this.page = { ...rest, replacement: rest.replacement ?? this.page.replacement };
+      this.#clockOffsetUs = cluster_us - performance.now() * 1000;
+      after = next_after;
+    }
+    this.#add([...rows.values()]);
+  }
+
+  #add(rows: Row[]): void {
+    for (const row of rows.sort((one, other) => (one.order ?? 0) - (other.order ?? 0))) {
+      const id = idOf(row);
+      if (row.order && row.order !== this.rows.get(id)?.order) this.outcomes.push({ id, order: row.order });
+      this.rows.set(id, row);
+    }
+  }
+
+  #sendSoon(): void {
+    if (this.isBusy) return;
+    this.isBusy = true;
+    queueMicrotask(async () => {
+      try {
+        while (this.#unsent.length > 0 || this.#wantsPage) {
+          const batch = this.#nextBatch();
+          if (batch.length > 0) await this.#send(batch.map(({ record }) => record));
+          else {
+            this.#wantsPage = false;
+            await this.read();
+          }
+          for (const { sent } of batch) sent();
+          this.#attempt.wake();
+        }
+        this.isBusy = false;
+      } catch (error) {
+        this.#attempt.stop(error);
+      }
+    });
+  }
+
+  /** Children and other records go to different routes, so a batch has only one of the two. */
+  #nextBatch(): { record: Write; sent: () => void }[] {
+    let characters = 0;
+    const areChildren = this.#unsent[0]?.record.task !== undefined;
+    const end = this.#unsent.findIndex(({ record }, at) => {
+      characters += sizeOf(record);
+      return (
+        at > 0 && (at === BATCH_RECORDS_MAX || characters > BATCH_CHARACTERS_MAX || areChildren !== (record.task !== undefined))
+      );
+    });
+    return this.#unsent.splice(0, end < 0 ? Infinity : end);
+  }
+
+  async #send(batch: Write[]): Promise<void> {
+    const { page } = this;
+    const { generation } = page;
+    let response: wire.StepsChanged;
+    try {
+      if (batch[0]?.task !== undefined)
+        response = await this.#attempt.request("POST", "/steps/call", { calls: batch, generation });
+      else {
+        const steps = batch.map((record) => ({ ...record, value: undefined }));
+        const size = batch.reduce((sum, record) => sum + sizeOf(record), 0);
+        response = await this.#attempt.record({ steps, generation, sequence: ++page.last_sequence }, size);
+      }
+    } catch (error) {
+      return this.#recover(batch, error);
+    }
+    this.isFull = response.held_back === "tenant_bytes";
+    // If these records are the only change, their rows are known and need not be read back.
+    const isKnown = batch.every((record) => record.status === "begun" || "value" in record);
+    if (!isKnown || response.replayed || response.last_number !== page.last_number + batch.length) return this.read();
+    const rows = batch.map(({ value, ...record }) => {
+      const number = ++page.last_number;
+      return { ...record, result: value, order: record.status === "begun" ? undefined : number } as Row;
+    });
+    this.#add(rows);
+  }
+
+  /** A record that the cluster rejects becomes the error of its call. It must not fail the other records of its batch. */
+  async #recover(batch: Write[], error: unknown): Promise<void> {
+    const [first] = batch;
+    if (!(error instanceof ProblemError) || first === undefined || error.code === "stale_epoch") throw error;
+    if (first.task !== undefined && error.problem.task_status === "cancelling") return this.#attempt.cancel();
+    if (batch.length > 1) {
+      for (const record of batch) await this.#send([record]);
+      return;
+    }
+    const { kind, name, key, n, called_after, notes, status, cost, round } = first;
+    const isCallsFault = ["too_many_steps", "wrong_state"].every((code) => code !== error.code) && error.status !== 401;
+    if (!isCallsFault || kind === undefined || ![undefined, "completed", "asked", "sleeping"].includes(status)) throw error;
+    const failure = recordOf(refusal(error.code, error.problem.detail));
+    await this.#send([{ kind, name, key, n, called_after, notes, cost, round, status: "failed", error: failure }]);
+  }
+}
+
+/** Estimates the length of a record's JSON. */
+function sizeOf({ result, task, error, question }: Write): number {
+  const data = task !== undefined && "task_data" in task ? task.task_data : result;
+  return 600 + (data instanceof Raw ? data.text.length : 0) + (error || question ? 8_000 : 0);
+}

@@ -1,0 +1,458 @@
+// The replay engine. It runs one task function against its journal, by four rules:
+//
+// 1. The function advances in turns. A turn delivers one outcome, in journal order, and lasts until the microtask queue is empty.
+// 2. Durable calls are made only during a turn, so every attempt makes them in the same turn. A call is identified by its name, its
+//    key and the number of earlier calls with both. Steps that share a name within one turn need a key or a `match` value.
+// 3. New work starts only when no recorded outcome is left, and every record has been claimed by a call.
+// 4. To end an attempt, the engine stops delivering. No exception is thrown, so none can be swallowed.
+
+import type { Attempt } from "../agent/attempt.ts";
+import type { Raw } from "../json.ts";
+import type * as wire from "../wire.ts";
+import { type Call, type CallOptions, fingerprint, scope, titleOf } from "./call.ts";
+import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
+import { type Entry, idOf, Journal, type Row } from "./journal.ts";
+
+/** A shorter sleep does not suspend the task. */
+const IN_MEMORY_SLEEP_MS = 1_000;
+/** The cluster's notices of new outcomes can be lost, so a running attempt also asks. */
+const POLL_MS = 2_000;
+const NAME_BYTES_MAX = 200;
+
+type Finish = { result: unknown } | { error: unknown; isFinal?: boolean } | { restart: Raw };
+export type Ending = Finish | { suspend: Partial<wire.AwaitBody> };
+
+const never = (): Promise<never> => new Promise(() => {});
+
+export class Run {
+  readonly journal: Journal;
+  attempt: Attempt;
+  /** Aborts when the task is cancelled. */
+  readonly cancellation = new AbortController();
+  /** The reasons with which calls were withdrawn. */
+  readonly withdrawals = new WeakSet<object>();
+  /** The effects, by name and key, whose last call has not certainly succeeded or certainly done nothing. */
+  readonly unknownEffects = new Map<string, Call>();
+  /** The number of steps that the run must wait for before it can end. */
+  working = 0;
+  #main: (() => unknown) | undefined;
+  #finish: Finish | undefined;
+  #refusal: { error: unknown } | undefined;
+  #isInTurn = false;
+  #hasBegun = false;
+  /** The `order` of the last outcome that the function has received. */
+  #delivered = 0;
+  #cursor = 0;
+  /** The last turn that an earlier attempt has run, or -1 once the replay has caught up. */
+  #seenUntil = -1;
+  /** The last turn in which a recorded call was made or withdrawn when the journal was read. */
+  #actedUntil = 0;
+  readonly #counts = new Map<string, { n: number; turn?: number }>();
+  readonly #claimed = new Set<string>();
+  readonly #pending = new Map<string, Call>();
+  readonly #unstarted = new Set<Call>();
+  readonly #sleeps = new Set<Call>();
+  /** Resolves when the function has ended, or has made a call that will never return. */
+  readonly #halted = Promise.withResolvers<void>();
+  readonly #locals: { settle?: () => void }[] = [];
+
+  constructor(attempt: Attempt, main: (run: Run) => unknown) {
+    this.attempt = attempt;
+    this.journal = new Journal(attempt);
+    this.#main = () => main(this);
+  }
+
+  /** True if an earlier attempt has already run the current turn. */
+  get isReplaying(): boolean {
+    return this.#delivered <= this.#seenUntil;
+  }
+
+  /** True if the engine has failed the attempt. */
+  get isRefused(): boolean {
+    return this.#refusal !== undefined;
+  }
+
+  isPending(call: Call): boolean {
+    return this.#pending.has(call.id);
+  }
+
+  // ---- called by the task function ----
+
+  /** Makes a durable call. `start` runs its work, unless the call has a record. */
+  call<T>(kind: Entry["kind"], name: string, options: CallOptions, start: Call["start"]): Promise<T> {
+    const title = `the ${kind} ${JSON.stringify(name)}`;
+    const own = String(options.key ?? "");
+    if (scope.getStore()?.step) throw refusal("not_durable", `${title} was called inside a step. Move it out of the step`);
+    if (!name || [name, own].some((text) => !text.isWellFormed() || Buffer.byteLength(text) > NAME_BYTES_MAX)) {
+      throw refusal("invalid_name", `${title.slice(0, 100)} needs a name and a key of valid text, of at most 200 bytes each`);
+    }
+    const isCleanup = this.cancellation.signal.aborted;
+    if (isCleanup && kind === "child") throw refusal("cancelled", `a cancelled task cannot start ${title}. Use a step`);
+    const notes = {
+      fingerprint: "match" in options ? fingerprint(options.match, title) : undefined,
+      data_version: this.journal.page.data_version || undefined,
+      optional: isCleanup || undefined,
+      start_ms: Date.now(),
+    };
+    if (!this.checkTurn(`${title} was called`)) return never();
+
+    // Calls after a cancellation get their own keys, so that a retry of the task does not take their records.
+    const key = `${isCleanup ? `cleanup ${this.attempt.epoch}/` : ""}${own}${kind === "question" || kind === "signal" ? "?" : ""}`;
+    const group = idOf({ name, key, n: 0 });
+    const count = this.#counts.get(group) ?? { n: 0 };
+    this.#counts.set(group, count);
+    if (kind === "effect" || (kind === "step" && !("match" in options))) {
+      // The order of calls within a turn depends on counts of microtasks, which a cache outside the task can change.
+      if (count.turn === this.#delivered) {
+        this.refuse(
+          refusal("needs_key", `${title} was started twice at once, so a replay could swap the results. Give each a key`),
+        );
+      }
+      count.turn = this.#delivered;
+    }
+    const entry = { kind, name, key, n: count.n++, called_after: this.#delivered, notes };
+    const { promise, resolve, reject } = Promise.withResolvers<unknown>();
+    const call: Call = { id: idOf(entry), key: own, entry, start, resolve, reject };
+    this.#pending.set(call.id, call);
+    if (kind === "sleep") this.#sleeps.add(call);
+    this.#claim(call);
+
+    const { signal } = options;
+    const withdraw = (): void => {
+      const isLive = this.#pending.has(call.id) && this.#finish === undefined;
+      if (isLive && this.checkTurn(`${titleOf(entry)} was aborted`)) this.#withdraw(call, signal?.reason);
+    };
+    if (signal?.aborted) withdraw();
+    else if (signal !== undefined) {
+      signal.addEventListener("abort", withdraw);
+      call.forget = () => signal.removeEventListener("abort", withdraw);
+    }
+    promise.catch(() => {}); // A call can fail while the function is still awaiting another.
+    return promise as Promise<T>;
+  }
+
+  /** Waits for work that is not recorded. No outcome is delivered meanwhile, so its duration cannot change the order of calls. */
+  async local<T>(work: () => T | PromiseLike<T>): Promise<T> {
+    if (scope.getStore()?.step) return work();
+    if (!this.checkTurn("ctx.local was called")) return never();
+    const local: { settle?: () => void } = {};
+    this.#locals.push(local);
+    const outcome = (async () => work())();
+    return new Promise((resolve) => {
+      const ready = (): void => {
+        local.settle = () => resolve(outcome);
+        this.attempt.wake();
+      };
+      outcome.then(ready, ready);
+    });
+  }
+
+  /** Ends the run, so that the function starts again from a checkpoint. */
+  restart(checkpoint: Raw): Promise<never> {
+    const open = [...this.#pending.values()].find(({ entry }) => entry.kind !== "sleep");
+    if (open)
+      throw refusal("restart_too_early", `ctx.restart was called while ${titleOf(open.entry)} is pending. Await or abort it`);
+    this.#finish ??= { restart: checkpoint };
+    this.attempt.wake();
+    return never();
+  }
+
+  /** Ends the run as if the function had thrown the error. */
+  throw(error: unknown): void {
+    this.#finish ??= { error };
+    this.attempt.wake();
+  }
+
+  checkTurn(what: string): boolean {
+    if (!this.#isInTurn) this.#halted.resolve();
+    if (!this.#isInTurn && this.#finish === undefined) {
+      const remedy =
+        "Put that timer or I/O into ctx.step, or into ctx.local if it must not be recorded. For a time limit, use ctx.timeout";
+      this.refuse(
+        refusal("not_durable", `${what} after the function had awaited something that a replay cannot repeat. ${remedy}`),
+      );
+    }
+    return this.#isInTurn;
+  }
+
+  /** Fails the attempt, in a way that the function cannot catch. */
+  refuse(error: unknown): void {
+    this.#refusal ??= { error };
+    this.attempt.wake();
+  }
+
+  #claim(call: Call): void {
+    const { entry } = call;
+    const row = this.journal.rows.get(call.id);
+    this.#claimed.add(call.id);
+    // A row that a retry has reopened belongs to whichever turn calls it now.
+    const isReopened = row?.reopened && (row.order === undefined || row.called_after !== entry.called_after);
+    if (row === undefined || isReopened || row.status === "open" || row.status === "begun") this.#unstarted.add(call);
+    if (row === undefined || (row.reopened && row.order === undefined)) return;
+    const { fingerprint, data_version } = row.notes ?? {};
+    if (row.kind !== entry.kind || (!isReopened && row.called_after !== entry.called_after)) {
+      this.#diverge(`${titleOf(entry)} was called at another point than in the recorded attempt`);
+    } else if (entry.notes.fingerprint !== fingerprint) {
+      const remedy = "Get varying values from a step, or retry the task from that step";
+      this.refuse(
+        refusal("step_changed", `${titleOf(entry)} was called with other values than in the recorded attempt. ${remedy}`),
+      );
+    } else if (entry.notes.data_version !== data_version && fingerprint === undefined && row.kind === "step") {
+      this.refuse(
+        refusal("step_changed", `${titleOf(entry)} may depend on the task's old data. Pass match, or retry from that step`),
+      );
+    }
+  }
+
+  #diverge(what: string): void {
+    this.refuse(refusal("replay_diverged", `${what}. Base decisions only on the task's data and on durable calls`));
+  }
+
+  #remove(call: Call): void {
+    this.#pending.delete(call.id);
+    this.#unstarted.delete(call);
+    this.#sleeps.delete(call);
+    call.forget?.();
+  }
+
+  #withdraw(call: Call, reason: unknown): void {
+    const row = this.journal.rows.get(call.id);
+    const isStarted = !this.#unstarted.has(call) || row !== undefined;
+    this.#remove(call);
+    if (call.entry.kind === "effect" && isStarted) this.unknownEffects.set(idOf({ ...call.entry, key: call.key, n: 0 }), call);
+    const mark = { status: "cancel", cancelled_after: this.#delivered, cancel_child: true } as const;
+    if (call.blocked?.question) void this.journal.write({ ...call.blocked.question, ...mark });
+    if (isStarted && row?.cancelled_after === undefined) {
+      const notes = { ...row?.notes, ...call.entry.notes };
+      void this.journal.write({ ...call.entry, notes, ...mark, cost: call.takeCost?.() });
+    }
+    if (Object(reason) === reason) this.withdrawals.add(reason as object);
+    call.controller?.abort(reason);
+    call.reject(reason);
+  }
+
+  // ---- called by the agent ----
+
+  /** Makes a call wait, without counting as work, until it can be started again. */
+  block(call: Call, until: NonNullable<Call["blocked"]>): void {
+    call.blocked = until;
+    if (this.#pending.has(call.id)) this.#unstarted.add(call);
+  }
+
+  /** Prepares a suspended run for the task's next attempt. Returns false if the function must be replayed instead. */
+  async moveTo(attempt: Attempt): Promise<boolean> {
+    if (attempt.assignment.attempt !== this.attempt.assignment.attempt + 1) return false;
+    this.attempt = attempt;
+    return this.journal.moveTo(attempt);
+  }
+
+  /** Runs the function until it finishes or has to wait. */
+  async drive(): Promise<Ending> {
+    const { attempt, journal } = this;
+    if (this.#main !== undefined) await this.#begin(this.#main);
+    for (;;) {
+      // A function that awaits no durable call is still doing work of its own.
+      const isRunning = (): boolean =>
+        this.#pending.size + this.#locals.length === 0 && this.#hasBegun && this.#finish === undefined;
+      if (attempt.signal.aborted && isRunning()) attempt.track(this.#halted.promise);
+      attempt.signal.throwIfAborted();
+      const ending = this.#refusal ?? this.#finish;
+      const advancing = ending === undefined ? this.#advance() : undefined;
+      if (advancing !== undefined) {
+        await advancing;
+        continue;
+      }
+      if (ending === undefined || !("error" in ending)) this.#startNewWork();
+      const isWorking = journal.isBusy || this.working > 0;
+      if (ending === undefined && this.#refusal === undefined) {
+        const suspend = await this.#rest(isWorking);
+        if (suspend !== undefined) return { suspend };
+      } else if (isWorking) await attempt.wait();
+      else if (this.#refusal !== undefined) return this.#refusal;
+      else if (ending !== undefined) return "error" in ending ? this.#fail(ending.error) : ending;
+    }
+  }
+
+  #begin(main: () => unknown): Promise<void> {
+    this.#main = undefined;
+    const { page, rows } = this.journal;
+    this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
+    this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
+    return this.#turn(async () => {
+      this.#hasBegun = true;
+      const finish = await (async () => ({ result: await main() }))().catch((error: unknown) => ({ error }));
+      this.#finish ??= finish;
+      this.#halted.resolve();
+      this.attempt.wake();
+    });
+  }
+
+  /** Node.js runs all microtasks between two immediates, and nothing else if they were queued together. */
+  #turn(action: () => void): Promise<void> {
+    return new Promise((done) => {
+      setImmediate(() => {
+        this.#isInTurn = true;
+        if (!this.attempt.signal.aborted) scope.run({ run: this }, action);
+      });
+      setImmediate(() => {
+        this.#isInTurn = false;
+        done();
+      });
+    });
+  }
+
+  /** Gives the function its next turn. Returns nothing if there is none. */
+  #advance(): Promise<unknown> | undefined {
+    const { journal, attempt } = this;
+    const [local] = this.#locals;
+    if (local?.settle !== undefined) this.#locals.shift();
+    if (local !== undefined) return local.settle === undefined ? attempt.wait() : this.#turn(local.settle);
+    for (let next = journal.outcomes[this.#cursor]; next !== undefined; next = journal.outcomes[++this.#cursor]) {
+      const [row, call] = [journal.rows.get(next.id), this.#pending.get(next.id)];
+      if (row?.order !== next.order) continue;
+      if (call === undefined && !this.#claimed.has(next.id) && !row.reopened && !row.notes?.optional) {
+        this.#diverge(`the replay did not reach ${titleOf(row)}`);
+        return Promise.resolve();
+      }
+      if (call === undefined || row.cancelled_after !== undefined || row.called_after !== call.entry.called_after) continue;
+      // A cancelled task also cancels its children. The function must see its own cancellation instead of theirs.
+      if (attempt.isCancelled && row.kind === "child" && row.error?.code === "cancelled" && next.order > this.#actedUntil)
+        continue;
+      return this.#putSleepFirst(row) ?? this.#deliver(call, row, next.order);
+    }
+    if (!attempt.isCancelled || this.cancellation.signal.aborted) return undefined;
+    if (journal.isBusy) return attempt.wait();
+    this.#checkCaughtUp();
+    return this.#refusal !== undefined ? Promise.resolve() : this.#turn(() => this.#cancel());
+  }
+
+  #cancel(): void {
+    const reason = new TaskCancelled();
+    for (const call of [...this.#pending.values()]) if (this.#pending.has(call.id)) this.#withdraw(call, reason);
+    this.cancellation.abort(reason);
+  }
+
+  #deliver(call: Call, row: Row, order: number): Promise<void> {
+    const { error, result, notes } = row;
+    this.#cursor++;
+    this.#delivered = order;
+    this.#remove(call);
+    row.result = undefined; // Only the function needs it from now on.
+    if (row.kind === "effect") {
+      const group = idOf({ ...call.entry, key: call.key, n: 0 });
+      if (error !== undefined && notes?.failure !== "known") this.unknownEffects.set(group, call);
+      else this.unknownEffects.delete(group);
+    }
+    return this.#turn(() => (error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result)));
+  }
+
+  #firstSleep(): { call: Call; untilUs: number } | undefined {
+    let first: { call: Call; untilUs: number } | undefined;
+    for (const call of this.#sleeps) {
+      const row = this.journal.rows.get(call.id);
+      const untilUs = row?.status === "sleeping" && row.cancelled_after === undefined ? row.until_cluster_us : undefined;
+      if (untilUs !== undefined && untilUs < (first?.untilUs ?? Infinity)) first = { call, untilUs };
+    }
+    return first;
+  }
+
+  #endSleep({ entry }: Call): Promise<void> {
+    return this.journal.write({ ...entry, notes: { ...entry.notes, is_undefined: true }, status: "completed", value: null });
+  }
+
+  /** An answer or a child's outcome must not win against a sleep that was due before it, only because no agent was free. */
+  #putSleepFirst(row: Row): Promise<unknown> | undefined {
+    const { journal } = this;
+    const isLate = (one: Row | undefined, untilUs: number): boolean => (one?.arrived_cluster_us ?? 0) > untilUs;
+    const sleep = row.arrived_cluster_us && !row.reopened && (row.order ?? 0) > this.#actedUntil ? this.#firstSleep() : undefined;
+    if (sleep === undefined || !isLate(row, sleep.untilUs)) return undefined;
+    if (journal.isBusy) return this.attempt.wait();
+    void this.#endSleep(sleep.call);
+    for (const { id, order } of journal.outcomes.slice(this.#cursor)) {
+      const late = journal.rows.get(id);
+      if (late?.order === order && isLate(late, sleep.untilUs))
+        void journal.write({ name: late.name, key: late.key, n: late.n, status: "defer" });
+    }
+    return this.attempt.wait();
+  }
+
+  #checkCaughtUp(): void {
+    if (this.#seenUntil < 0) return;
+    this.#seenUntil = -1;
+    for (const [id, row] of this.journal.rows) {
+      if (row.notes?.optional) continue;
+      if (!this.#claimed.has(id) && !row.reopened) this.#diverge(`the replay did not reach ${titleOf(row)}`);
+      const isKept = row.cancelled_after !== undefined && this.#pending.has(id) && !this.attempt.isCancelled;
+      if (isKept) this.#diverge(`the replay did not abort ${titleOf(row)}`);
+    }
+  }
+
+  #startNewWork(): void {
+    this.#checkCaughtUp();
+    for (const call of this.#unstarted) {
+      const { entry } = call;
+      // A step that was called runs even if the function has returned without awaiting it. A wait does not.
+      const isWanted = this.#finish === undefined || entry.kind === "step" || entry.kind === "effect";
+      if (!isWanted || call.blocked?.isOver() === false) continue;
+      if (this.journal.isFull) this.refuse(refusal("tenant_bytes", "the tenant has no room for more steps. Raise its max_bytes"));
+      if (this.#refusal !== undefined) return;
+      this.#unstarted.delete(call);
+      const row = this.journal.rows.get(call.id);
+      // An outcome that a retry has kept gets its place in the new order.
+      if (row?.order !== undefined) void this.journal.write({ ...entry, notes: row.notes, status: "reopen" });
+      else call.start(call);
+    }
+  }
+
+  /** Waits until something changes, or returns the conditions with which the task can be suspended. */
+  async #rest(isWorking: boolean): Promise<Partial<wire.AwaitBody> | undefined> {
+    const { journal, attempt } = this;
+    const sleep = journal.isBusy ? undefined : this.#firstSleep();
+    const leftMs = sleep === undefined ? Infinity : (sleep.untilUs - journal.clusterUs) / 1000;
+    if (sleep !== undefined && leftMs <= 0) void this.#endSleep(sleep.call);
+    else if (isWorking || this.#pending.size === 0 || leftMs < IN_MEMORY_SLEEP_MS || attempt.isCancelled) {
+      const hasTimedOut = await attempt.wait(Math.min(leftMs, POLL_MS));
+      if (hasTimedOut && leftMs > POLL_MS && this.#pending.size > this.working + this.#sleeps.size) journal.refresh();
+    } else {
+      const calls = [...this.#pending.values()];
+      return {
+        calls_ended: calls.some(({ entry }) => entry.kind === "child") ? journal.page.calls_ended + 1 : 0,
+        until_cluster_us: sleep?.untilUs ?? 0,
+        // Without a row, nothing keeps the task with this SDK, and there is nothing to clean up.
+        seen_number: journal.rows.size > 0 ? journal.page.last_number : undefined,
+        notes: { ...journal.page.notes, seen_until: this.#delivered },
+        needs: calls.find((call) => call.blocked?.needs)?.blocked?.needs,
+      };
+    }
+    return undefined;
+  }
+
+  /** Removes the errors that no later call depends on, so that the next attempt runs their steps again. */
+  async #fail(error: unknown): Promise<Finish> {
+    const { journal, attempt } = this;
+    if (journal.rows.size === 0 || attempt.isCancelled || this.#cursor < this.#outcomesUntil(this.#actedUntil)) return { error };
+    const rows = [...journal.rows.values()];
+    const calledUntil = Math.max(...rows.map((row) => (row.reopened && row.order === undefined ? 0 : (row.called_after ?? 0))));
+    const failed = rows.filter(
+      (row) => row.error && isRetryable(row.error) && (row.order ?? 0) > calledUntil && row.kind !== "child",
+    );
+    // Every further attempt would get the same recorded error.
+    if (failed.length === 0) return { error, isFinal: error instanceof StepError };
+    await journal.read();
+    // After the last attempt, the errors stay for people to read. A retry of the task reopens them by the same rule.
+    if (journal.page.failures + 1 >= journal.page.max_attempts) return { error };
+    const first = Math.min(...failed.map((row) => row.order ?? 0));
+    const withdrawn = rows.filter((row) => (row.cancelled_after ?? -1) >= first);
+    for (const { name, key, n } of new Set([...failed, ...withdrawn])) void journal.write({ name, key, n, status: "reopen" });
+    while (journal.isBusy && !attempt.signal.aborted) await attempt.wait();
+    return { error };
+  }
+
+  #outcomesUntil(order: number): number {
+    return this.journal.outcomes.findLastIndex((outcome) => outcome.order <= order) + 1;
+  }
+}
+
+function lastTurnOf(row: Row): number {
+  return row.reopened && row.order === undefined ? 0 : Math.max(row.called_after ?? 0, row.cancelled_after ?? 0);
+}

@@ -1,0 +1,251 @@
+// Runs the function of a step or an effect, with its reservation, retries and timeout, and records the outcome.
+
+import { ProblemError } from "../errors.ts";
+import { isRecord } from "../json.ts";
+import { sleep } from "../link.ts";
+import type * as wire from "../wire.ts";
+import { type Amounts, addTo, asRefusal, type Call, type CallOptions, type Execution, scope, titleOf } from "./call.ts";
+import { decide, type Verify } from "./effects.ts";
+import { describe, recordOf, refusal, TaskFailed } from "./failures.ts";
+import { type Identity, idOf, type Write } from "./journal.ts";
+import type { Run } from "./run.ts";
+
+const QUOTA_WAIT_MS = 5_000;
+const BACKOFF_MAX_MS = 60_000;
+/** A step inside another cannot suspend the task, so it asks for budget at this interval, and this often. */
+const [NESTED_POLL_MS, NESTED_POLLS_MAX] = [200, 600];
+
+export interface Step {
+  /** Aborts when the step times out or is withdrawn, or when the agent loses the task. Pass it on to `fetch`. */
+  signal: AbortSignal;
+}
+export type StepFunction<T> = (step: Step) => T | PromiseLike<T>;
+
+export interface WorkOptions extends CallOptions {
+  /** The time limit of one call of the function. */
+  timeoutMs?: number;
+  /** The quota that the call waits for. */
+  quota?: string;
+  /** The amounts to reserve in the budget and the quota. They are charged unless the function calls `ctx.addCost`. */
+  estimate?: Amounts;
+}
+
+export interface StepOptions extends WorkOptions {
+  /** How often the function is called before the step fails. The default is 1. */
+  attempts?: number;
+  /** The pause before the second call, which doubles each time. The default is 1,000. */
+  backoffMs?: number;
+}
+
+export interface EffectOptions<T> extends WorkOptions {
+  /** Finds out whether an earlier call has happened. It returns its result, `false` if it has not, or `undefined` to ask a person. */
+  verify?: Verify<T>;
+}
+
+class NoBudget extends Error {}
+
+/** Starts a call's work. It never throws. */
+export async function startWork(
+  run: Run,
+  call: Call,
+  work: StepFunction<unknown>,
+  options: StepOptions & EffectOptions<unknown>,
+) {
+  const { attempt, journal } = run;
+  const { entry } = call;
+  const controller = new AbortController();
+  call.controller = controller;
+  const isEffect = entry.kind === "effect";
+  const unlink = attempt.whenStopped(controller);
+  run.working++;
+  try {
+    await attempt.mayWork(controller.signal);
+    const settled = replacementOf(run, call) ?? (isEffect ? await decide(run, call, options.verify) : undefined);
+    if (settled === "blocked") return;
+    call.blocked = undefined;
+    const cost: Amounts = {};
+    const outcome = settled ?? (await tryWork(run, call, work, options, cost));
+    entry.notes.duration_ms = Date.now() - Number(entry.notes.start_ms);
+    // The outcome of a withdrawn effect is still recorded, because it has happened.
+    if (controller.signal.aborted && !(isEffect && "value" in outcome)) return attempt.addCost(cost);
+    const fields = await recorded(run, call, outcome);
+    void journal.write({ ...entry, ...fields, cost, round: "round" in outcome ? outcome.round : undefined });
+  } catch (error) {
+    if (error instanceof NoBudget) {
+      const { last_number } = journal.page;
+      const isOver = (): boolean => run.attempt !== attempt || journal.page.last_number !== last_number;
+      run.block(call, { isOver, needs: options.estimate });
+    } else if (!controller.signal.aborted) run.refuse(error);
+  } finally {
+    unlink();
+    run.working--;
+    attempt.wake();
+  }
+}
+
+type Outcome = ({ value: unknown } | { error: unknown }) & { round?: number };
+
+/** Returns the result that a retry or fork has given to this call. It applies until the journal is rewound again. */
+function replacementOf({ journal: { page } }: Run, call: Call): Outcome | undefined {
+  const given = page.replacement;
+  if (!isRecord(given) || given.generation !== page.generation - 2 || idOf(given as Identity) !== call.id) return undefined;
+  call.entry.notes.replaced = true;
+  return { value: given.result };
+}
+
+async function recorded({ attempt }: Run, { entry }: Call, outcome: Outcome): Promise<Partial<Write>> {
+  let failure = "error" in outcome ? outcome.error : undefined;
+  if ("value" in outcome) {
+    try {
+      const { value } = outcome;
+      const [result, copy] = await attempt.store(value ?? null, `the result of ${titleOf(entry)}`);
+      entry.notes.is_undefined = value === undefined || undefined;
+      return { status: "completed", result, value: copy, advances: true };
+    } catch (error) {
+      attempt.signal.throwIfAborted();
+      failure = asRefusal(error);
+    }
+  } else if (entry.kind === "effect" && failure instanceof TaskFailed && !failure.retryable) entry.notes.failure = "known";
+  return { status: "failed", error: recordOf(failure), value: undefined };
+}
+
+/** Calls the function until it succeeds or has no tries left. `cost` gets the amounts that the final record must charge. */
+async function tryWork(
+  run: Run,
+  call: Call,
+  work: StepFunction<unknown>,
+  options: StepOptions,
+  cost: Amounts,
+  outer?: Execution,
+): Promise<Outcome> {
+  const { attempt, journal } = run;
+  const { entry } = call;
+  const { name, key, n } = entry;
+  const withdrawn = outer?.signal ?? call.controller?.signal ?? attempt.signal;
+  const isEffect = entry.kind === "effect" && outer === undefined;
+  const reserves = options.quota !== undefined || options.estimate !== undefined;
+  for (let tries = outer ? 1 : (call.tries ?? 1); ; tries++) {
+    const round = reserves ? (call.rounds ?? 0) : undefined;
+    if (round !== undefined) call.rounds = round + 1;
+    const quota = options.quota ?? outer?.quota;
+    const step: Execution = { call, signal: withdrawn, quota, cost: {}, isOver: false };
+    let outcome: Outcome;
+    // Without these zeros, a call that is withdrawn before it starts would be charged its estimate.
+    for (const unit of Object.keys(options.estimate ?? {})) step.cost[unit] = 0;
+    if (reserves && outer === undefined) call.takeCost = () => take(step.cost);
+    try {
+      if (round !== undefined) await reserve(run, call, round, options, withdrawn, outer);
+      if (isEffect) await begin(run, call);
+      withdrawn.throwIfAborted();
+      step.cost = {};
+      outcome = { value: await invoke(run, step, (signal) => work({ signal }), options.timeoutMs, isEffect) };
+    } catch (error) {
+      if (error instanceof NoBudget && outer === undefined) {
+        [call.tries, call.takeCost] = [tries, undefined];
+        throw error;
+      }
+      if (step.hasEmitted && outer === undefined) attempt.output.discard(entry);
+      outcome = { error };
+    }
+    step.isOver = true;
+    if (outer === undefined) call.takeCost = undefined;
+    else outer.hasEmitted ||= step.hasEmitted;
+    const error = "error" in outcome ? outcome.error : undefined;
+    const isFinal = "value" in outcome || tries >= (options.attempts ?? 1) || withdrawn.aborted || !describe(error).retryable;
+    const retry_after_ms = Math.ceil((error instanceof TaskFailed && error.retryAfterMs) || 0);
+    // A reservation that no row's record settles is settled by a record of its own.
+    const isAbandoned = reserves && (!isFinal || outer !== undefined || (withdrawn.aborted && !isEffect));
+    if (isAbandoned) void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, retry_after_ms });
+    else addTo(cost, step.cost);
+    if (isFinal) return { ...outcome, round };
+    entry.notes.retries = tries;
+    await sleep(Math.max(retry_after_ms, Math.min(BACKOFF_MAX_MS, (options.backoffMs ?? 1_000) * 2 ** (tries - 1))), withdrawn);
+    await attempt.mayWork(withdrawn);
+  }
+}
+
+/** Runs a step inside another. It has its retries and reservations, but no record. */
+export async function runNested<T>(run: Run, outer: Execution, work: StepFunction<T>, options: StepOptions): Promise<T> {
+  if (outer.isOver) throw refusal("not_durable", `a step was called from ${titleOf(outer.call.entry)}, which has already ended`);
+  const outcome = await tryWork(run, outer.call, work, options, outer.cost, outer);
+  if ("error" in outcome) throw outcome.error;
+  return outcome.value as T;
+}
+
+function take(amounts: Amounts): Amounts {
+  const taken = { ...amounts };
+  for (const unit of Object.keys(amounts)) delete amounts[unit];
+  return taken;
+}
+
+/** Records that an effect is about to run. */
+async function begin({ journal, attempt }: Run, { id, entry }: Call): Promise<void> {
+  entry.notes.tries = Number(journal.rows.get(id)?.notes?.tries ?? 0) + 1;
+  await attempt.unlessStopped(journal.write({ ...entry, notes: { ...entry.notes }, status: "begun" }));
+  await attempt.mayWork(attempt.signal);
+}
+
+/** Calls the function. A step is given up when its signal aborts, but an effect is awaited, because it may still happen. */
+function invoke<T>(
+  run: Run,
+  step: Execution,
+  work: (signal: AbortSignal) => T | PromiseLike<T>,
+  timeoutMs?: number,
+  isEffect = false,
+): Promise<T> {
+  const outer = step.signal;
+  let end = (): void => {};
+  if (timeoutMs !== undefined) {
+    const limited = new AbortController();
+    const expire = (): void =>
+      limited.abort(new DOMException(`${titleOf(step.call.entry)} took more than ${timeoutMs} ms`, "TimeoutError"));
+    const [timer, pass] = [setTimeout(expire, Math.min(timeoutMs, 2 ** 31 - 1)), (): void => limited.abort(outer.reason)];
+    outer.addEventListener("abort", pass);
+    step.signal = limited.signal;
+    end = () => {
+      clearTimeout(timer);
+      outer.removeEventListener("abort", pass);
+    };
+  }
+  const { signal } = step;
+  return new Promise<T>((resolve, reject) => {
+    const giveUp = (): void => reject(signal.reason);
+    if (!isEffect) signal.addEventListener("abort", giveUp);
+    const running = run.attempt.track(scope.run({ run, step }, async () => work(signal)));
+    const ended = running.then(resolve, reject).then(() => signal.removeEventListener("abort", giveUp));
+    if (isEffect) step.call.ended = ended;
+  }).finally(end);
+}
+
+/** Waits until the quota and the budget have room. */
+async function reserve(
+  run: Run,
+  call: Call,
+  round: number,
+  options: WorkOptions,
+  signal: AbortSignal,
+  outer?: Execution,
+): Promise<void> {
+  const { attempt, journal } = run;
+  const { quota, estimate } = options;
+  const { name, key, n } = call.entry;
+  const borrows = quota !== undefined && quota === outer?.quota;
+  const body = { name, key, n, round, quota, estimate, borrows, generation: journal.page.generation };
+  for (let polls = 0; ; ) {
+    // Earlier records may release what this call needs.
+    while (journal.isBusy) await sleep(2, signal);
+    let response: wire.StepsChanged;
+    try {
+      response = await attempt.request("POST", "/steps/begin", body, { wait_ms: QUOTA_WAIT_MS });
+    } catch (error) {
+      if (error instanceof ProblemError && error.code === "stale_epoch") attempt.stop(error);
+      throw error instanceof ProblemError ? refusal(error.code, error.problem.detail) : error;
+    }
+    if (response.held_back === null) return;
+    if (response.held_back === "budget" && outer === undefined && !attempt.isCancelled) throw new NoBudget();
+    if (response.held_back !== "quota" && ++polls > NESTED_POLLS_MAX) {
+      throw refusal("budget_exhausted", `the budget has no room for a step inside ${titleOf(call.entry)}. Raise its limit`);
+    }
+    await sleep(response.held_back === "quota" ? response.wait_ms : NESTED_POLL_MS, signal);
+  }
+}

@@ -1,0 +1,46 @@
+// Reads sessions, for clients and for turns.
+
+import { path } from "./addresses.ts";
+import { exchange } from "./blobs.ts";
+import { ProblemError } from "./errors.ts";
+import type { Call, Link, Query } from "./link.ts";
+import type * as wire from "./wire.ts";
+
+export type Session<State = unknown> = Omit<wire.SessionShown, "state"> & { state: State | null };
+export type SessionItems<Item = unknown> = Omit<wire.SessionItems, "items" | "more"> & { items: Item[] };
+
+async function read<Body>(link: Link, call: Call, route: string, query: Query = {}): Promise<Body | undefined> {
+  try {
+    return await exchange(link, call, { method: "GET", path: route, query: { ...query, tenant: call.tenant ?? link.tenant } });
+  } catch (error) {
+    if (error instanceof ProblemError && error.status === 404 && error.problem.field === "id") return undefined;
+    throw error;
+  }
+}
+
+export function readSession<State>(link: Link, call: Call, name: string): Promise<Session<State> | undefined> {
+  return read(link, call, path`/sessions/${name}`);
+}
+
+export async function readItems<Item>(
+  link: Link,
+  call: Call,
+  name: string,
+  { last, after }: { last?: number; after?: number },
+): Promise<SessionItems<Item>> {
+  let found: SessionItems<Item> | undefined;
+  for (;;) {
+    const query = found === undefined ? { after, last } : { after: found.last_number };
+    const page = await read<wire.SessionItems>(link, call, path`/sessions/${name}/items`, query);
+    if (page === undefined) return { items: [], last_number: 0, dropped: 0 };
+    if (found && (page.dropped !== found.dropped || page.last_number - page.items.length !== found.last_number)) {
+      found = undefined; // A turn has removed items since the previous page.
+      continue;
+    }
+    found ??= { items: [], last_number: page.last_number - page.items.length, dropped: page.dropped };
+    const items = page.items.slice(0, (last ?? Infinity) - found.items.length) as Item[];
+    found.items.push(...items);
+    found.last_number += items.length;
+    if (!page.more || found.items.length === last) return found;
+  }
+}

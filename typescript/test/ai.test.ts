@@ -1,0 +1,158 @@
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { APICallError, generateText, isStepCount, streamText, ToolLoopAgent, tool } from "ai";
+import { MockLanguageModelV4 } from "ai/test";
+import { z } from "zod";
+import type { Context } from "../src/agent/index.ts";
+import { durableModel, durableTools } from "../src/ai/index.ts";
+import { answerChat, chatResponse } from "../src/chat/index.ts";
+import type { SubmitOptions } from "../src/index.ts";
+import { startAgent, startSite, until } from "./support.ts";
+
+const { client, servers } = await startSite();
+console.error = () => {};
+const price = { input: 1.1, output: 2, cacheRead: 0.1 };
+const usage = { inputTokens: { total: 120, cacheRead: 20 }, outputTokens: { total: 10 } };
+const COST = 100 * 1.1 + 2 + 20;
+let count = 0;
+
+/** A model whose reply depends on the number of earlier replies. Each is a text, followed by the names of the tools to call. */
+function scripted(script: (string[] | Error)[]) {
+  const requests: unknown[] = [];
+  const reply = ({ prompt }: { prompt: { role: string; content: unknown }[] }) => {
+    const turn = prompt.filter(({ role }) => role === "assistant").length;
+    const step = script[turn] ?? [];
+    requests.push(prompt);
+    if (step instanceof Error) throw step;
+    const [text = "", ...tools] = step;
+    const calls = tools.map((toolName, at) => ({
+      type: "tool-call",
+      toolCallId: `call-${turn}-${at}`,
+      toolName,
+      input: `{"id":${at}}`,
+    }));
+    const system = prompt[0]?.role === "system" ? prompt[0].content : "";
+    return { text: text + system, calls, finishReason: { unified: calls.length ? "tool-calls" : "stop" } };
+  };
+  const model = new MockLanguageModelV4({
+    async doGenerate(params) {
+      const { text, calls, finishReason } = reply(params);
+      return {
+        content: [{ type: "text", text }, ...calls],
+        finishReason,
+        usage,
+        warnings: [],
+        response: { timestamp: new Date(5) },
+      };
+    },
+    async doStream(params) {
+      const { text, calls, finishReason } = reply(params);
+      const deltas = [...text].map((delta) => ({ type: "text-delta", id: "t", delta }));
+      const texts = [{ type: "text-start", id: "t" }, ...deltas, { type: "text-end", id: "t" }];
+      return { stream: ReadableStream.from([...texts, ...calls, { type: "finish", finishReason, usage }]) };
+    },
+  });
+  return { model, requests };
+}
+
+async function submit(t: TestContext, work: (ctx: Context) => unknown, fields: SubmitOptions = {}) {
+  const type = `ai-${++count}`;
+  startAgent(t, servers, { [type]: work }, { keptMax: 0 });
+  return (await client.submit(type, null, fields)).id;
+}
+
+const costOf = async (id: string) => (await client.request<{ total: { money: number } }>("GET", `/tasks/${id}/cost`)).total.money;
+const questionOf = (id: string) => until(async () => (await client.wait(id, { until: "input_required" })).questions?.[0]);
+const inputSchema = z.object({ id: z.number() });
+
+for (const [name, generate] of Object.entries({ generateText, streamText })) {
+  test(`${name} runs each call and tool once across an approval, and is charged exactly`, async (t) => {
+    const { model, requests } = scripted([["Looking.", "find", "find"], ["Refunding.", "refund"], ["Done."]]);
+    const ran: string[] = [];
+    const tools = {
+      find: tool({ inputSchema, execute: ({ id }) => ran.push(`find ${id}`) && { at: new Date(id) } }),
+      refund: tool({ inputSchema, needsApproval: ({ id }) => id === 0, execute: () => ran.push("refund") }),
+    };
+    const id = await submit(t, async (ctx) => {
+      const durable = {
+        model: durableModel(ctx, model, { price }),
+        tools: durableTools(ctx, tools, { effects: ["refund"], asksPage: true }),
+      };
+      const result = await generate({ ...durable, prompt: "Hi", stopWhen: isStepCount(5) });
+      return [await result.text, (await result.steps)[0]?.toolResults[1]?.output.at.getTime()];
+    });
+    const page = chatResponse(client, id).then((response) => response.text());
+    const question = await questionOf(id);
+    assert.equal(question.prompt, 'Call refund with {"id":0}?');
+    await answerChat(client, id, `${id}:${question.id}`, true);
+    assert.deepEqual((await client.wait(id)).result, ["Done.", 1]);
+    assert.deepEqual([requests.length, ran, await costOf(id)], [3, ["find 0", "find 1", "refund"], Math.round(3 * COST)]);
+    assert.match(await page, /"tool-output-available","toolCallId":"call-1-0"/);
+  });
+}
+
+test("a declined tool does not run, and the model is told", async (t) => {
+  const { model, requests } = scripted([["", "refund"], ["Sorry."]]);
+  const tools = { refund: tool({ inputSchema, needsApproval: true, execute: () => assert.fail() }) };
+  const agent = (ctx: Context) => new ToolLoopAgent({ model: durableModel(ctx, model), tools: durableTools(ctx, tools) });
+  const id = await submit(t, async (ctx) => (await agent(ctx).generate({ prompt: "Hi" })).text);
+  await client.answer(id, (await questionOf(id)).id, false);
+  assert.equal((await client.wait(id)).result, "Sorry.");
+  assert.match(JSON.stringify(requests[1]), /The user has declined/);
+});
+
+test("a model's retry of a failed effect needs a decision", async (t) => {
+  const { model } = scripted([["", "pay"], ["", "pay"], ["Done."]]);
+  let calls = 0;
+  const tools = { pay: tool({ inputSchema, execute: () => Promise.reject(new Error(`timeout ${++calls}`)) }) };
+  const id = await submit(t, async (ctx) => {
+    const durable = { model: durableModel(ctx, model), tools: durableTools(ctx, tools, { effects: ["pay"] }) };
+    return (await generateText({ ...durable, prompt: "Hi", stopWhen: isStepCount(5) })).text;
+  });
+  await client.answer(id, (await questionOf(id)).id, true);
+  assert.deepEqual([(await client.wait(id)).result, calls], ["Done.", 1]);
+});
+
+test("parallel calls that differ only in their instructions get their own responses", async (t) => {
+  const { model, requests } = scripted([["by "]]);
+  const id = await submit(t, async (ctx) => {
+    const review = async (instructions: string) =>
+      (await generateText({ model: durableModel(ctx, model), instructions, prompt: "Hi" })).text;
+    return ctx.call("echo", await Promise.all(["a", "b", "c"].map(review)));
+  });
+  assert.deepEqual([(await client.wait(id)).result, requests.length], [["by a", "by b", "by c"], 3]);
+});
+
+test("max_cost holds, and needs a price and a limit on output", async (t) => {
+  const tools = { find: tool({ inputSchema, execute: () => 1 }) };
+  for (const [options, maxOutputTokens, code] of [
+    [{}, 100, "price_unknown"],
+    [{ price }, undefined, "cost_not_bounded"],
+    [{ price }, 100, "budget_exhausted"],
+  ] as const) {
+    const { model, requests } = scripted(Array(50).fill(["Partial.", "find"]));
+    const settings = { prompt: "Hi", maxOutputTokens, stopWhen: isStepCount(50) };
+    const work = (ctx: Context) =>
+      streamText({ ...settings, model: durableModel(ctx, model, options), tools: durableTools(ctx, tools) }).text;
+    const id = await submit(t, work, { max_cost: 1_000 });
+    assert.equal((await client.wait(id)).error?.code, code);
+    assert.equal((await costOf(id)) ?? 0, Math.round(requests.length * COST));
+    assert.ok(requests.length * COST <= 1_000 && requests.length > 0 === (code === "budget_exhausted"));
+  }
+});
+
+test("a request that the provider rejects costs nothing, and is repeated only if that can help", async (t) => {
+  for (const [statusCode, expected] of [
+    [400, 1],
+    [429, 2],
+  ]) {
+    const { model, requests } = scripted([new APICallError({ message: "no", url: "", requestBodyValues: {}, statusCode })]);
+    const work = (ctx: Context) =>
+      generateText({ model: durableModel(ctx, model, { price, attempts: 2 }), prompt: "Hi", maxOutputTokens: 9 });
+    const id = await submit(t, work, { max_cost: 1_000, retry: { max_attempts: 1 } });
+    assert.deepEqual(
+      [(await client.wait(id)).error?.code, requests.length, (await costOf(id)) ?? 0],
+      ["model_error", expected, 0],
+    );
+  }
+});
