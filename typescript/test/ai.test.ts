@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { APICallError, generateText, isStepCount, streamText, ToolLoopAgent, tool } from "ai";
 import { MockLanguageModelV4 } from "ai/test";
 import { z } from "zod";
@@ -47,6 +48,13 @@ function scripted(script: (string[] | Error)[]) {
     },
     async doStream(params) {
       const { text, calls, finishReason } = reply(params);
+      if (text === "cut")
+        return {
+          stream: ReadableStream.from([
+            { type: "finish", finishReason: { unified: "other" }, usage: { inputTokens: {}, outputTokens: {} } },
+          ]),
+        };
+      if (text === "hang") await sleep(60_000, null, { signal: params.abortSignal });
       const deltas = [...text].map((delta) => ({ type: "text-delta", id: "t", delta }));
       const texts = [{ type: "text-start", id: "t" }, ...deltas, { type: "text-end", id: "t" }];
       return { stream: ReadableStream.from([...texts, ...calls, { type: "finish", finishReason, usage }]) };
@@ -155,4 +163,50 @@ test("a request that the provider rejects costs nothing, and is repeated only if
       ["model_error", expected, 0],
     );
   }
+});
+
+test("a stream that is cancelled or cut off does not pass for a complete reply", async (t) => {
+  const tools = { find: tool({ inputSchema, execute: () => 1 }) };
+  for (const [text, expected] of [
+    ["hang", "cancelled"],
+    ["cut", "failed"],
+  ]) {
+    const { model, requests } = scripted([["Partial.", "find"], [text]]);
+    const settings = (ctx: Context) => ({ model: durableModel(ctx, model, { attempts: 1 }), tools: durableTools(ctx, tools) });
+    const id = await submit(t, (ctx) => streamText({ ...settings(ctx), prompt: "Hi", stopWhen: isStepCount(5) }).text);
+    if (text === "hang") await until(() => requests.length === 2).then(() => client.cancel(id));
+    assert.equal((await client.wait(id)).status, expected);
+  }
+});
+
+test("a sub-agent's calls are charged at once, and its refusals fail the task", async (t) => {
+  const refund = tool({ inputSchema, needsApproval: true, execute: () => assert.fail() });
+  const nesting = (script: string[][], after: () => unknown = () => 1) => {
+    const [outer, inner] = [scripted([["", "delegate"], ["Answered anyway."]]), scripted(script)];
+    return async (ctx: Context) => {
+      const stopWhen = isStepCount(5);
+      const settings = { model: durableModel(ctx, inner.model, { price }), tools: durableTools(ctx, { refund }), stopWhen };
+      const delegate = tool({ inputSchema, execute: () => streamText({ ...settings, prompt: "Go" }).text.then(after) });
+      const tools = durableTools(ctx, { delegate });
+      return (
+        await generateText({
+          model: durableModel(ctx, outer.model, { price }),
+          tools,
+          stopWhen,
+          prompt: "Hi",
+          maxOutputTokens: 9,
+        })
+      ).text;
+    };
+  };
+  assert.equal((await client.wait(await submit(t, nesting([["Fine."]]), { max_cost: 10_000 }))).error?.code, "cost_not_bounded");
+  assert.equal((await client.wait(await submit(t, nesting([["", "refund"], ["Fine."]])))).error?.code, "not_durable");
+  const released = Promise.withResolvers();
+  const id = await submit(
+    t,
+    nesting([["Fine."]], () => released.promise),
+  );
+  await until(async () => (await costOf(id)) === Math.round(2 * COST));
+  released.resolve(1);
+  assert.deepEqual([(await client.wait(id)).result, await costOf(id)], ["Answered anyway.", Math.round(3 * COST)]);
 });

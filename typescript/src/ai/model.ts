@@ -2,7 +2,7 @@
 
 import { APICallError, type LanguageModelMiddleware, wrapLanguageModel } from "ai";
 import type { Context } from "../agent/context.ts";
-import { type Amounts, fingerprint, scope } from "../replay/call.ts";
+import { type Amounts, expose, fingerprint, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
 import { pack, unpack } from "./values.ts";
 
@@ -34,7 +34,7 @@ export interface ModelOptions {
   attempts?: number;
   /** The time limit of one request. */
   timeoutMs?: number;
-  /** `streamText` hides errors, so a stream that fails ends the attempt. Set this if you handle them in its `onError`. */
+  /** `streamText` hides errors, so a stream that fails or is cancelled ends the attempt. Set this if you handle both yourself. */
   handlesStreamErrors?: boolean;
 }
 
@@ -55,12 +55,12 @@ export function durableModel(
         return [{ ...generated, response: { id, timestamp, modelId } }, generated.usage];
       }),
     async wrapStream({ model, params }) {
-      const { run, step } = scope.getStore() ?? {};
       const parts = await record(ctx, model.modelId, params, options, async (abortSignal) => {
         const { stream } = await model.doStream({ ...params, abortSignal });
         return collect(stream, params.responseFormat?.type === "json" ? undefined : ctx);
       }).catch((error: unknown) => {
-        if (!options.handlesStreamErrors && step === undefined && !ctx.signal.aborted) run?.throw(error);
+        const isOwnAbort = params.abortSignal?.aborted && !ctx.signal.aborted;
+        if (!options.handlesStreamErrors && !isOwnAbort) expose(error);
         throw error;
       });
       const start = (controller: ReadableStreamDefaultController<StreamPart>): void => {
@@ -103,7 +103,8 @@ async function record<T>(
     }
   };
   const isNested = scope.getStore()?.step !== undefined;
-  if (isNested) return unpack(await ctx.step("model", work, { attempts, timeoutMs, quota, estimate })) as T;
+  // A reservation lets the call be charged at once, although the step around it may never be recorded.
+  if (isNested) return unpack(await ctx.step("model", work, { attempts, timeoutMs, quota, estimate: estimate ?? {} })) as T;
 
   // The messages identify the call, so a deploy may change the instructions. These count only between otherwise equal calls.
   const { prompt, tools, responseFormat, abortSignal: signal } = params;
@@ -130,7 +131,10 @@ async function collect(stream: ReadableStream<StreamPart>, ctx?: Context): Promi
     else if (part.type !== "raw" && part.type !== "ping") parts.push({ ...part });
   }
   const finish = parts.findLast((part) => part.type === "finish");
-  if (finish === undefined) throw new TaskFailed("model_error", "the model's stream has ended before its last event");
+  // Providers also send a last event if the connection closes early, but without a reason or a usage.
+  const isCut = finish?.usage.outputTokens.total === undefined && ["other", "error"].includes(finish?.finishReason.unified ?? "");
+  if (finish === undefined || (isCut && !finish.finishReason.raw))
+    throw new TaskFailed("model_error", "the model's stream has ended early");
   return [parts, finish.usage];
 }
 

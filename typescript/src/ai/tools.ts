@@ -4,12 +4,16 @@ import type { Tool, ToolSet } from "ai";
 import type { Context } from "../agent/context.ts";
 import { FOR_PAGE } from "../chat/reply.ts";
 import { isRecord } from "../json.ts";
-import { scope } from "../replay/call.ts";
+import { expose, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
 import { pack, unpack } from "./values.ts";
 
 const SHOWN_CHARACTERS_MAX = 10_000;
 const PROMPT_CHARACTERS_MAX = 1_000;
+
+/** The model cannot work around these errors, so they fail the task. */
+const FATAL =
+  /^(budget_exhausted|price_unknown|cost_not_bounded|not_durable|not_json|unknown_quota|invalid_(option|name|cost|event))$/;
 
 type Options = Parameters<NonNullable<Tool["execute"]>>[1];
 
@@ -80,7 +84,12 @@ export function durableTools<Tools extends ToolSet>(
       return output;
     }
 
-    return { ...tool, needsApproval: undefined, execute: showAndRun } as Tool;
+    const exposing = (input: unknown, options: Options): Promise<unknown> =>
+      showAndRun(input, options).catch((error: unknown) => {
+        if (error instanceof TaskFailed && !error.retryable && FATAL.test(error.code)) expose(error);
+        throw error;
+      });
+    return { ...tool, needsApproval: undefined, execute: exposing } as Tool;
   }
 
   return Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, wrap(name, tool as Tool)])) as Tools;

@@ -51,9 +51,18 @@ export interface Execution {
   cost: Amounts;
   isOver: boolean;
   hasEmitted?: boolean;
+  /** An error that a library has swallowed. The step fails with it, even if its function returns. */
+  hidden?: { error: unknown };
 }
 
 export const scope = new AsyncLocalStorage<{ run: Run; step?: Execution }>();
+
+/** Fails the current step, or else the run, with an error that a library is going to swallow. */
+export function expose(error: unknown): void {
+  const { run, step } = scope.getStore() ?? {};
+  if (step === undefined) run?.throw(error);
+  else step.hidden ??= { error };
+}
 
 export function titleOf({ kind, name, key, n }: Identity & { kind?: string }): string {
   const own = key.replace(/\?$/, "");

@@ -139,13 +139,14 @@ async function tryWork(
       withdrawn.throwIfAborted();
       step.cost = {};
       outcome = { value: await invoke(run, step, (signal) => work({ signal }), options.timeoutMs, isEffect) };
+      if (step.hidden) throw step.hidden.error;
     } catch (error) {
       if (error instanceof NoBudget && outer === undefined) {
         [call.tries, call.takeCost] = [tries, undefined];
         throw error;
       }
       if (step.hasEmitted && outer === undefined) attempt.output.discard(entry);
-      outcome = { error };
+      outcome = step.hidden ?? { error };
     }
     step.isOver = true;
     if (outer === undefined) call.takeCost = undefined;
