@@ -1,9 +1,13 @@
 """An attempt that is delivered to its agent again contains all the work that the cluster has acknowledged."""
 
+import asyncio
+
 import pytest
 
+from taskquorum import LeaseLost
 from taskquorum.common.protocol import STEPS_LABEL
 from tests.support.cluster import Cluster
+from tests.support.fleet import fleet_of
 from tests.support.stream_agent import StreamAgent
 from tests.support.waiting import until
 
@@ -35,3 +39,25 @@ def test_a_restarted_node_delivers_an_attempt_with_its_last_write(route, work, e
         [again] = until(agent.listen, "the attempt is delivered again")
         agent.close()
         assert {name: again.get(name) for name in expected} == expected
+
+
+async def test_a_function_that_is_revoked_by_mistake_records_nothing_while_it_unwinds(shared):
+    """The cluster still accepts the attempt's records, and a replay would never reach one from the `finally` block."""
+    outcome = asyncio.get_running_loop().create_future()
+
+    async def guarded(ctx, data):
+        try:
+            await ctx.step("first", str, 1)
+            ctx._state.lose()
+        finally:
+            try:
+                await ctx.sleep(0.01)
+            except BaseException as error:
+                outcome.set_result(type(error))
+                raise
+            outcome.set_result(None)
+
+    async with fleet_of(shared, guarded) as fleet:
+        task = await fleet.client.submit(fleet.task("guarded"))
+        assert await outcome is LeaseLost
+        assert [step["name"] for step in await fleet.client.steps(task.id)] == ["first"]

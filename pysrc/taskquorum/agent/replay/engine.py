@@ -189,6 +189,8 @@ class Replay:
         if ledger.life is not Life.ACTIVE:
             calls[0].cut_off_outer_steps()
             raise ledger.interruption()
+        if self.state.lost_reason:  # After a mistaken revocation, the cluster would still record the calls of a `finally` block.
+            self.state.check_held()
         waiter, now_ms = Waiter(calls, EngineFuture(loop=self.loop)), self.wall_ms()
         ledger.moved_at = self.loop.time()
         for call in calls:
