@@ -43,10 +43,10 @@ async function program(ctx: Context, { body, signals }: Program) {
     try {
       // Steps are closures without `match`, and have a key only where the SDK demands one. That is the hardest case.
       const key = started.has(name + state) ? input : undefined;
-      if (op === "step" || op === "effect") started.add(name + state);
+      if (op === "step") started.add(name + state);
       if (op === "step") see(await ctx.step(name, (step) => work(task, input, node, step.signal), { signal, key }));
       if (op === "effect")
-        see(await ctx.effect(name, () => work(task, input, node), { key, verify: () => findEffect(task, input) }));
+        see(await ctx.effect(name, () => work(task, input, node), { key: input, verify: () => findEffect(task, input) }));
       if (op === "sleep") see((await ctx.sleep(node.ms, { signal })) ?? "");
       if (op === "child") see(await ctx.call("child", { task, input, node }, { signal }));
       if (op === "ask") see(await ctx.ask(input, { signal }));

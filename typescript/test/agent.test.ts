@@ -69,6 +69,10 @@ for (const [code, work] of [
   ["needs_key", (ctx) => Promise.all([1, 2].map((value) => ctx.step("same", () => value))).catch(() => "caught")],
   ["not_json", (ctx) => ctx.step("date", () => ({ at: new Date() }))],
   ["not_json", () => Number.NaN],
+  [
+    "needs_key",
+    (ctx) => Promise.race([ctx.effect("pay", () => sleep(300)), ctx.sleep(1)]).then(() => ctx.effect("pay", () => 1)),
+  ],
   ["invalid_option", (ctx) => ctx.step("retry", () => 1, { retries: 3 } as object)],
   ["invalid_cost", (ctx) => ctx.step("cost", () => ctx.addCost({ money: 0.5 }))],
   ["no_session", (ctx) => ctx.session.append(1)],
@@ -348,4 +352,35 @@ test("a definition checks the data and the result", async (t) => {
   const run = async (data: object) => client.wait((await client.submit(double, data)).id);
   assert.deepEqual([outcome(await run({})), outcome(await run({ n: 6 }))], [2, "invalid_result"]);
   assert.match((await run({ n: "1" })).error?.message ?? "", /expected number.*at \/n/);
+});
+
+test("nothing checks or undoes an effect that is still running", async (t) => {
+  const events: string[] = [];
+  const book = () => events.push("start") && sleep(1_200).then(() => events.push("booked"));
+  const verify = () => events.push("verify") > 0 && events.includes("booked") && 1;
+  const { submit, run } = serve(t, (ctx) =>
+    ctx.effect("book", book, { verify }).catch(() => ctx.step("undo", () => events.push("undo"))),
+  );
+  const id = await submit();
+  await until(() => events.length);
+  await client.cancel(id).then(() => client.wait(id));
+  assert.deepEqual(events.splice(0), ["start", "booked", "undo"]);
+  const task = await run(null, { timeouts: { run_ms: 900 }, retry: { max_attempts: 5 } });
+  assert.deepEqual([task.result, events], [1, ["start", "booked", "verify"]]);
+});
+
+test("an unknown outcome still needs a decision after a restart", async (t) => {
+  const { run } = serve(t, (ctx) => {
+    const paying = ctx.effect("pay", () => Promise.reject(new Error("timeout")), { verify: () => "verified" as never });
+    return paying.catch(() => (ctx.checkpoint ? "called again" : ctx.restart(true)));
+  });
+  assert.equal(outcome(await run()), "verified");
+});
+
+test("a cost that is reported after a timeout is not charged on top of the estimate", async (t) => {
+  const { run } = serve(t, async (ctx, tokens: number) => {
+    const work = () => sleep(50).then(() => ctx.addCost({ tokens }));
+    await ctx.step("slow", work, { estimate: { tokens: 100 }, timeoutMs: 1 }).catch(() => ctx.step("wait", () => sleep(100)));
+  });
+  assert.deepEqual([await costOf((await run(70)).id), await costOf((await run(130)).id)], [{ tokens: 100 }, { tokens: 130 }]);
 });

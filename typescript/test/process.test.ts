@@ -38,13 +38,17 @@ test("an unhandled error fails only its own task", async (t) => {
     if (kind === "rejection") Promise.reject(new Error(kind));
     if (kind === "timer") setTimeout(() => { throw new Error(kind); }, 1);
     if (kind === "branch") (async () => ctx.step("fails", () => Promise.reject(new Error(kind))))();
+    const listen = ({ signal }) => sleep(100, signal.addEventListener("abort", () => { throw new Error(kind); }));
+    if (kind === "listener") await ctx.step("listens", listen, { timeoutMs: 1 }).catch(() => {});
     return ctx.step("slow", () => sleep(200, kind));
   }`;
   const { submit } = start(t, "stray", work);
-  const tasks = await Promise.all(["rejection", "timer", "branch", "none"].map(async (kind) => client.wait(await submit(kind))));
+  const tasks = await Promise.all(
+    ["rejection", "timer", "listener", "branch", "none"].map(async (kind) => client.wait(await submit(kind))),
+  );
   assert.deepEqual(
     tasks.map((task) => task.result ?? `failed: ${task.error?.message}`),
-    ["failed: rejection", "failed: timer", "branch", "none"],
+    ["failed: rejection", "failed: timer", "failed: listener", "branch", "none"],
   );
 });
 

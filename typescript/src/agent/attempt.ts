@@ -33,7 +33,7 @@ export class Attempt {
   onNotice: ((lastNumber: number) => void) | undefined;
   readonly #lease: Lease;
   readonly #controller = new AbortController();
-  readonly #followers = new Set<AbortController>();
+  readonly #followers = new Set<(reason: unknown) => void>();
   readonly #running = new Set<Promise<unknown>>();
   #output: Output | undefined;
   #started: Promise<void> | undefined;
@@ -140,15 +140,15 @@ export class Attempt {
 
   stop(reason: unknown): void {
     this.#controller.abort(reason);
-    for (const follower of this.#followers) follower.abort(reason);
+    for (const follower of this.#followers) follower(reason);
     this.wake();
   }
 
-  /** Aborts the controller when the attempt stops, unless the returned function has been called. */
-  whenStopped(controller: AbortController): () => void {
-    if (this.signal.aborted) controller.abort(this.signal.reason);
-    this.#followers.add(controller);
-    return () => this.#followers.delete(controller);
+  /** Calls `follower` when the attempt stops, unless the returned function has been called. */
+  whenStopped(follower: (reason: unknown) => void): () => void {
+    if (this.signal.aborted) follower(this.signal.reason);
+    this.#followers.add(follower);
+    return () => this.#followers.delete(follower);
   }
 
   unlessStopped<T>(promise: Promise<T>): Promise<T> {

@@ -186,8 +186,13 @@ export class Context {
     const { run, step } = scope.getStore() ?? {};
     if (step === undefined)
       throw refusal("not_durable", "a replay would repeat ctx.addCost outside a step. Call it inside the step");
-    if (step.isOver) run?.attempt.addCost(amounts);
-    else addTo(step.cost, amounts);
+    if (!step.isOver) return void addTo(step.cost, amounts);
+    const { prepaid = {} } = step;
+    for (const [unit, amount] of Object.entries(addTo({}, amounts))) {
+      const covered = Math.min(amount, prepaid[unit] ?? 0);
+      prepaid[unit] = (prepaid[unit] ?? 0) - covered;
+      if (amount > covered) run?.attempt.addCost({ [unit]: amount - covered });
+    }
   }
 
   /** Streams text to the clients that follow the task, or with `kind` a custom event of up to 64 KiB. */

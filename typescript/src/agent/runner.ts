@@ -4,7 +4,7 @@ import { exchange, load } from "../blobs.ts";
 import { parse, type TaskDefinition } from "../definitions.ts";
 import { ProblemError } from "../errors.ts";
 import { encode, isRecord, type Raw } from "../json.ts";
-import { asRefusal } from "../replay/call.ts";
+import { asRefusal, scope } from "../replay/call.ts";
 import { describe, refusal, TaskFailed } from "../replay/failures.ts";
 import { type Ending, Run } from "../replay/run.ts";
 import type * as wire from "../wire.ts";
@@ -16,6 +16,8 @@ import type { Settings } from "./settings.ts";
 /** A task that ends sooner needs no report of its start. */
 const REPORT_START_MS = 50;
 const CHILD_POLL_MS = 200;
+/** A restart remembers this many effects whose outcomes are unknown. */
+const UNKNOWN_EFFECTS_MAX = 400;
 
 export interface Handler {
   definition: TaskDefinition;
@@ -169,7 +171,8 @@ async function drive(attempt: Attempt, { run, lost }: Invocation): Promise<Endin
   const restarts = journal.page.notes.restarts;
   if (restarts !== undefined) attempt.output.prefix = `${restarts}:`;
   attempt.onNotice = (lastNumber) => lastNumber > journal.page.last_number && journal.refresh();
-  const unlink = attempt.whenStopped(lost);
+  // In the task's scope, an error of one of its listeners does not end the process.
+  const unlink = attempt.whenStopped((reason) => scope.run({ run }, () => lost.abort(reason)));
   try {
     return await run.drive();
   } finally {
@@ -179,14 +182,15 @@ async function drive(attempt: Attempt, { run, lost }: Invocation): Promise<Endin
 }
 
 /** Replaces the journal with a checkpoint. */
-async function forget({ attempt, journal }: Run, json: Raw): Promise<void> {
+async function forget({ attempt, journal, unknownEffects }: Run, json: Raw): Promise<void> {
   // A child that was aborted may still be stopping.
   while ([...journal.rows.values()].some(({ status }) => status === "called")) {
     await attempt.wait(CHILD_POLL_MS);
     await journal.read();
   }
   const { generation, notes } = journal.page;
-  const body = { generation, checkpoint: await attempt.fit(json.text), notes: { restarts: Number(notes.restarts ?? 0) + 1 } };
+  const kept = { restarts: Number(notes.restarts ?? 0) + 1, unknown_effects: [...unknownEffects].slice(-UNKNOWN_EFFECTS_MAX) };
+  const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept };
   await attempt.request("POST", "/steps/forget", body);
   attempt.assignment = { ...attempt.assignment, has_steps: true, checkpoint: await load(attempt.link, attempt.call, json.text) };
 }

@@ -17,6 +17,9 @@ const FATAL =
 
 type Options = Parameters<NonNullable<Tool["execute"]>>[1];
 
+/** A task's effects run in turn. They have no key, because a model gives its retry a new id. */
+const lastEffects = new WeakMap<Context, Promise<unknown>>();
+
 export interface ToolOptions<Name extends string = string> {
   /** The tools that must not run twice. If the outcome of a call is unknown, a person decides before the tool runs again. */
   effects?: readonly Name[];
@@ -37,8 +40,6 @@ export function durableTools<Tools extends ToolSet>(
   function wrap(name: string, tool: Tool): Tool {
     const { execute, needsApproval } = tool;
     if (execute === undefined) return tool;
-    /** The calls of an effect run in turn. They have no key, because a model gives its retry a new id. */
-    let previous: Promise<unknown> = Promise.resolve();
 
     async function isDeclined(input: unknown, options: Options): Promise<boolean> {
       const key = options.toolCallId;
@@ -57,11 +58,14 @@ export function durableTools<Tools extends ToolSet>(
       const { toolCallId, abortSignal } = options;
       const signal = scope.getStore()?.step ? undefined : abortSignal;
       if (!effects.includes(name)) return unpack(await ctx.step(name, work, { key: toolCallId, signal }));
-      const call = previous.then(() => {
+      const call = Promise.resolve(lastEffects.get(ctx)).then(() => {
         ctx.signal.throwIfAborted();
         return ctx.effect(name, work, { match: toolCallId, signal });
       });
-      previous = call.catch(() => {});
+      lastEffects.set(
+        ctx,
+        call.catch(() => {}),
+      );
       return unpack(await call);
     }
 

@@ -34,8 +34,6 @@ export interface Call {
   controller?: AbortController;
   /** Returns the cost that the running function has reported, if the record of its withdrawal must charge it. */
   takeCost?(): Amounts | undefined;
-  /** Resolves when an effect's function has really ended. */
-  ended?: Promise<unknown>;
   /** What the call waits for before it starts again: a person's decision, or room in the budget. */
   blocked?: { isOver(): boolean; question?: Identity; needs?: Amounts };
   /** The number of the call's next reservation, and of its tries so far. */
@@ -50,6 +48,8 @@ export interface Execution {
   quota: string | undefined;
   cost: Amounts;
   isOver: boolean;
+  /** The part of its estimate that was charged, and that a cost reported after its end has not used yet. */
+  prepaid?: Amounts;
   hasEmitted?: boolean;
   /** An error that a library has swallowed. The step fails with it, even if its function returns. */
   hidden?: { error: unknown };
@@ -62,6 +62,11 @@ export function expose(error: unknown): void {
   const { run, step } = scope.getStore() ?? {};
   if (step === undefined) run?.throw(error);
   else step.hidden ??= { error };
+}
+
+/** Returns a short value that is the same for all calls of an effect with one name and key. */
+export function groupOf({ entry, key }: Call): string {
+  return hash("sha256", JSON.stringify([entry.name, key]), "base64url").slice(0, 12);
 }
 
 export function titleOf({ kind, name, key, n }: Identity & { kind?: string }): string {

@@ -9,7 +9,7 @@
 import type { Attempt } from "../agent/attempt.ts";
 import type { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
-import { type Call, type CallOptions, fingerprint, scope, titleOf } from "./call.ts";
+import { type Call, type CallOptions, fingerprint, groupOf, scope, titleOf } from "./call.ts";
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
 import { type Entry, idOf, Journal, type Row } from "./journal.ts";
 
@@ -31,8 +31,8 @@ export class Run {
   readonly cancellation = new AbortController();
   /** The reasons with which calls were withdrawn. */
   readonly withdrawals = new WeakSet<object>();
-  /** The effects, by name and key, whose last call has not certainly succeeded or certainly done nothing. */
-  readonly unknownEffects = new Map<string, Call>();
+  /** The groups of effects whose last call has not certainly succeeded or certainly done nothing. */
+  readonly unknownEffects = new Set<string>();
   /** The number of steps that the run must wait for before it can end. */
   working = 0;
   #main: (() => unknown) | undefined;
@@ -50,6 +50,7 @@ export class Run {
   readonly #counts = new Map<string, { n: number; turn?: number }>();
   readonly #claimed = new Set<string>();
   readonly #pending = new Map<string, Call>();
+  readonly #pendingEffects = new Set<string>();
   readonly #unstarted = new Set<Call>();
   readonly #sleeps = new Set<Call>();
   /** Resolves when the function has ended, or has made a call that will never return. */
@@ -101,7 +102,7 @@ export class Run {
     const group = idOf({ name, key, n: 0 });
     const count = this.#counts.get(group) ?? { n: 0 };
     this.#counts.set(group, count);
-    if (kind === "effect" || (kind === "step" && !("match" in options))) {
+    if (kind === "step" && !("match" in options)) {
       // The order of calls within a turn depends on counts of microtasks, which a cache outside the task can change.
       if (count.turn === this.#delivered) {
         this.refuse(
@@ -113,6 +114,13 @@ export class Run {
     const entry = { kind, name, key, n: count.n++, called_after: this.#delivered, notes };
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
     const call: Call = { id: idOf(entry), key: own, entry, start, resolve, reject };
+    if (kind === "effect") {
+      if (this.#pendingEffects.has(groupOf(call))) {
+        const remedy = "Give each item its own key. To try again after a time limit, abort the first call with ctx.timeout";
+        this.refuse(refusal("needs_key", `${title} was called again while its last call is pending. ${remedy}`));
+      }
+      this.#pendingEffects.add(groupOf(call));
+    }
     this.#pending.set(call.id, call);
     if (kind === "sleep") this.#sleeps.add(call);
     this.#claim(call);
@@ -193,7 +201,7 @@ export class Run {
     if (row.kind !== entry.kind || (!isReopened && row.called_after !== entry.called_after)) {
       this.#diverge(`${titleOf(entry)} was called at another point than in the recorded attempt`);
     } else if (entry.notes.fingerprint !== fingerprint) {
-      const remedy = "Get varying values from a step, or retry the task from that step";
+      const remedy = `Get varying values from a step, or ${row.kind === "effect" ? "submit a new task" : "retry the task from that step"}`;
       this.refuse(
         refusal("step_changed", `${titleOf(entry)} was called with other values than in the recorded attempt. ${remedy}`),
       );
@@ -212,6 +220,7 @@ export class Run {
     this.#pending.delete(call.id);
     this.#unstarted.delete(call);
     this.#sleeps.delete(call);
+    if (call.entry.kind === "effect") this.#pendingEffects.delete(groupOf(call));
     call.forget?.();
   }
 
@@ -219,7 +228,7 @@ export class Run {
     const row = this.journal.rows.get(call.id);
     const isStarted = !this.#unstarted.has(call) || row !== undefined;
     this.#remove(call);
-    if (call.entry.kind === "effect" && isStarted) this.unknownEffects.set(idOf({ ...call.entry, key: call.key, n: 0 }), call);
+    if (call.entry.kind === "effect" && isStarted) this.unknownEffects.add(groupOf(call));
     const mark = { status: "cancel", cancelled_after: this.#delivered, cancel_child: true } as const;
     if (call.blocked?.question) void this.journal.write({ ...call.blocked.question, ...mark });
     if (isStarted && row?.cancelled_after === undefined) {
@@ -276,6 +285,7 @@ export class Run {
   #begin(main: () => unknown): Promise<void> {
     this.#main = undefined;
     const { page, rows } = this.journal;
+    for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.add(group);
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
     return this.#turn(async () => {
@@ -339,9 +349,8 @@ export class Run {
     this.#remove(call);
     row.result = undefined; // Only the function needs it from now on.
     if (row.kind === "effect") {
-      const group = idOf({ ...call.entry, key: call.key, n: 0 });
-      if (error !== undefined && notes?.failure !== "known") this.unknownEffects.set(group, call);
-      else this.unknownEffects.delete(group);
+      this.unknownEffects.delete(groupOf(call));
+      if (error !== undefined && notes?.failure !== "known") this.unknownEffects.add(groupOf(call));
     }
     return this.#turn(() => (error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result)));
   }

@@ -5,7 +5,7 @@ import { isRecord } from "../json.ts";
 import { sleep } from "../link.ts";
 import type * as wire from "../wire.ts";
 import { type Amounts, addTo, asRefusal, type Call, type CallOptions, type Execution, scope, titleOf } from "./call.ts";
-import { decide, type Verify } from "./effects.ts";
+import { decide, noteRunning, outlastAbandoned, type Verify } from "./effects.ts";
 import { describe, recordOf, refusal, TaskFailed } from "./failures.ts";
 import { type Identity, idOf, type Write } from "./journal.ts";
 import type { Run } from "./run.ts";
@@ -56,9 +56,10 @@ export async function startWork(
   const controller = new AbortController();
   call.controller = controller;
   const isEffect = entry.kind === "effect";
-  const unlink = attempt.whenStopped(controller);
+  const unlink = attempt.whenStopped((reason) => scope.run({ run }, () => controller.abort(reason)));
   run.working++;
   try {
+    await outlastAbandoned(run, controller.signal);
     await attempt.mayWork(controller.signal);
     const settled = replacementOf(run, call) ?? (isEffect ? await decide(run, call, options.verify) : undefined);
     if (settled === "blocked") return;
@@ -149,6 +150,7 @@ async function tryWork(
       outcome = step.hidden ?? { error };
     }
     step.isOver = true;
+    step.prepaid = Object.fromEntries(Object.entries(options.estimate ?? {}).filter(([unit]) => !(unit in step.cost)));
     if (outer === undefined) call.takeCost = undefined;
     else outer.hasEmitted ||= step.hasEmitted;
     const error = "error" in outcome ? outcome.error : undefined;
@@ -200,7 +202,10 @@ function invoke<T>(
     const limited = new AbortController();
     const expire = (): void =>
       limited.abort(new DOMException(`${titleOf(step.call.entry)} took more than ${timeoutMs} ms`, "TimeoutError"));
-    const [timer, pass] = [setTimeout(expire, Math.min(timeoutMs, 2 ** 31 - 1)), (): void => limited.abort(outer.reason)];
+    const [timer, pass] = [
+      setTimeout(() => scope.run({ run, step }, expire), Math.min(timeoutMs, 2 ** 31 - 1)),
+      (): void => limited.abort(outer.reason),
+    ];
     outer.addEventListener("abort", pass);
     step.signal = limited.signal;
     end = () => {
@@ -214,7 +219,7 @@ function invoke<T>(
     if (!isEffect) signal.addEventListener("abort", giveUp);
     const running = run.attempt.track(scope.run({ run, step }, async () => work(signal)));
     const ended = running.then(resolve, reject).then(() => signal.removeEventListener("abort", giveUp));
-    if (isEffect) step.call.ended = ended;
+    if (isEffect) void ended.then(noteRunning(run, outer));
   }).finally(end);
 }
 
