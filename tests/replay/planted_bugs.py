@@ -16,7 +16,7 @@ from unittest import mock
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.replay import call as calls
-from taskquorum.agent.replay import execution, reopening
+from taskquorum.agent.replay import recording, reopening
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery, Event
 from taskquorum.agent.replay.engine import Replay
@@ -250,7 +250,7 @@ BUGS: Final = (
     Bug(
         "errors",
         "A long error is cut",
-        execution,
+        recording,
         "describe_whole",
         _returning((b"", [])),
         ("large-errors",),

@@ -28,13 +28,12 @@ from taskquorum.agent.replay.call import (
     Preview,
     Stage,
     Waiter,
-    ambiguity,
-    title_of,
 )
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.checkpoints import Checkpoints
 from taskquorum.agent.replay.costs import Costs
 from taskquorum.agent.replay.delivery import Delivery
+from taskquorum.agent.replay.divergence import Divergence
 from taskquorum.agent.replay.doubts import Doubts
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry, History
@@ -43,9 +42,9 @@ from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Ledger, Life, Phase
 from taskquorum.agent.replay.legacy.answers import LegacyAnswers
-from taskquorum.agent.replay.matching import Match, Matcher, repeated_across_checkpoints
-from taskquorum.agent.replay.mismatches import Mismatch
+from taskquorum.agent.replay.matching import Match, Matcher
 from taskquorum.agent.replay.pace import Pace
+from taskquorum.agent.replay.recording import Recording
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.repeated_effects import KINDS
 from taskquorum.agent.replay.waits import Waits
@@ -86,12 +85,13 @@ class Replay:
         """The error message for a call that was never awaited, if an error in between may explain why. It is reported more
         leniently.
         """
-        self.mismatch: Mismatch | None = None
+        self.divergence = Divergence(self.ledger, self.warnings, self.refuse)
         self.replayed_count = 0
         self.changes = InputChanges(state.branches, self.warnings.caution)
         self.watching = Watching(state.branches, self.warnings.caution)
         self.pace = Pace(self.ledger, state, self._advance, self.end)
-        self.execution = Execution(self.ledger, state, self.warnings, costs, self, self.changes, self.watching)
+        self.recording = Recording(self.ledger, state, self.warnings, self.wall_ms)
+        self.execution = Execution(self.ledger, state, self.warnings, costs, self, self.changes, self.watching, self.recording)
         self.cancellations = Cancellations(self.ledger, state, self.warnings, self, self.pace, self.changes)
         self.wake = self.pace.wake
         self._loading: asyncio.Future[None] | None = None
@@ -332,7 +332,6 @@ class Replay:
 
     def _claim(self, call: DurableCall, match: Match) -> None:
         entry = match.entry
-        report = functools.partial(self._report, entry, call)
         self.ledger.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
         if call.kind == "effect":
@@ -341,53 +340,10 @@ class Replay:
             call.extra_notes["start_ms"] = entry.notes["start_ms"]
         if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.ledger.matcher.enclosing):
             call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
-        if match.doubt and call.has_match and call.kind == "effect":
-            report(
-                self.refuse,
-                "step_changed",
-                f"{call.title} was already started with a different match= value, so it is not run again. Keep match= the "
-                "same in every attempt, or submit a new task.",
-            )
-        elif match.doubt:
-            report(self.warnings.doubt, "step_changed", match.doubt)
-        elif match.is_by_gist:
-            if entry.has_outcome and not self.ledger.matcher.is_edited_by_deploy(call, entry):
-                report(
-                    self.warnings.caution,
-                    "input_changed",
-                    f"{call.title} got its recorded response, although its system prompt, model or settings are different now. "
-                    "If you have edited them, give each deploy its own agent version. If they identify the call, use ctx.scope.",
-                )
-        elif (entry.status != "open" or entry.id in self.ledger.matcher.enclosing) and (
-            how := self.ledger.matcher.difference(call, entry)
-        ):
-            report(
-                self.warnings.caution,
-                "input_changed",
-                f"{call.title} was matched with its record, although {how}. If the result depends on that, pass the value as "
-                "an argument of plain data. Otherwise pass match=.",
-            )
-        elif call.kind != "sleep" and self.ledger.matcher.has_other_site(call, entry):
-            report(self.warnings.caution, "step_ambiguous", repeated_across_checkpoints(call))
-        if entry.has_outcome and self.ledger.matcher.is_guess(call):
-            report(self.warnings.caution, "step_ambiguous", ambiguity(call))
-        if not self.waits.fits(call, entry):
-            report(
-                self.refuse,
-                "step_changed",
-                f"an earlier attempt used the name of {call.title} for a different kind of call. Give this call another name.",
-            )
+        self.divergence.check_match(call, match, has_same_kind=self.waits.fits(call, entry))
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
         self._follow(call, entry)
-
-    def _report(self, entry: Entry, call: DurableCall | None, how: Callable[[str, str], None], code: str, message: str) -> None:
-        """Fails or warns through `how`. Notes which step caused the failure or the first warning, for the dashboard."""
-        was_ending, given = self.ledger.ending is not None, call.input if call else None
-        how(code, message)
-        if not was_ending and (self.mismatch is None or self.ledger.ending is not None):
-            self.mismatch = Mismatch(code, message, entry, given)
-            self.mismatch.note(self.journal, self.state.key[1], entry.notes.get("input"))
 
     def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function
@@ -630,25 +586,7 @@ class Replay:
         self.state.note_caught_up()
 
     def check_reached(self, first: DurableCall | None, *, with_threads: bool) -> None:
-        left = self.ledger.matcher.unreached()
-        if not with_threads:
-            left = [entry for entry in left if entry.notes.get("branch") != THREAD and "in_thread" not in entry.notes]
-        if not left:
-            return
-        missed = title_of(left[0].kind, left[0].id.name, left[0].id.key)
-        entry = self.history.entries.get(first.id) if first and first.id else None
-        if first is not None and entry is not None and entry.is_reopened and entry.number <= self.ledger.recorded_until:
-            reason = f"{first.title} is about to run again after an error, but {missed} may have depended on that error"
-            remedy = "Give the failing step retry=, or retry the task from that step."
-            self._report(entry, None, self.warnings.doubt, "replay_diverged", f"{reason}. {remedy}")
-            return
-        instead = "" if first is None else f" before starting {first.title}"
-        remedy = (
-            "Base decisions only on the task's data and on the results of steps, use ctx.timeout for timeouts, or retry "
-            "the task from that step."
-        )
-        message = f"the replay did not reach the record of {missed}{instead}. {remedy}"
-        self._report(left[0], None, self.warnings.doubt, "replay_diverged", message)
+        self.divergence.check_reached(first, with_threads=with_threads)
 
     def create(self, call: DurableCall) -> None:
         doubt = self.ledger.matcher.create(call)
@@ -673,8 +611,8 @@ class Replay:
                 self.execution.start(call)
 
     def _note_repeated_child(self, call: DurableCall) -> None:
-        # Ask the cluster to treat the effects of earlier children as in doubt for the new child. That is possible only if the
-        # cluster tracks those effects, in which case the assignment has `effects_in_doubt`.
+        # This child may repeat the effects of an earlier child. `may_repeat` makes it ask `verify` or a person before it runs one
+        # of them. The cluster supports that only if the assignment has `effects_in_doubt`.
         if "effects_in_doubt" in self.state.assignment:
             call.request = {**call.request, "may_repeat": True}
         self.warnings.caution(

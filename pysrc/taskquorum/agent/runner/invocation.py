@@ -115,8 +115,9 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
         if is_interrupted or (error is None and replay.ledger.ending is None):
             _cancel_steps(replay)
         replay.interrupt_callers()
-        if replay.mismatch is not None and not is_interrupted and not isinstance(replay.ledger.ending, Suspended):
-            await replay.mismatch.note_large_input(replay.journal, state.requests)
+        mismatch = replay.divergence.mismatch
+        if mismatch is not None and not is_interrupted and not isinstance(replay.ledger.ending, Suspended):
+            await mismatch.note_large_input(replay.journal, state.requests)
         if not is_interrupted or (state.is_cancelled and not state.hold.lost_reason):
             await _settle(replay, waits_for_steps=not is_interrupted and (error is not None or replay.ledger.ending is not None))
         elif not state.hold.lost_reason and any(isinstance(one, LeaseSuspended) for one in (error, replay.ledger.ending)):

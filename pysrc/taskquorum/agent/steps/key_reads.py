@@ -78,7 +78,7 @@ async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> 
     unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
     for wire, value in () if replay.ledger.life is Life.CLOSED or not replay.journal.stores_notes else unsaved:
         wire["notes"]["writer"] = writer and writer.to_wire()
-        write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.execution.record_offloaded
+        write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.recording.record_offloaded
         await write(wire, value)
 
 

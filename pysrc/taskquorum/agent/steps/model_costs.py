@@ -78,7 +78,7 @@ def charge_job(context: Context, job_id: str, cost: Mapping[str, int]) -> None:
         noted, charged = entry.notes.get("job") or ("", dict[str, int]())
         if replay is not None and noted == key:
             rest = {unit: max(0, amount - charged.get(unit, 0)) for unit, amount in cost.items()}
-            call_on(replay.loop, replay.execution.charge_later, entry.id, key, rest)
+            call_on(replay.loop, replay.recording.charge_later, entry.id, key, rest)
 
 
 def _key(job_id: str) -> str:

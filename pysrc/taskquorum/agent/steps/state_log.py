@@ -162,7 +162,7 @@ class StateLog:
         if len(result) <= PAYLOAD_BYTES_MAX:
             with contextlib.suppress(ProxyLimitError):
                 return await replay.journal.write(wire, result)
-        await replay.execution.record_offloaded(wire, result)
+        await replay.recording.record_offloaded(wire, result)
 
 
 def _settle(future: asyncio.Future[bool], value: bool) -> None:
