@@ -6,11 +6,11 @@ export const MUTANTS: Record<string, [string, string, string]> = {
     "(one.order ?? 0) - (other.order ?? 0)",
     "(one.called_after ?? 0) - (other.called_after ?? 0) || idOf(one).localeCompare(idOf(other))",
   ],
-  "turns of 20 microtasks": [
+  "activations of 20 microtasks": [
     "replay/run.ts",
-    "#turn(action: () => void): Promise<void> {",
-    `async #turn(action: () => void): Promise<void> {
-      this.#isInTurn = true;
+    "#activate(action: () => void): Promise<void> {",
+    `async #activate(action: () => void): Promise<void> {
+      this.#isActive = true;
       scope.run({ run: this }, action);
       for (let count = 0; count < 20; count++) await null;
       if (this) return;`,

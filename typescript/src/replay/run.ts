@@ -1,11 +1,11 @@
 // The replay engine. It runs one task function against its journal, by four rules:
 //
-// 1. The function advances in turns, which are unrelated to the turns of a session. A turn delivers one outcome, in journal
-// order, and lasts until the microtask queue is empty.
+// 1. The function advances in activations. An activation delivers one outcome, in journal order, and lasts until the microtask
+// queue is empty.
 //
-// 2. Durable calls are made only during a turn, so every attempt makes them in the same turn. A call is identified by its name,
-// its key and the number of earlier calls with that name and key. Steps that share a name within one turn need a key or a `match`
-// value.
+// 2. Durable calls are made only during an activation, so every attempt makes them in the same one. A call is identified by its
+// name, its key and the number of earlier calls with that name and key. Steps that share a name within one activation need a key
+// or a `match` value.
 //
 // 3. New work starts only when all recorded outcomes have been delivered, and every record has been matched to a call.
 //
@@ -43,16 +43,16 @@ export class Run {
   #main: (() => unknown) | undefined;
   #finish: Finish | undefined;
   #refusal: { error: unknown } | undefined;
-  #isInTurn = false;
+  #isActive = false;
   #hasBegun = false;
   /** The `order` of the last outcome that the function has received. */
   #delivered = 0;
   #cursor = 0;
-  /** The last turn that an earlier attempt has run, or -1 once the replay has caught up. */
+  /** The `order` of the last outcome that an earlier attempt received, or -1 once the replay has caught up. */
   #seenUntil = -1;
-  /** The last turn in which an earlier attempt made or aborted a recorded call. */
+  /** The `order` of the last outcome after which an earlier attempt made or aborted a recorded call. */
   #actedUntil = 0;
-  readonly #counts = new Map<string, { n: number; turn?: number }>();
+  readonly #counts = new Map<string, { n: number; activation?: number }>();
   readonly #claimed = new Set<string>();
   readonly #pending = new Map<string, Call>();
   readonly #pendingEffects = new Set<string>();
@@ -68,7 +68,7 @@ export class Run {
     this.#main = () => main(this);
   }
 
-  /** True if an earlier attempt has already run the current turn. */
+  /** True if an earlier attempt has already run the code that is running now. */
   get isReplaying(): boolean {
     return this.#delivered <= this.#seenUntil;
   }
@@ -108,14 +108,14 @@ export class Run {
     const count = this.#counts.get(group) ?? { n: 0 };
     this.#counts.set(group, count);
     if (kind === "step" && !("match" in options)) {
-      // Reject a second step with the same name and key in one turn. Only their order would tell them apart, and it can differ in
-      // a replay. For example, a cache outside the task can change how many microtasks run before each call.
-      if (count.turn === this.#delivered) {
+      // Reject two steps with the same name and key that start together. Only their order would distinguish them, and a replay
+      // may start them in another order, for example because a cache makes one branch faster.
+      if (count.activation === this.#delivered) {
         this.refuse(
           refusal("needs_key", `${title} was started twice at once, so a replay could swap the results. Give each a key`),
         );
       }
-      count.turn = this.#delivered;
+      count.activation = this.#delivered;
     }
     const entry = { kind, name, key, n: count.n++, called_after: this.#delivered, notes };
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
@@ -179,15 +179,15 @@ export class Run {
   }
 
   checkTurn(what: string): boolean {
-    if (!this.#isInTurn) this.#halted.resolve();
-    if (!this.#isInTurn && this.#finish === undefined) {
+    if (!this.#isActive) this.#halted.resolve();
+    if (!this.#isActive && this.#finish === undefined) {
       const remedy =
         "Put that timer or I/O into ctx.step, or into ctx.local if it must not be recorded. For a time limit, use ctx.timeout";
       this.refuse(
         refusal("not_durable", `${what} after the function had awaited something that a replay cannot repeat. ${remedy}`),
       );
     }
-    return this.#isInTurn;
+    return this.#isActive;
   }
 
   /** Fails the attempt, in a way that the function cannot catch. */
@@ -200,7 +200,7 @@ export class Run {
     const { entry } = call;
     const row = this.journal.rows.get(call.id);
     this.#claimed.add(call.id);
-    // A row that a retry has reset (`reopened`) may be called in a different turn than before.
+    // A retry of the task has reset this row (`reopened`), so its call may come at a different point than the recorded one.
     const isReopened = row?.reopened && (row.order === undefined || row.called_after !== entry.called_after);
     if (row === undefined || isReopened || row.status === "open" || row.status === "begun") this.#unstarted.add(call);
     if (row === undefined || (row.reopened && row.order === undefined)) return;
@@ -267,7 +267,8 @@ export class Run {
     const { attempt, journal } = this;
     if (this.#main !== undefined) await this.#begin(this.#main);
     for (;;) {
-      // An unfinished function with no pending durable call is running its own code, which a lost attempt must wait for.
+      // If the attempt is lost while the task function is running code outside any durable call, track that code. The agent must
+      // not confirm that the attempt has stopped until it ends.
       const isRunning = (): boolean =>
         this.#pending.size + this.#locals.length === 0 && this.#hasBegun && this.#finish === undefined;
       if (attempt.signal.aborted && isRunning()) attempt.track(this.#halted.promise);
@@ -295,7 +296,7 @@ export class Run {
     for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.add(group);
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
-    return this.#turn(async () => {
+    return this.#activate(async () => {
       this.#hasBegun = true;
       const finish = await (async () => ({ result: await main() }))().catch((error: unknown) => ({ error }));
       this.#finish ??= finish;
@@ -305,28 +306,28 @@ export class Run {
   }
 
   /**
-   * Runs `action` and all the microtasks that it causes as one turn. The two immediates mark the start and the end of the turn.
-   * Because they are queued together, Node.js runs all microtasks between them, but no timers or I/O callbacks.
+   * Runs one activation, which is `action` and all the microtasks that it causes. Two `setImmediate` callbacks mark its start and
+   * end. Because they are queued together, Node.js runs all microtasks between them, but no timers or I/O callbacks.
    */
-  #turn(action: () => void): Promise<void> {
+  #activate(action: () => void): Promise<void> {
     return new Promise((done) => {
       setImmediate(() => {
-        this.#isInTurn = true;
+        this.#isActive = true;
         if (!this.attempt.signal.aborted) scope.run({ run: this }, action);
       });
       setImmediate(() => {
-        this.#isInTurn = false;
+        this.#isActive = false;
         done();
       });
     });
   }
 
-  /** Gives the function its next turn. Returns nothing if there is none. */
+  /** Delivers the next outcome or the cancellation to the task function. Returns `undefined` if there is nothing to deliver. */
   #advance(): Promise<unknown> | undefined {
     const { journal, attempt } = this;
     const [local] = this.#locals;
     if (local?.settle !== undefined) this.#locals.shift();
-    if (local !== undefined) return local.settle === undefined ? attempt.wait() : this.#turn(local.settle);
+    if (local !== undefined) return local.settle === undefined ? attempt.wait() : this.#activate(local.settle);
     for (let next = journal.outcomes[this.#cursor]; next !== undefined; next = journal.outcomes[++this.#cursor]) {
       const [row, call] = [journal.rows.get(next.id), this.#pending.get(next.id)];
       if (row?.order !== next.order) continue;
@@ -343,7 +344,7 @@ export class Run {
     if (!attempt.isCancelled || this.cancellation.signal.aborted) return undefined;
     if (journal.isBusy) return attempt.wait();
     this.#checkCaughtUp();
-    return this.#refusal !== undefined ? Promise.resolve() : this.#turn(() => this.#cancel());
+    return this.#refusal !== undefined ? Promise.resolve() : this.#activate(() => this.#cancel());
   }
 
   #cancel(): void {
@@ -362,7 +363,9 @@ export class Run {
       this.unknownEffects.delete(groupOf(call));
       if (error !== undefined && notes?.failure !== "known") this.unknownEffects.add(groupOf(call));
     }
-    return this.#turn(() => (error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result)));
+    return this.#activate(() =>
+      error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
+    );
   }
 
   #firstSleep(): { call: Call; untilUs: number } | undefined {
@@ -380,8 +383,8 @@ export class Run {
   }
 
   /**
-   * Lets a sleep finish first if it was due before `row`'s outcome arrived. Otherwise, a late answer would beat its timeout
-   * whenever no agent was free at the deadline.
+   * Completes a sleep before `row` is delivered, if the sleep was due before `row`'s outcome arrived. Both can happen while the
+   * task is suspended, and a late answer must not win the race against its timeout.
    */
   #putSleepFirst(row: Row): Promise<unknown> | undefined {
     const { journal } = this;
@@ -420,7 +423,7 @@ export class Run {
       if (this.#refusal !== undefined) return;
       this.#unstarted.delete(call);
       const row = this.journal.rows.get(call.id);
-      // If the row kept its outcome across a retry, give it a new position in the journal instead of running it again.
+      // The call already has a result from before the task was retried. Move it to the end of the journal instead of running it.
       if (row?.order !== undefined) void this.journal.write({ ...entry, notes: row.notes, status: "reopen" });
       else call.start(call);
     }
@@ -459,7 +462,7 @@ export class Run {
     const failed = rows.filter(
       (row) => row.error && isRetryable(row.error) && (row.order ?? 0) > calledUntil && row.kind !== "child",
     );
-    // With no step to run again, a `StepError` is final, because every further attempt would replay it.
+    // If no step will run again, do not retry the task for a `StepError`, because each replay would throw the same error.
     if (failed.length === 0) return { error, isFinal: error instanceof StepError };
     await journal.read();
     // Keep the errors in the journal after the last attempt, so that people can read them. A manual retry removes them.
