@@ -147,7 +147,8 @@ async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seco
         cores = [(cpu_seconds(pids) - used) / (ended - began) for pids, used in zip(groups, before, strict=True)]
         used_s, (rounds, entries) = threads.used(), (now - then for now, then in zip(work_done(leader), work, strict=True))
         await asyncio.sleep(2)
-    # Wait for the trace files. The agent's unregistration is one more log entry, which makes every node flush its trace.
+    # Wait for the nodes to flush their trace files. A node flushes only when it traces a log entry, and the agent has just caused
+    # one by unregistering.
     await asyncio.sleep(1)
     line = f"{completed / (ended - began):5.1f} of {rate:3g} tasks/s; cores: voters {cores[0]:.2f}, observers {cores[1]:.2f}"
     if not rate:
@@ -167,7 +168,7 @@ async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seco
 
 
 async def survive(cluster: Cluster, observers: Sequence[Node]) -> bool:
-    """Kills a third of the nodes, including the leader, under load. Returns whether no survivor lacks an acknowledged task."""
+    """Kills a third of the nodes, including the leader, under load. Returns whether the survivors have all accepted tasks."""
     nodes = [*cluster.alive, *observers]
     victims = [cluster.leader(), cluster.follower()]
     victims += random.Random(1).sample(observers, max(0, (len(nodes) + 2) // 3 - len(victims)))

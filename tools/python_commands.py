@@ -45,7 +45,7 @@ REQUIRED: Final = {
     "subject field comparison value": "TxnCondition", "id raft_id": "ReportBlob", "kind": "DeleteDocument",
     "kind value": "PutDocument", "code": "Warning", "least siblings spared": "BudgetShare", "code message wait_ms": "HandBack",
 }  # fmt: skip
-"""Maps a list of required fields to the classes that have them. Other fields are optional, so they need no entry."""
+"""Each key lists required fields, and its value lists the classes that require them. All other fields are optional."""
 
 SCALARS: Final = {"String": ("str", '""'), "bool": ("bool", "False")} | dict.fromkeys(("u32", "u64", "i32", "i64"), ("int", "0"))
 DESERIALIZERS: Final = {

@@ -72,7 +72,10 @@ async function currentTurn(session: string): Promise<string> {
   return turn;
 }
 
-/** Returns the notice for a turn that ended without a reply. An overdrawn budget fails a turn before the agent can explain. */
+/**
+ * Returns the notice for a turn that ended without a reply. The budget notice is needed here because an overdrawn budget fails
+ * the turn before it starts, so the agent cannot tell the user.
+ */
 function errorText({ error }: { error: { code: string } | null }): string {
   return error?.code === "budget_exhausted" ? "You have used up this month's allowance." : "This message has got no reply.";
 }

@@ -153,14 +153,15 @@ class OutcomeUnknownError(UnavailableError):
 
 
 class StillBusyError(BusyError, ServerUnreachableError):
-    """A limit has rejected the request until the client's timeout, and the request had no effect (status 429).
+    """The cluster kept rejecting the request because of a limit (status 429) until the client timed out. The request had no
+    effect.
 
     It is a subclass of ServerUnreachableError, so code that catches that error after a timeout catches this one too.
     """
 
 
 class StillUnavailableError(UnavailableError, ServerUnreachableError):
-    """The cluster has rejected the request until the client's timeout, and the request had no effect (status 503).
+    """The cluster kept rejecting the request with the status 503 until the client timed out. The request had no effect.
 
     It is a subclass of ServerUnreachableError, so code that catches that error after a timeout catches this one too.
     """

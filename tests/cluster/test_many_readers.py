@@ -41,7 +41,7 @@ def memory_mib(node: Node, field: str) -> int:
 
 
 class Readers(ExitStack):
-    """Simulates slow clients, which request a task from `node` and do not read the response. It also starts that task."""
+    """Starts a task, and simulates slow clients that request it from `node` but do not read the response."""
 
     def __init__(self, leader: Node, node: Node, name: str, count: int = READERS) -> None:
         super().__init__()

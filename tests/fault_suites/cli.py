@@ -12,7 +12,7 @@ from tests.fault_suites.suite import Skip
 EXIT_VIOLATION = 1
 EXIT_ERROR = 2
 OUTSIDE_CI = ("docker",)
-"""Suites that `.ci/run` may skip. `make docker-test` covers the image in the release workflow."""
+"""Suites that `.ci/run` may skip without failing. The release workflow tests the Docker image with `make docker-test`."""
 
 
 def main() -> int:

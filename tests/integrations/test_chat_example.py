@@ -160,7 +160,8 @@ def test_no_message_is_lost_or_doubled(shop, tmp_path: Path) -> None:
     history += [asked, *(text.replace("was refunded", "had already been refunded") for text in REFUNDED)]
     shows(second, *history)
 
-    # The first limit leaves too little for a model call. The second is overdrawn, so the turn does not even start.
+    # Try two budget limits. The first leaves too little for a model call. The second is below the amount already spent, so the
+    # turn does not even start.
     calls, spent = len(shop.replies), shop.client.budget(turn["budget"])["units"]["money"]["spent"]
     for limit in (spent + 100, 1):
         shop.client.put_budget(turn["budget"], {"money": limit})

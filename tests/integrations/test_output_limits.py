@@ -138,7 +138,8 @@ def test_threads_share_the_budget(provider, on_node):
         with ThreadPoolExecutor(4) as pool:
             return list(pool.map(one, range(4)))
 
-    # The second call must overlap with the third. The first need not overlap, because the other threads may start late.
+    # Prove that calls run concurrently by blocking the second until the third arrives. The first call returns at once, because it
+    # may be made before the other threads have started.
     def script(request):
         if request.id.endswith("3"):
             overlap.set()

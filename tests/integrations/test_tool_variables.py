@@ -1,4 +1,4 @@
-"""Tests what the tools of each framework can do although they are steps: change variables, wait, or stay unrecorded."""
+"""Tests that the tools of each framework can change variables and wait while they run as steps, and can opt out of recording."""
 
 import contextvars
 import sys

@@ -38,8 +38,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="release-") as scratch:
         release = Path(scratch) / "files"
         extract(options.commit, release, ":!pysrc", ":!tests/golden")
-        # For a release before the previous one, skip the listed files that it lacks. Also expect no differences, because
-        # `EXPECTED_TO_DIFFER` describes only the previous release.
+        # `TESTS` and `EXPECTED_TO_DIFFER` describe the previous release. With an older `--commit`, run only the test files that
+        # exist there, and expect all of them to pass.
         tests = options.only or [test for test in TESTS if is_previous or (release / test.partition("::")[0]).exists()]
         settings = {"package": str(PACKAGE), "expected_to_differ": EXPECTED_TO_DIFFER if is_previous else {}}
         (release / "conftest.json").write_text(json.dumps(settings | {"is_complete": options.only is None}))

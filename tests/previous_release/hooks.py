@@ -44,7 +44,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Fails a complete run in which a test was skipped, or in which an expected difference names no test."""
+    """Fails a run of the whole suite if a test was skipped, or if a test listed in `EXPECTED_TO_DIFFER` did not run."""
     config = session.config
     if hasattr(config, "workerinput") or not SETTINGS["is_complete"] or config.option.keyword or config.option.collectonly:
         return

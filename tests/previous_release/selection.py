@@ -34,9 +34,10 @@ EXPECTED_TO_DIFFER = {
         for loop in range(2)
     },
 }
-"""The tests that must fail, each with the wrong result that it asserts and that this version corrects.
+"""The previous release's tests that must now fail, because they assert a bug that this version fixes. Each value describes the
+bug.
 
-No other reason is acceptable: a program that gave a right result must keep working. Empty the list after a release.
+List a test for no other reason: a program that gave a right result must keep working. Empty the list after a release.
 """
 
 _GUIDES = ("steps", "replay", "waiting", "approvals", "migrating", "unit-tests")

@@ -1,8 +1,8 @@
 """Runs generated task programs on the real SDK with a crash at every point, and checks each run against an oracle.
 
-One string is passed through all calls, so a changed path or a swapped result shows up in later arguments. The crash points are
-before and after each write, and before each effect. Programs with more than 400 orders of events are skipped, or more than 1,600
-if they are also cancelled. With `--mode failing`, no wrong run is accepted.
+Each result feeds into the arguments of later calls, so a changed path or a swapped result shows up there. The crash points are
+before and after each write, and before each effect. A program is skipped if its events can occur in more than 400 orders (1,600
+with a cancellation). With `--mode failing`, no wrong run is accepted.
 
 Each run gets one of these verdicts:
 

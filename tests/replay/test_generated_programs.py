@@ -43,7 +43,7 @@ def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning()
 
 
 def test_a_setup_effect_needs_a_decision_after_each_checkpoint():
-    """An effect that precedes a loop must not be mistaken for part of the loop once it has records under two checkpoints."""
+    """A one-time effect before a loop is reached again after each checkpoint, and must never be repeated without asking."""
     setup = Setup("strict", MIXES["full"])
     tally = run_campaign(setup, range(46, 47))
     assert tally.count(RIGHT) and tally.count(*setup.faults) == 0, tally

@@ -18,9 +18,9 @@ pytestmark = pytest.mark.parametrize("seed", range(int(os.environ.get("FLEETS", 
 HOME, AWAY = 0, 1
 WEIGHTS = {-5: 1, 0: 2, 8: 4}
 TURNS_AHEAD_MAX = 2
-"""How far one tenant or priority may get ahead of a competing one, according to docs/internals/scheduler.md.
+"""The number of tasks by which one tenant or priority may get ahead of another (docs/internals/scheduler.md).
 
-The lead is measured in tasks of the competitor with the lower weight.
+The count is weighted: a task of the side with the lower weight counts as 1, and a task with twice that weight as 0.5.
 """
 TICKS_MAX = 2_000
 

@@ -23,7 +23,7 @@ def document(status: int, code: str, **more: Any) -> dict[str, Any]:
 
 
 class RecordingProxy(HttpProxy):
-    """Listens from its creation until `stop` is called. The faults select requests by the end of their path."""
+    """A proxy that records requests and can drop their responses. It listens from its creation until `stop` is called."""
 
     def __init__(self, upstream: str) -> None:
         super().__init__(upstream)

@@ -10,7 +10,9 @@ import pytest
 
 @pytest.mark.skipif(sys.version_info < (3, 13), reason="a collected transport wakes its server only from Python 3.13 on")
 def test_a_server_can_close_while_it_accepts_a_connection(monkeypatch):
-    """The asyncio bug appears only with exact timing, so the test closes the server after 0 to 4 loop iterations."""
+    """asyncio can wake a closed server twice, which raises an error. That needs exact timing, so the test closes the server after
+    0 to 4 loop iterations.
+    """
 
     async def connect_and_close(loop_iterations):
         server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0)

@@ -1,4 +1,6 @@
-"""The Python SDK's interpreter for generated programs. It writes the same ledger as typescript/conformance/agent.ts."""
+"""An agent that runs generated test programs on the Python SDK. It logs its work to the file `$LEDGER`, in the same format as
+typescript/conformance/agent.ts.
+"""
 
 import asyncio
 import hashlib

@@ -21,7 +21,7 @@ TOKEN = "5" * 64
 
 
 class Scripted:
-    """A client whose task has the given events."""
+    """A fake client whose `follow` yields the given events for any task."""
 
     def __init__(self, events):
         self.events = events

@@ -29,7 +29,8 @@ function findEffect(task: string, input: string): string | false {
 
 async function program(ctx: Context, { body, signals }: Program) {
   const [task, run, branches, started] = [ctx.taskId, randomUUID(), [] as Promise<unknown>[], new Set<string>()];
-  // Every outcome changes `state`, and every call depends on it. A replay in another order therefore makes other calls.
+  // `state` summarizes the outcomes so far, and is part of every call's input. If a replay delivers outcomes in the wrong order,
+  // the inputs change, and the test notices.
   let [state, received] = ["", 0];
 
   async function leaf(node: Leaf, path: string, signal?: AbortSignal) {
@@ -41,8 +42,7 @@ async function program(ctx: Context, { body, signals }: Program) {
     };
     note({ type: "call", task, run, input });
     try {
-      // Identify the step with the minimum that the SDK requires. Pass no `match`, and pass a key only if a step with this name
-      // has already started since the last outcome.
+      // Test the SDK's default matching by passing a key only where it is required: when two steps with one name start together.
       const key = started.has(name + state) ? input : undefined;
       if (op === "step") started.add(name + state);
       if (op === "step") see(await ctx.step(name, (step) => work(task, input, node, step.signal), { signal, key }));

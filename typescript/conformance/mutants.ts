@@ -1,4 +1,4 @@
-// Faults to plant in the SDK: a file in src, a part of it, and what replaces that part.
+// Bugs to plant in the SDK. Each is given as [a file in src, the text to replace, its replacement].
 
 export const MUTANTS: Record<string, [string, string, string]> = {
   "outcomes in the order of calls": [

@@ -1,7 +1,7 @@
 // Checks one task against the ledger, the file in which a test program logs its actions. It does not use the SDK or journal.
 //
-// The function's last run was not interrupted, so it serves as the reference. The task is correct if every external action of
-// every attempt also appears in that run, and happened only once.
+// The function's last run was not interrupted, so it serves as the reference: every external action of every attempt must match a
+// call in that run. In addition, no effect may happen twice, and no step may run again after its result was used.
 
 import type { Task } from "../src/index.ts";
 import type { Program } from "./generate.ts";

@@ -1,4 +1,5 @@
-// Stands between the agents and a node, and loses responses, repeats requests and assignments, and revokes attempts by mistake.
+// A proxy that injects faults between the agents and a node. It drops responses, duplicates requests and assignments, and falsely
+// tells agents that they have lost attempts.
 
 import { once } from "node:events";
 import { createServer, request } from "node:http";

@@ -16,7 +16,7 @@ export function parseServers(servers: string | readonly string[]): string[] {
   });
 }
 
-/** A template tag that encodes each name as one path segment, so that a request can never reach another object. */
+/** A template tag that encodes each name as one path segment, so that a name such as `a/../b` cannot address another object. */
 export function path(fixed: TemplateStringsArray, ...names: string[]): string {
   return String.raw(fixed, ...names.map(segment));
 }

@@ -65,8 +65,8 @@ export async function fit(link: Link, call: Call, json: string, bytesMax = INLIN
   );
   let inner = {};
   if (held.size > 0) {
-    // Replace the random field name that marks blob references with a name derived from the content. A repeated submit then
-    // uploads the same bytes, and so refers to the same blob.
+    // Nested blob references are marked with a field name that is random for each client. Replace it with a name derived from the
+    // content, so that the same value always gives the same blob.
     const member = `$blob-${(await sha256Of(encoder.encode(json.replaceAll(field, "")))).slice(0, 16)}`;
     bytes = encoder.encode(json.replaceAll(field, () => member));
     inner = { member, holds: [...held].map(decode) };
@@ -85,7 +85,10 @@ export async function exchange<Body>(link: Link, call: Call, request: Request, v
 /** Parses a response. References become `StoredBlob`s, and values that were moved into blobs are downloaded. */
 export async function load(link: Link, call: Call, text: string): Promise<unknown> {
   let bytesLeft = LOADED_BYTES_MAX;
-  /** Resolves the blob references in `part`. Inside a downloaded value, only those listed in `holds` are real references. */
+  /**
+   * Resolves the blob references in `part`. Normally, every object with the property `field` is a reference. Inside a value that
+   * was downloaded from a blob, only the objects listed in `holds` are references, and the rest are user data.
+   */
   async function visit(part: unknown, field: string, holds?: unknown[]): Promise<unknown> {
     if (typeof part !== "object" || part === null) return part;
     const record = part as Record<string, unknown>;

@@ -90,7 +90,8 @@ export class Client {
     for (;;) {
       const sentAt = performance.now();
       const task = await this.#send<Task<Result, Data>>(call, request);
-      // A response before the end of the wait means that the task reached `until`, even if its status has changed since.
+      // The node responds before `WAIT_MS` has passed if the task reaches `until`. The status may have changed again since then,
+      // so an early response also counts as reaching `until`.
       const hasReached = until !== undefined && (task.status === until || performance.now() - sentAt < WAIT_MS - 50);
       if (!hasReached && !SETTLED.includes(task.status)) continue;
       return task.status === "completed" && !("result" in task)
@@ -122,7 +123,7 @@ export class Client {
       if (line?.startsWith("id: ")) message.id = line.slice(4);
       if (line?.startsWith("data: ")) message.data = line.slice(6);
       if (line) continue;
-      // Skip a message without an id, which reports an error. The reconnect then gets that error as an HTTP response.
+      // The server sends errors as messages without an id. Skip them, because reconnecting reports the same error through HTTP.
       const { id: position, data } = line === "" ? message : {};
       message = {};
       if (position) headers["Last-Event-ID"] = position;
@@ -167,7 +168,10 @@ export class Client {
     return this.#send(describe("cancel", id, signal), { method: "POST", path: path`/tasks/${id}/cancel`, isSafe: true }, fields);
   }
 
-  /** Runs a failed or parked task again, with its recorded steps. After a lost response, this call is not repeated. */
+  /**
+   * Runs a failed or parked task again, reusing its recorded steps. If the response is lost, the client does not resend the
+   * request.
+   */
   async retry(id: string, { signal, ...fields }: wire.RetryBody & Abortable = {}): Promise<wire.Retried> {
     const call = describe("retry", id, signal);
     const json = fields.task_data === undefined ? undefined : encode(fields.task_data, `${call.name}: the data`, this.#link);

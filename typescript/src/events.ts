@@ -25,9 +25,9 @@ export type TaskEvent<Result = unknown> = {
       signal: string | null;
       asked_at: string;
       deadline: string | null;
-      /** With `descendants`, the task that asks. */
+      /** The id of the task that asked the question. Set if `follow` was called with `descendants`. */
       task_id?: string;
-      /** With `descendants`, a number that the question's `answered` event repeats. */
+      /** Set if `follow` was called with `descendants`. The matching `answered` event has the same `key`. */
       key?: number;
     }
   | { type: "answered"; question: number | null; key?: number }

@@ -35,8 +35,8 @@ export interface Encoding {
   /** The field that marks a reference to a blob. */
   blobField: string;
   /**
-   * Whether to replace a lone surrogate with U+FFFD, and `undefined` in an array with null, instead of throwing. This keeps a
-   * result that has been paid for from being lost.
+   * Whether to replace a lone surrogate with U+FFFD, and `undefined` in an array with null, instead of throwing. Throwing would
+   * discard a result that may have cost money, such as a model's response.
    */
   repairs?: boolean;
   /** Whether to refuse objects that would come back with another type, such as a `Date`. */

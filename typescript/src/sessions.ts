@@ -32,7 +32,8 @@ export async function readItems<Item>(
   { last, after }: { last?: number; after?: number },
 ): Promise<SessionItems<Item>> {
   const route = path`/sessions/${name}/items`;
-  // A proxy may resolve the `..` and lead to another session. A page of items has no id, so read the session to detect that.
+  // A proxy may treat `..` in the name as a relative path, and fetch another session. A page of items does not name its session,
+  // so call `readSession`, which throws if it gets the wrong one.
   if (name.includes("..")) await readSession(link, call, name);
   let found: SessionItems<Item> | undefined;
   for (;;) {

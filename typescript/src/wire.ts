@@ -91,14 +91,14 @@ export interface components {
             seen_number?: number;
             notes?: unknown;
             /**
-             * @description The most that the step waiting for budget can cost. `needs` is that step's estimate.
+             * @description If a step is waiting for budget, the most that it can cost. Its estimated cost is in `needs`.
              * @default {}
              */
             ceiling?: {
                 [key: string]: number | (number | string);
             };
             /**
-             * @description The smallest reservation that the step waiting for budget accepts. `needs` is that step's estimate.
+             * @description If a step is waiting for budget, the smallest reservation with which it can start. Its estimated cost is in `needs`.
              * @default {}
              */
             least_share?: {
@@ -728,8 +728,8 @@ export interface components {
          * SessionItems
          * @description Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones.
          *
-         *         `dropped` counts the items that turns have ever removed from the end. Their numbers are used again, so read from the start
-         *         when it has changed.
+         *         `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
+         *         again from the start if `dropped` has changed since your last request.
          */
         SessionItems: {
             items: unknown[];

@@ -1,4 +1,4 @@
-// Reads the TypeScript and the Python stream with the class that `useChat` wraps.
+// Tests the chat streams of the TypeScript and Python SDKs, by reading them with the AI SDK class that `useChat` uses internally.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";

@@ -1,4 +1,4 @@
-// Starts real nodes and a Python agent (tests/typescript/site.py), and puts faults between them and a client.
+// Test helpers that start real nodes and a Python agent (tests/typescript/site.py), and simulate network faults for a client.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -4,8 +4,8 @@
     python -m bench.sdk.durable --systems taskquorum --only steps,latency --rounds 1
 
 `dbos1` and `dbos3` have one and three copies of their data. `restate` runs no signals or streams.
-`earlier` is this cluster with the agents of a3fc37f, which
-`make earlier` builds. The command enters a network namespace that has only loopback.
+`earlier` runs the current nodes with the agents of commit a3fc37f, which `make earlier` builds.
+The command enters a network namespace that has only loopback.
 """
 
 from __future__ import annotations

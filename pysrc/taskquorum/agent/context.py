@@ -432,8 +432,8 @@ class Context:
             *arguments: Positional arguments for the function.
             verify: A function that checks whether the effect has already happened. It is called with the same arguments before
                 any retry. If it returns False, `function` is called. If it returns None, a person is asked. Any other value
-                becomes the effect's result. Without `verify`, a person is asked, and a yes becomes the result True, which
-                `returns` must allow.
+                becomes the effect's result. Without `verify`, a person is asked whether the effect happened. If they answer
+                yes, the result is True, so `returns` must accept True.
             key: Identifies the thing that is done, such as an order. Calls with different keys never count as repeats of each
                 other.
             quota: The name of a quota to wait for, as in `step`.

@@ -55,8 +55,8 @@ class BudgetCalls(ClientBase):
                 `question` until `answer_budget` is called.
             period: With `day`, `week` or `month`, spending returns to zero at each midnight, Monday or first of the month.
             timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
-            each: The limits of a budget for each customer. `support/42` then needs no call of its own: it has these limits, and
-                the period and `when_exhausted` of its parent `support`. `limits` is optional in that case.
+            each: The limits of child budgets that are created on first use, such as `support/42` below `support`. They share
+                their parent's `period` and `when_exhausted`. With `each`, `limits` is optional.
         """
         given = {"limits": dict(limits or {}), "parent": parent, "period": period, "timezone": timezone}
         given["each"] = None if each is None else dict(each)

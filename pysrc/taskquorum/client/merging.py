@@ -74,7 +74,7 @@ class _Queue:
             if self._link.closings != self._closings:
                 raise ServerUnreachableError("the client was closed. Keep it open until all of its calls have returned")
             await self._send(calls)
-        # The client's timeout has passed, so fail the calls instead of resending each one.
+        # The client has timed out or was closed, so fail the calls instead of resending each one.
         except ServerUnreachableError as error:
             for _, result in calls:
                 if not result.done():
@@ -95,7 +95,10 @@ class _Queue:
 
 
 class Merging:
-    """The merged calls of one client. Each method returns None if the caller must send its own request."""
+    """Combines one client's concurrent submits and waits into shared requests.
+
+    If a submit or a wait returns None here, the caller must send a request of its own.
+    """
 
     def __init__(self, link: Link) -> None:
         self._link, self._calls = link, 0

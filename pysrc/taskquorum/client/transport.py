@@ -179,8 +179,8 @@ class Link:
     ) -> None:
         """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`.
 
-        With `names_refusals`, a call that is still rejected at the timeout raises StillBusyError or StillUnavailableError. An
-        agent leaves the option off, because both are ProblemErrors, and it treats every ProblemError as final.
+        A call that times out raises ServerUnreachableError. With `names_refusals`, a call that the cluster kept rejecting raises
+        StillBusyError or StillUnavailableError instead. Agents turn this off, because they would not retry those two errors.
         """
         self._names_refusals = names_refusals
         urls = parse_servers(servers)

@@ -166,9 +166,9 @@ class Lease:
 
     def _remember(self, keys: Collection[Key]) -> None:
         for key in keys:
-            # Store the revision at which the task was submitted. `take` then accepts the same task id and epoch again only with a
-            # higher revision, which means that a new task has reused the id. If the revision is unknown because the attempt was
-            # lost, store `sys.maxsize`, so that `take` always rejects this id and epoch.
+            # Remember the revision at which the task was submitted, so that `take` can distinguish a duplicate assignment from a
+            # new task with the same id. If the revision is unknown, `sys.maxsize` makes every such assignment count as a
+            # duplicate.
             self._finished[key] = self._submits.pop(key, 0) or self._finished.get(key, sys.maxsize)
         self._finish_order.extend(keys)
         for _ in range(len(self._finish_order) - REMEMBERED_MAX):

@@ -137,7 +137,8 @@ def _bind(sockets: contextlib.ExitStack, host: str, port: int, lasting: bool) ->
     # Use SystemRandom, because programs that give `random` the same seed would otherwise choose the same ports.
     spare = random.SystemRandom().sample(_LASTING_PORTS, _LASTING_TRIES) if lasting else []
     for candidate in [port, *spare] if port else spare:
-        # Turn SO_REUSEADDR off for a spare port, so that the bind fails if another process has bound it without listening.
+        # Turn SO_REUSEADDR off when trying a random port. With it on, the bind could succeed on a port that another process has
+        # bound but is not listening on yet.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, candidate == port)
         with contextlib.suppress(OSError):
             sock.bind((host, candidate))

@@ -18,8 +18,8 @@ class SessionItems(list[Any]):
 
     Attributes:
         last_number: The number of the last item. Pass it as `after` to get only the items that were added since.
-        dropped: The number of items that turns have ever removed with `drop_last`. Their numbers are used again, so if this
-            differs from an earlier list's, read the items without `after`.
+        dropped: The number of items that turns have ever removed with `drop_last`. New items reuse their numbers, so read again
+            without `after` if this count has changed since your last read.
     """
 
     last_number: int = 0

@@ -32,7 +32,10 @@ def between(original: Any, restored: Any, what: str) -> str | None:
 
 
 def of_json(value: Any, raw: bytes, what: str) -> str | None:
-    """Describes the first time zone of `value` whose name is missing from its JSON `raw`, or returns None."""
+    """Returns a warning about the first time in `value` that has a named zone, such as Europe/Berlin, or None if there is none.
+
+    `raw` is the value's JSON, which does not keep the zone's name.
+    """
     if _AWARE_TIME.search(raw) is None:
         return None
     losses = (_lost_zone(what, place, part) for place, part, _ in _pairs(value, value, "", 0) if _has_named_zone(part))
@@ -70,7 +73,7 @@ def _fields(value: Any) -> Collection[str] | None:
 
 
 def _pairs(before: Any, after: Any, place: str, depth: int) -> Iterator[tuple[str, Any, Any]]:
-    """Yields the JSON pointer and both versions of each part that is not a plain scalar."""
+    """Walks `before` and `after` together. Yields `(JSON pointer, part of before, part of after)`, skipping plain scalars."""
     if type(before) in _LEAVES or depth > JSON_DEPTH_MAX:
         return
     yield place, before, after

@@ -38,7 +38,7 @@ _found: Final[weakref.WeakKeyDictionary[types.FunctionType, Variables]] = weakre
 
 
 def variables_of(*callables: Any) -> Variables:
-    """Returns the variables that these functions name, directly or through other functions of the program."""
+    """Returns the context and module variables that these functions refer to, directly or through other user functions."""
     merged = Variables([], {})
     for function in (one for given in callables for one in _unwrapped(given)):
         if function not in _found:
@@ -94,7 +94,7 @@ def _own_namespace(value: Any, package: str) -> tuple[Mapping[str, Any], str] | 
 
 
 def _unwrapped(value: Any) -> Iterator[types.FunctionType]:
-    """Yields a function of the program and the functions that it wraps. The SDK's own wrappers are left out."""
+    """Yields `value` if it is a plain function, and then the functions that it wraps. The SDK's own functions are left out."""
     for _ in range(len(_WRAPPED) * 2):
         if type(value) is types.FunctionType and not value.__globals__.get("__name__", "").startswith("taskquorum."):
             yield value

@@ -23,8 +23,9 @@ _UNSET: Final = object()
 class ToolStep:
     """Tracks the context variables and module variables that one tool call changes.
 
-    A replay restores the context variables, and warns about lost changes to module variables. Create the step inside `watching`,
-    run the tool inside `running`, and wait for the step inside `restoring`.
+    A replay does not run the tool. It restores the context variables, and warns about lost changes to module variables. Use the
+    three context managers as follows: `watching` to create the step, `running` to run the tool, and `restoring` to await the
+    step.
     """
 
     def __init__(self, ctx: Context, name: str, function: Any, *, runs_inline: bool = False) -> None:
@@ -42,12 +43,15 @@ class ToolStep:
             self._in_context[variable.name + "'" * twins] = variable
         self._assigned: dict[str, Any] = {}
         self._changes: dict[str, Any] = {}
-        """For each changed module variable, the process's id and digests of the changed values before and after the call."""
+        """Maps each module variable that the tool has changed to `[process id, changes]`. A change is `[path, old digest, new
+        digest]`.
+        """
 
     def watching(self, **values: Any) -> contextlib.AbstractContextManager[None]:
-        """Records the changes that steps in this block make to `values` and to the program's variables.
+        """Records the changes that steps in this block make to `values`, context variables and module variables.
 
-        A replay repeats the changes to `values` and to context variables. For module variables, it only warns of lost changes.
+        A replay restores the changes to `values` and context variables. It does not restore module variables, but warns if one
+        lacks a recorded change.
         """
         for name, variable in self._in_context.items():
             if all(variable.get(None) is not other for other in (None, *values.values())):
@@ -90,8 +94,8 @@ class ToolStep:
     def _warn_of_lost_changes(self) -> None:
         """Warns if a module variable lacks a change that was recorded when the tool ran.
 
-        The change is not restored, because module variables outlive the task and it could be applied twice. The warning never
-        fails the task, because another task may have made the change.
+        Restoring the change could apply it twice, because module variables outlive the task. The warning never fails the task,
+        because the recorded change may have come from another task that ran at the same time as the tool.
         """
         for name in self._changes.keys() & self._in_modules.keys():
             (process, changed), now = self._changes[name], self._marks(name)

@@ -119,7 +119,7 @@ class TaskEnvironment:
             strict_replay: Whether a replay that may be incorrect fails the task, as in `Agent`.
             fail_on_warnings: Whether every replay warning fails the task, as in `Agent`.
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
-            session: Makes the task a turn of this session, which changes when `run` completes.
+            session: Makes the task a turn of this session. The turn's changes are applied to it when `run` completes.
         """
         self.inputs, self.answers, self.keys = dict(inputs or {}), dict(answers or {}), dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})

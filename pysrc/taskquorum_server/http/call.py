@@ -38,7 +38,7 @@ OCTETS: Final = b"application/octet-stream"
 LARGE_RESPONSE_BYTES: Final = 32 << 10
 IF_MATCH_RETRIES_MAX: Final = 32
 ANY_REVISION: Final = cmd.KeyCondition(revision=0)
-"""The condition for `If-Match: *`. It always fails, and `Call.propose` then retries with the object's current revision."""
+"""A placeholder for `If-Match: *`, which fails on purpose. `Call.propose` then retries with the object's real revision."""
 _NO_QUERY: Final[Mapping[str, Any]] = {}
 
 

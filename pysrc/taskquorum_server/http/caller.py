@@ -205,7 +205,8 @@ class Caller(ABC):
     def audit_record(self, tenant: str, action: str, subject: str, detail: str, *, commands: int) -> cmd.Audit:
         """Returns the command that records this request in the audit log.
 
-        `commands` is the number of commands that the request proposes. Propose the result directly after them, in the same batch.
+        `commands` is the number of other commands that the request proposes. Propose the audit command directly after them, in
+        the same batch.
         """
         record = cmd.Audit(tenant, self.principal.id, action, subject=subject, detail=detail)
         if self.node.has_machine_version(DOUBTS_VERSION):

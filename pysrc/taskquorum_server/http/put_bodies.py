@@ -23,10 +23,10 @@ _tenant: Final = msgspec.json.Decoder(str)
 def decode_put(
     call: Call, decoder: msgspec.json.Decoder[T], shown: type[Struct], restore: Callable[[Fields], None] = lambda fields: None
 ) -> T:
-    """Decodes the body of a PUT, and accepts the response to a GET as that body.
+    """Decodes the body of a PUT, which may be a copy of the response to a GET.
 
-    `shown` is the type of that response. Its fields that the request type lacks are ignored. Before they are dropped, `restore`
-    can use them to fill in a field of the request.
+    `shown` is the type of the GET response. Fields that exist only in that type are dropped. Before that, `restore` can use them
+    to fill in a field of the request.
     """
     read_only = set(shown.__struct_fields__) - set(decoder.type.__struct_fields__)
     try:

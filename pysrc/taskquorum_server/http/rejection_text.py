@@ -1,9 +1,8 @@
-"""Translates the state machine's rejection texts into the messages that clients see.
+"""Translates the state machine's rejection texts into the messages that clients see. Edit the messages in this file freely.
 
-The state machine stores each rejection with its session's outcomes, and those rows are part of the state hash. Rewording a
-text in `rust/machine` would make nodes of different releases diverge, so the stored texts are fixed and are reworded here.
-A rejection that was added in machine version 12 or later stores a code and its arguments instead of a text. Edit the messages in
-this file freely.
+Do not reword the texts in `rust/machine`. The state machine stores the outcomes of each node's commands, including these texts,
+so nodes of different releases would get different state hashes. A rejection that was added in machine version 12 or later stores
+a code and its arguments instead of a text.
 """
 
 import re

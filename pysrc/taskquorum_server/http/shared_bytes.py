@@ -12,7 +12,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 HELD_BYTES_MAX: Final = 128 << 20
-"""Maximum total size of the messages that wait in streams, counting equal ones once. One tenant can use about half of it."""
+"""Maximum total size of the unsent messages in all streams. A tenant's identical messages are stored and counted once. One tenant
+can use about half of this limit.
+"""
 RECENT_BYTES_MAX: Final = 16 << 20
 """Maximum total size of the recent response bodies that are kept, so that an equal later response can share their memory."""
 _SAMPLE_BYTES: Final = 128
@@ -39,9 +41,10 @@ class SharedMessages:
         self.size = 0
 
     def bytes_over_share(self, tenant: str | None, messages: Iterable[bytes]) -> int:
-        """Returns how many bytes queuing `messages` would add if the tenant has used up its share of stream memory.
+        """Returns 0 if the tenant has room in its share of stream memory, and otherwise the bytes that queuing `messages` would
+        add.
 
-        Returns 0 if the tenant still has room. Messages that are already stored for the tenant are not counted.
+        Messages that are already stored for the tenant add nothing.
         """
         owner = self._tenants.get(tenant) or _Tenant()
         if owner.size < self._bytes_max - self.size:
@@ -72,10 +75,10 @@ class SharedMessages:
 
 
 class RecentBodies:
-    """The bodies of the latest large responses. Use it only from the event loop's thread.
+    """Caches recent large response bodies, so that equal responses share one copy. Use it only from the event loop's thread.
 
-    A connection keeps a reference to a large body instead of copying it, but does not report when it has been sent. A body is
-    therefore kept here until newer ones replace it.
+    A connection keeps a reference to a large body instead of copying it, but does not report when it has finished sending. A body
+    therefore stays in the cache until newer ones replace it.
     """
 
     def __init__(self, bytes_max: int = RECENT_BYTES_MAX) -> None:

@@ -14,8 +14,10 @@ from taskquorum_server._http import Stream
 from taskquorum_server.http.shared_bytes import SharedMessages
 
 SLICE_BYTES: Final = 64 << 10
-"""The size of one write to a connection. With its chunk header, it must exceed `PIECE_BYTES` in `_http.pyx`, so that the server
-counts it as an unread response and keeps the buffer of a TLS connection small.
+"""The size of one write to a connection.
+
+Keep it at least as large as `PIECE_BYTES` in `_http.pyx`, because smaller writes can escape the HTTP server's memory limits for
+slow readers. An equal size is enough, because the chunk header takes the write over that threshold.
 """
 
 

@@ -1,4 +1,4 @@
-"""Solves the generalised assignment problem with a fixed amount of work, for batches of tasks with unequal sizes."""
+"""Assigns a batch of tasks with unequal sizes to agents (the generalised assignment problem), within a fixed computing effort."""
 
 import numpy as np
 

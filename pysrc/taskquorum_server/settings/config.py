@@ -288,8 +288,8 @@ def _check_file(config_file: ConfigFile) -> None:
     for table in (*_TABLES, "cluster", "oidc_roles"):
         members = config_file.settings.get(table)
         for name, value in members.items() if isinstance(members, dict) else ():
-            # Reject a top-level setting that was put inside a table. Allow `snapshot_rate_mib`, which is valid in `[node]`, and
-            # nodes in `[cluster]` or roles in `[oidc_roles]` that are named like a setting.
+            # In TOML, a top-level setting that is written below a table header becomes part of that table. Report this mistake,
+            # unless the name is valid there: `snapshot_rate_mib` in `[node]`, or the name of a node or a role.
             is_node_address = table == "cluster" and isinstance(value, str) and name not in ("http", "raft") and ":" in value
             is_role = table == "oidc_roles" and isinstance(value, dict)
             if name in SETTINGS and name != "snapshot_rate_mib" and not is_node_address and not is_role:

@@ -284,7 +284,7 @@ impl World {
             labels: match () {
                 () if is_released(agent) => Vec::new(),
                 () if self.budget.steps => steps_labels(),
-                // As with the SDK, a revoked attempt keeps its slot for a while.
+                // `STOP_LABEL` gives a revoked attempt 1,500 ms to stop, during which it keeps its slot. Real agents set it too.
                 () if self.budget.is_unattended => vec![Label { key: STOP_LABEL.into(), value: "1500".into() }],
                 () => Vec::new(),
             },

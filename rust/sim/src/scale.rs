@@ -1,6 +1,7 @@
-//! The profile `scale`: a steady load without faults, in which work takes measured CPU time and every member's lag is recorded.
+//! The simulation profile `scale`, which records every member's lag under a steady load without faults. Simulated work takes
+//! about as much CPU time as was measured on real nodes.
 //!
-//! Each member has a machine of its own. Its Raft loop blocks its other threads, as on a single core.
+//! Each member is simulated as a separate single-core computer, so its other threads wait while its Raft loop runs.
 
 use crate::queue::Time;
 
@@ -8,7 +9,7 @@ use crate::queue::Time;
 pub const START_US: Time = 8_000_000;
 pub const TASKS: u32 = 10_000;
 pub const CLIENTS: usize = 50;
-/// The time between the submits of one client. Together, they submit `TASKS` in a minute.
+/// The time between two submits of one client. At this rate, all clients together submit `TASKS` tasks in a minute.
 pub const PERIOD_US: Time = 60_000_000 * CLIENTS as Time / TASKS as Time;
 
 /// The CPU time of one round of the Raft loop, and of applying one entry. They are close to the leader's costs at 167 tasks a

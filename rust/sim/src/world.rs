@@ -146,7 +146,7 @@ pub struct Report {
     pub snapshots: u32,
     pub restarts: u32,
     pub simulated_ms: u64,
-    /// In the profile `scale`, the highest p99 lag of any member.
+    /// The p99 time from an entry's commit until a member applies it, for the slowest member. Set only in the profile `scale`.
     pub lag_p99_us: Option<u64>,
     /// Numbers of the planned faults that were injected.
     pub planned: Vec<u32>,

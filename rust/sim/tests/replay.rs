@@ -31,7 +31,7 @@ fn every_profile_passes_with_three_voters() {
     }
 }
 
-/// In this seed, a follower confirms a snapshot during a partition that is too short to break the connection by itself.
+/// With this seed, a follower's confirmation of a snapshot is lost in a partition that is too short to time out the connection.
 #[test]
 fn a_transfer_ends_when_its_response_is_lost() {
     assert!(clean(&options(370, Profile::Everything, 3)).snapshots >= 2);

@@ -123,12 +123,13 @@ impl Net {
         Ok(())
     }
 
-    /// Runs one iteration of the loop, for a thread that has other work too. Writes the queued messages, waits for I/O, a timer
-    /// or [`NetHandle::wake`] for at most `longest()`, and reads. Returns false once the loop has been stopped.
+    /// Runs one iteration of the loop, for a thread that has other work too. Returns false once the loop has been stopped.
     ///
-    /// A wake-up between two turns costs no system call, so `longest` must return zero if the thread's other work is ready.
+    /// It writes the queued messages, waits for at most `longest()`, and reads. I/O, a timer or [`NetHandle::wake`] ends the wait
+    /// early. A `wake` from before this call does not, so `longest` must return zero if the thread already has other work.
     ///
     /// # Errors
+    ///
     /// Fails in the same cases as [`Net::run`].
     pub fn turn(&mut self, sink: &mut impl Sink, longest: impl FnOnce() -> Option<Duration>) -> io::Result<bool> {
         let now = Instant::now();

@@ -1,4 +1,5 @@
-// The requests that the attempts of one registration share: reports, records of steps, and output.
+// Combines the reports, step records and output of an agent's attempts into shared requests. Each registration of the agent has
+// its own channel.
 
 import { exchange } from "../blobs.ts";
 import { ProblemError } from "../errors.ts";

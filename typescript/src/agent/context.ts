@@ -91,9 +91,10 @@ export class Context {
   }
 
   /**
-   * Like `step`, but for work that must not happen twice. If its earlier outcome is unknown, `verify` or a person decides.
+   * Like `step`, but for work that must not happen twice. If it is unknown whether an earlier call did the work, for example
+   * after a crash, `verify` or a person decides whether it runs again.
    *
-   * The result is `true` if a person has confirmed that the effect had already happened.
+   * Returns the result of the work, or `true` if a person has confirmed that the effect had already happened.
    */
   effect<T>(name: string, work: StepFunction<T>, options: EffectOptions<NoInfer<T>> = {}): Promise<T | true> {
     check("effect", work, options, [...WORK, "verify"]);

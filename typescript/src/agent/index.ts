@@ -85,7 +85,7 @@ export class Agent {
 function blame(error: unknown): boolean {
   const run = scope.getStore()?.run;
   if (run === undefined) return false;
-  // Ignore these errors. They come from a durable call that the function may await later, so they are not really unhandled.
+  // Ignore errors from durable calls. The function may still await such a call later, and handle its error then.
   if (error instanceof StepError || error instanceof TaskCancelled || run.withdrawals.has(Object(error))) return true;
   if (run.attempt.signal.aborted) console.error(`taskquorum: an error after the end of task ${run.attempt.held.task_id}:`, error);
   run.refuse(error);

@@ -65,7 +65,7 @@ export class Lease {
     this.#thread = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {} });
     this.#thread.on("error", events.failed).on("message", (message: Message) => {
       if ("problem" in message) return events.rejected(message.problem);
-      // Stop the revoked attempts first, because extending the lease lets all remaining attempts continue.
+      // `renewed` stops any revoked attempts. Call it before extending the lease, which would let them continue.
       events.renewed(message.sent, message.answer);
       this.#extend(message.sentAt, message.answer.lease_ms);
     });

@@ -22,9 +22,12 @@ export interface AgentOptions extends Omit<Connection, "fetch" | "timeoutMs"> {
    * the cluster for other versions instead of failing.
    */
   version?: string;
-  /** Whether each task stays with the version that has recorded its first step. */
+  /** If true, a task runs only on agents with the same `version` as the agent that recorded its first step. */
   pin?: boolean;
-  /** How long a task that was handed back waits for another version. The default is a day. */
+  /**
+   * How long a task waits for an agent with another `version` when this agent's code does not match its recorded steps. The
+   * default is a day.
+   */
   versionWaitMs?: number;
   /** How long running tasks get to finish when the agent stops. The default is 30,000. */
   drainGraceMs?: number;
@@ -82,7 +85,7 @@ export function settle(options: AgentOptions): [Connection, Settings] {
     ...settings.labels,
     ...given,
     ...{ "taskquorum.steps": "true", [JOURNAL_LABEL]: "typescript", "taskquorum.stop_ms": String(STOP_MS) },
-    // In a requirement, these two characters have a meaning of their own.
+    // Replace `|` and `!`, which mean "or" and "not" when a task requires a label.
     ...(version && { "taskquorum.version": version.replace(/[|!]/g, "_") }),
     ...(settings.pin && { "taskquorum.pin": "true" }),
     ...(tenant && { "taskquorum.tenant": tenant }),

@@ -216,7 +216,10 @@ export class Worker {
     for (const key of [...this.#attempts.keys()]) this.#lose(key, reason);
   }
 
-  /** Returns when the agent has left the cluster, and throws the reason if the registration ends first. */
+  /**
+   * Lets the agent work until `stop` aborts or it reaches `maxTasks` or `maxIdleMs`, and then drains and unregisters it. Throws
+   * the reason of `ended` if the registration ends first.
+   */
   async #workUntil(stop: AbortSignal, ended: AbortSignal, lease: Lease): Promise<void> {
     const { maxTasks, maxIdleMs, drainGraceMs, stopMs } = this.#settings;
     const until = async (condition: () => boolean): Promise<void> => {
@@ -235,7 +238,7 @@ export class Worker {
     if (!isIdle()) console.error(`taskquorum: waiting up to ${drainGraceMs} ms for ${this.#attempts.size} running tasks`);
     let deadline = performance.now() + drainGraceMs;
     await until(() => isIdle() || performance.now() > deadline);
-    // Leaving releases the claims of all attempts, so their functions must stop first.
+    // Stop the remaining task functions before unregistering, because the cluster then gives their claims to other tasks.
     this.#loseAll("the agent is stopping");
     deadline = performance.now() + stopMs;
     await until(() => (isIdle() && this.#stopping.size === 0) || performance.now() > deadline);

@@ -110,7 +110,8 @@ async function record<T>(
     }
   };
   const isNested = scope.getStore()?.step !== undefined;
-  // Always pass an estimate for a nested call. It is then charged at once, even if the enclosing step is never recorded.
+  // A model call inside another step gets no record of its own. Passing an estimate, even an empty one, makes the SDK charge its
+  // cost immediately, so the cost is not lost if the outer step never finishes.
   if (isNested) return unpack(await ctx.step("model", work, { attempts, timeoutMs, quota, estimate: estimate ?? {} })) as T;
 
   // Leave system messages out of the key, so that a deploy can change them without breaking replays. They are compared only to

@@ -18,15 +18,16 @@ const FATAL =
 type Options = Parameters<NonNullable<Tool["execute"]>>[1];
 
 /**
- * For each task, the promise of its latest call to a tool listed in `effects`. The next such call waits for it, because these
- * calls have no key to tell them apart. The tool call's id cannot be the key, because a model uses a new id when it retries.
+ * For each task, the promise of its latest call to a tool listed in `effects`. The next such call waits for it, because effects
+ * with the same name need different keys to run concurrently, and these have no key. The tool call's id cannot be the key: a
+ * model retries with a new id, so the retry would not be recognized as the same effect.
  */
 const lastEffects = new WeakMap<Context, Promise<unknown>>();
 
 export interface ToolOptions<Name extends string = string> {
   /** The tools that must not run twice. If the outcome of a call is unknown, a person decides before the tool runs again. */
   effects?: readonly Name[];
-  /** Whether a chat page answers the approvals. By default, they are only in the inbox. */
+  /** Whether the user of a chat page can approve tool calls there. By default, approval requests appear only in the inbox. */
   asksPage?: boolean;
 }
 

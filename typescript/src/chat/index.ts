@@ -22,7 +22,7 @@ export interface ChatOptions {
 }
 
 /**
- * Returns the response that `useChat` reads: one assistant message, whose id is the task's, from its start until the task ends.
+ * Returns the response for `useChat`. It streams the task's whole output as one assistant message with the task's id.
  *
  * Call it again with the same task to resume after a reload. If there is no such task, the response has the status 204, which
  * tells `useChat` that there is nothing to resume.

@@ -38,7 +38,7 @@ export function keyOf(part: Part): string | undefined {
   return part.type.startsWith("data-") && part.id ? `${part.type} ${part.id}` : undefined;
 }
 
-/** Returns the chunks that add or update the part. A text or reasoning part gets the id `id`, and is not ended. */
+/** Returns the chunks that add or update the part. A text or reasoning part gets the id `id`, and stays open for more text. */
 export function chunksOf(part: Part, id: string): Chunk[] {
   const { type } = part;
   const names = (fieldsOf(part) ?? []).map((name) => name.replace("?", ""));

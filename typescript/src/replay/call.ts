@@ -51,7 +51,7 @@ export interface Execution {
   quota: string | undefined;
   cost: Amounts;
   isOver: boolean;
-  /** The part of the estimate that has already been charged. A cost that is reported after the step ends uses this up first. */
+  /** The estimate that was charged when the step ended. If the step reports a cost later, only the part above this is charged. */
   prepaid?: Amounts;
   hasEmitted?: boolean;
   /** An error that a library has swallowed. The step fails with it, even if its function returns. */
@@ -60,7 +60,10 @@ export interface Execution {
 
 export const scope = new AsyncLocalStorage<{ run: Run; step?: Execution }>();
 
-/** Fails the current step, or else the run, with an error that a library is going to swallow. */
+/**
+ * Fails the current step with `error`, or the whole run if called outside a step. Use it where a library would swallow the error
+ * if it were only thrown.
+ */
 export function expose(error: unknown): void {
   const { run, step } = scope.getStore() ?? {};
   if (step === undefined) run?.throw(error);

@@ -46,7 +46,7 @@ export async function decide(
   const hasBegun = row?.status === "begun";
   if (hasBegun ? row.notes?.failure === "known" : !run.unknownEffects.has(groupOf(call)) && !isDiscarded) return undefined;
 
-  // Each try has its own question, so that one answer cannot permit two calls.
+  // Put the try's number into the question's key, so that a person's permission to run the effect again is used only once.
   const question = { name: entry.name, key: `${entry.key}!${entry.n}.${row?.notes?.tries ?? 0}?`, n: 0 };
   const asked = journal.rows.get(idOf(question));
   if (asked?.status === "completed") return asked.result === true ? { value: true } : undefined;
@@ -62,8 +62,9 @@ export async function decide(
     }
     signal.throwIfAborted();
     if (found !== false && found !== undefined && found !== null) return { value: found };
-    // Trust a `false` from `verify`, except in two cases that need a person. An abandoned call may still be running, or a
-    // discarded earlier call may have had other arguments than those that `verify` has checked.
+    // If `verify` returned `false`, the effect may run. Ask a person instead if an aborted effect of this task is still running,
+    // or if the effect has a key and its earlier record was discarded. That earlier call may have used other arguments than those
+    // that `verify` has checked.
     if (found === false && !hasAbandoned(run) && (hasBegun || !isDiscarded || call.key === "")) return undefined;
     const prompt = `Has ${titleOf(entry)} happened? Its outcome is unknown. If you answer no, it is called again.`;
     const fields = { kind: "question", called_after: entry.called_after, notes: { optional: true } } as const;

@@ -12,7 +12,7 @@ export class TaskFailed extends Error {
   override name = "TaskFailed";
   readonly code: string;
   readonly retryable: boolean;
-  /** The time to wait before the next try, if it is longer than the usual pause. */
+  /** The minimum time to wait before the next try. If the normal backoff is longer, the backoff is used. */
   readonly retryAfterMs: number | undefined;
 
   constructor(code: string, message = code, options: { retryable?: boolean; retryAfterMs?: number; cause?: unknown } = {}) {
@@ -71,7 +71,7 @@ interface Described {
   traceback?: string;
 }
 
-/** Describes any thrown value within the cluster's limits, and without the secrets of this process. */
+/** Describes any thrown value. Texts are shortened to fit the cluster's limits, and this process's secrets are masked. */
 export function describe(thrown: unknown): Described {
   try {
     const error = isRecord(thrown) ? thrown : { message: String(thrown) };

@@ -143,7 +143,7 @@ export class Journal {
       return this.#recover(batch, error);
     }
     this.isFull = response.held_back === "tenant_bytes";
-    // If these records are the only change, their rows are known and need not be read back.
+    // Build the new rows locally to save a request. Read them from the cluster instead if anything else may have changed.
     const isKnown = batch.every((record) => record.status === "begun" || "value" in record);
     if (!isKnown || response.replayed || response.last_number !== page.last_number + batch.length) return this.read();
     const rows = batch.map(({ value, ...record }) => {
@@ -155,7 +155,7 @@ export class Journal {
 
   /**
    * Handles a batch that the cluster has rejected. The records are sent again one by one, so that one bad record does not fail
-   * the others. If a single record is rejected because of its call, the rejection is recorded as that call's error.
+   * the others. If one is rejected for its content, its durable call is recorded as failed, with the rejection as the error.
    */
   async #recover(batch: Write[], error: unknown): Promise<void> {
     const [first] = batch;

@@ -58,7 +58,7 @@ export class Run {
   readonly #pendingEffects = new Set<string>();
   readonly #unstarted = new Set<Call>();
   readonly #sleeps = new Set<Call>();
-  /** Resolves when the function has ended, or has made a call that will never return. */
+  /** Resolves when the task function has ended, or is stuck because it made a durable call while the run was not active. */
   readonly #halted = Promise.withResolvers<void>();
   readonly #locals: { settle?: () => void }[] = [];
 
@@ -146,7 +146,10 @@ export class Run {
     return promise as Promise<T>;
   }
 
-  /** Waits for work that is not recorded. No outcome is delivered meanwhile, so its duration cannot change the order of calls. */
+  /**
+   * Waits for work that is not recorded. Meanwhile, the task function receives no outcomes of durable calls, so the work's
+   * duration cannot change the order of its calls.
+   */
   async local<T>(work: () => T | PromiseLike<T>): Promise<T> {
     if (scope.getStore()?.step) return work();
     if (!this.checkTurn("ctx.local was called")) return never();
@@ -383,8 +386,8 @@ export class Run {
   }
 
   /**
-   * Completes a sleep before `row` is delivered, if the sleep was due before `row`'s outcome arrived. Both can happen while the
-   * task is suspended, and a late answer must not win the race against its timeout.
+   * Completes a sleep before `row` is delivered, if the sleep was due before `row`'s outcome arrived. For example, a question's
+   * timeout may pass and its answer then arrive, all while the task is suspended. The task must see the timeout first.
    */
   #putSleepFirst(row: Row): Promise<unknown> | undefined {
     const { journal } = this;
@@ -423,13 +426,17 @@ export class Run {
       if (this.#refusal !== undefined) return;
       this.#unstarted.delete(call);
       const row = this.journal.rows.get(call.id);
-      // The call already has a result from before the task was retried. Move it to the end of the journal instead of running it.
+      // The call already has a result from before the task was retried. Do not run the call again, but move its record to the end
+      // of the journal.
       if (row?.order !== undefined) void this.journal.write({ ...entry, notes: row.notes, status: "reopen" });
       else call.start(call);
     }
   }
 
-  /** Waits until something changes, or returns the conditions with which the task can be suspended. */
+  /**
+   * If the task can be suspended, returns the conditions for resuming it. Otherwise, ends a sleep that is due or waits for a
+   * change, and returns `undefined`.
+   */
   async #rest(isWorking: boolean): Promise<Partial<wire.AwaitBody> | undefined> {
     const { journal, attempt } = this;
     const sleep = journal.isBusy ? undefined : this.#firstSleep();
@@ -453,7 +460,10 @@ export class Run {
     return undefined;
   }
 
-  /** Removes the errors that no later call depends on, so that the next attempt runs their steps again. */
+  /**
+   * Handles an error from the task function. Removes retryable step errors from the journal, so that the next attempt runs those
+   * steps again. An error stays if the function made another durable call after receiving it.
+   */
   async #fail(error: unknown): Promise<Finish> {
     const { journal, attempt } = this;
     if (journal.rows.size === 0 || attempt.isCancelled || this.#cursor < this.#outcomesUntil(this.#actedUntil)) return { error };

@@ -70,7 +70,7 @@ export async function startWork(
     call.blocked = undefined;
     const outcome = settled ?? (await tryWork(run, call, work, options, cost));
     entry.notes.duration_ms = Date.now() - Number(entry.notes.start_ms);
-    // Record the outcome of an effect even if its call was aborted, because the effect has happened anyway.
+    // An aborted call's outcome is not recorded, unless it is an effect that has returned a value and so has happened anyway.
     if (controller.signal.aborted && !(isEffect && "value" in outcome)) return;
     const fields = await recorded(run, call, outcome);
     void journal.write({ ...entry, ...fields, cost: take(cost), round: "round" in outcome ? outcome.round : undefined });
@@ -90,7 +90,7 @@ export async function startWork(
 
 type Outcome = ({ value: unknown } | { error: unknown }) & { round?: number };
 
-/** Returns the replacement result that a manual retry or a fork has set for this call. A later rewind invalidates it. */
+/** Returns the result that an operator supplied for this call when they last retried or forked the task, if any. */
 function replacementOf({ journal: { page } }: Run, call: Call): Outcome | undefined {
   const given = page.replacement;
   if (!isRecord(given) || given.generation !== page.generation - 2 || idOf(given as Identity) !== call.id) return undefined;
@@ -161,7 +161,8 @@ async function tryWork(
     const error = "error" in outcome ? outcome.error : undefined;
     const isFinal = "value" in outcome || tries >= (options.attempts ?? 1) || withdrawn.aborted || !describe(error).retryable;
     const retry_after_ms = Math.ceil((error instanceof TaskFailed && error.retryAfterMs) || 0);
-    // If this try gets no step record, write an `abandoned` record, which charges its cost and releases its reservation.
+    // A try's outcome is not recorded if the step will be retried, is nested, or was aborted and is not an effect. Write an
+    // `abandoned` record instead, which charges the try's cost and releases its reservation.
     const isAbandoned = reserves && (!isFinal || outer !== undefined || (withdrawn.aborted && !isEffect));
     if (isAbandoned) void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, retry_after_ms });
     else addTo(cost, step.cost);

@@ -47,7 +47,9 @@ class SessionChanges:
         return SessionChanges(self.state, list(self.appended), self.drop_last, self.keep_last)
 
     async def encode(self, blobs: BlobAccess, inline_bytes_max: int = INLINE_BYTES_MAX) -> bytes:
-        """Returns the update in the API's format, after uploading the values that do not fit into it."""
+        """Returns the changes as the API's `SessionUpdate`. If they exceed `inline_bytes_max`, the largest values move into
+        blobs.
+        """
         values, moved = [self.state or b"", *self.appended], []
         size = sum(map(len, values))
         for at in sorted(range(len(values)), key=lambda at: -len(values[at])):
@@ -68,7 +70,10 @@ class SessionChanges:
 
 
 async def shrink_update(blobs: BlobAccess, raw: bytes) -> bytes | None:
-    """Shrinks an update that a proxy has rejected, by moving more values into blobs. Returns None if it cannot shrink."""
+    """Shrinks a session update that an HTTP proxy has rejected as too large, by moving more of its values into blobs.
+
+    Returns None if that does not make the update smaller.
+    """
     wire = decode(raw)
     state = encode(wire["state"], "session") if "state" in wire else None
     changes = SessionChanges(

@@ -153,7 +153,9 @@ class ChildProcess:
         """The marker with which this child process flags blob references in its JSON. The agent replaces it with its own marker.
         """
         self._was_stopped = False
-        """True once an attempt has been told to stop. The process is not reused, because it may have left programs running."""
+        """True once an attempt in this process has been told to stop. The process is then not reused, because subprocesses that
+        the attempt started may still be running.
+        """
         self._killing: asyncio.TimerHandle | None = None
         self._watching: asyncio.Task[None] | None = None
 

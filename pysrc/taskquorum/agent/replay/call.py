@@ -160,7 +160,9 @@ class DurableCall:
     """True if `key=` was passed, as opposed to a key that comes only from scopes."""
     unscoped_key: str = ""
     own_key: str = ""
-    """The call's key, prefixed with the names of the open `ctx.scope` blocks. Blocks outside the enclosing step are omitted."""
+    """The call's key, prefixed with the names of the open `ctx.scope` blocks. Inside a step, only blocks opened in that step
+    count.
+    """
     is_tool: bool = False
     """True if an adapter made the call for a framework. Adapters mark such calls with `ctx.watching`."""
     state: object = None
@@ -205,7 +207,9 @@ class DurableCall:
     is_in_loop: bool = False
     """True if the call is made inside a loop that saves checkpoints."""
     predecessors: tuple[DurableCall, ...] = ()
-    """For an effect, the earlier calls that it may be retrying: those with its inputs or, without `match=`, its `key=`."""
+    """The earlier calls that this effect may be retrying. Normally, these are calls with the same inputs. If the effect has
+    `key=` but no `match=`, a call with the same key counts even if its inputs differ.
+    """
     was_queued: bool = False
     """True if the call's branch has just been waiting for a semaphore or a lock."""
     may_repeat_effect: bool = False

@@ -16,7 +16,8 @@ class Costs:
         """The cost of the current attempt outside its recorded steps."""
         self._unreported: dict[str, int] = {}
         self._expected_reports: set[tuple[str, int]] = set()
-        """The (unit, amount) pairs already charged to finished steps. They help to detect an `add_cost` call for the same cost.
+        """The (unit, amount) pairs that the SDK has already charged to finished steps. If the task function passes the same pair
+        to `ctx.add_cost`, it is assumed to be reporting the same cost.
         """
         self._lock = threading.Lock()
 
@@ -24,10 +25,11 @@ class Costs:
         """Adds a cost to `step`, or to the attempt if `step` is None.
 
         A cost is either observed by the SDK in a provider's response, or reported with `ctx.add_cost`. Both may describe the same
-        request, so only the larger of the two totals is charged. `unreported` is the observed total minus the reported one.
-        `is_counted` means that an earlier attempt has already been charged for this cost.
+        request, so only the larger total is charged: 100 observed tokens and 120 reported ones cost 120. `is_counted` means that
+        an earlier attempt has already been charged for this cost.
 
-        Returns True if a reported cost was treated as a duplicate of an observed cost, although the amounts differ.
+        Returns True if the charge may be too low, because a report was taken as a duplicate of an observed cost with a different
+        amount.
         """
         sign, is_doubtful = 1 if is_observed else -1, False
         with self._lock:

@@ -197,9 +197,9 @@ class Delivery:
         return None
 
     def _repeat_expiry(self, entry: Entry, note: str) -> bool:
-        """Fires the pending asyncio timeout now, if it expired at this call in an earlier attempt. Returns whether it fired.
+        """Replays an asyncio timeout that expired in an earlier attempt, by firing it now. Returns whether it fired.
 
-        `note` is the name of the note with which that attempt marked the journal entry.
+        It fires only if `entry` has the note named `note`, which the earlier attempt wrote when the timeout expired.
         """
         if note not in entry.notes or (entry.number, note) in self._expired_for or (timeout := self._pace.only_timeout()) is None:
             return False

@@ -21,7 +21,7 @@ class Divergence:
         self.mismatch: Mismatch | None = None
 
     def check_match(self, call: DurableCall, match: Match, *, has_same_kind: bool) -> None:
-        """Warns or fails if a call differs from the record that it has just claimed."""
+        """Warns or fails if a replayed call differs from the journal record that it has just been matched to."""
         entry, matcher = match.entry, self._ledger.matcher
         report = functools.partial(self._report, entry, call)
         if match.doubt and call.has_match and call.kind == "effect":

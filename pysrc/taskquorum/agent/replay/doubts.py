@@ -1,7 +1,7 @@
 """Detects effects that may already have happened. `verify` or a person must then decide whether the effect is called.
 
-An effect is in doubt in four cases (invariants.md: effect-needs-decision). Its own record has no outcome, it retries a call that
-has failed, it follows a call with the same name and keys whose outcome is unknown, or its record may have been deleted.
+An effect is in doubt in any of four cases (invariants.md: effect-needs-decision): its start was recorded but its outcome was not;
+it retries a failed call; an earlier call with the same name and keys has an unknown outcome; or its record may have been deleted.
 """
 
 from __future__ import annotations
@@ -81,11 +81,11 @@ def distrusts_false(doubt: Doubt, call: DurableCall) -> bool:
 
 
 def identity(call: DurableCall) -> list[str]:
-    """Returns three digests that recognize a repeated effect: of its name and keys, of its inputs, and of its branch.
+    """Returns three digests that are used to recognize a repeated effect: of its name and keys, of its inputs, and of its branch.
 
-    The first digest includes the keys of enclosing steps, but not their names or positions. It omits the key of an enclosing tool
-    call, because a model that calls a tool again gives the call a new id. Calls with the same name, `key=` and inputs have the
-    same second digest, even in different `ctx.scope` blocks.
+    The first includes the keys of enclosing steps, but not their names or positions. It omits the key of an enclosing tool call,
+    because that key is the call's id, which changes when the model repeats the call. The second is equal for calls with the same
+    name, `key=` and inputs, even in different `ctx.scope` blocks.
     """
     keys, branches = [call.own_key], [call.branch]
     outer = call.outer
@@ -104,15 +104,18 @@ class Doubts:
     """
 
     def __init__(self, history: History, matcher: Matcher, restarted: Sequence[Mapping[str, str]]) -> None:
-        """`restarted` lists the effects that were called before this work was restarted (the assignment's `effects_in_doubt`)."""
+        """`restarted` is the assignment's `effects_in_doubt`: the effects of work that the cluster has discarded and now runs
+        again.
+        """
         self._history, self._matcher, self._restarted = history, matcher, restarted
         self.repeats = RepeatedEffects(history, matcher)
         self._ended: defaultdict[str, dict[str, _Ended]] = defaultdict(dict)
-        """The effect calls that have ended, as `{digest: {mark: call}}`. Each is listed under the digest of its name and keys,
-        and under the digest of its inputs.
+        """An index of the effect calls that have ended. A call can be looked up by the digest of its name and `key=`, or by the
+        digest of its inputs. Each inner dict is keyed by `_Ended.mark`, the call's unique id.
         """
         self._followers: defaultdict[str, dict[StepId | None, int]] = defaultdict(dict)
-        """Maps the `mark` of an ended call to the later calls that were treated as its retries, each with its `_Likeness`."""
+        """For each ended effect call, the later calls that may be retrying it, as `{ended.mark: {later call's id: _Likeness}}`.
+        """
         for keys, inputs, branch, mark, settled in history.notes.get("unknown_outcomes", ()):
             self._add(_Ended(keys, inputs, branch, mark, None))
             self._followers[mark][None] = settled
@@ -171,8 +174,8 @@ class Doubts:
     def _follow_unknown_outcome(self, call: DurableCall) -> _Ended | None:
         """Returns the earlier call with an unknown outcome that `call` may be retrying, and records the link in `call`'s notes.
 
-        An unknown outcome normally needs only one decision. It needs another if a later call resembles the earlier call more
-        closely. Otherwise, a decision about a call from another branch would let the real retry run unchecked.
+        Normally, `verify` or a person checks only the first possible retry. A later call is checked too if it resembles the
+        original more closely (see `_Likeness`), because the first may have been an unrelated call from a concurrent branch.
         """
         keys, inputs, _ = call.extra_notes["effect"]
         found = []
@@ -189,7 +192,10 @@ class Doubts:
         return earlier
 
     def _settled(self, ended: _Ended) -> int:
-        """Returns the highest `_Likeness` among the retries of `ended` that have been decided, or -1 if none has been."""
+        """Returns the highest `_Likeness` among the possible retries of `ended` that `verify` or a person has already checked.
+
+        Returns -1 if no retry has been checked.
+        """
         entries, followers = self._history.entries, self._followers.get(ended.mark, {}).items()
         decided = (likeness for id_, likeness in followers if id_ is None or (id_ in entries and entries[id_].status != "open"))
         return max(decided, default=-1)

@@ -62,7 +62,7 @@ def observe(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def names(task_id: str, like: DurableCall | None = None) -> list[str]:
-    """Returns the names of the task's effects that are still running, or only of those with the name and keys of `like`."""
+    """Returns the names of the task's running effects. If `like` is given, only effects with that call's name and keys count."""
     calls = [call for task, call in list(_running.values()) if task == task_id]
     return sorted({one.name for one in calls if like is None or one.extra_notes["effect"][0] == like.extra_notes["effect"][0]})
 

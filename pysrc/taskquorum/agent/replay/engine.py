@@ -1,10 +1,11 @@
-"""The replay engine, which matches a task function's durable calls with its journal.
+"""The replay engine, which matches a task function's durable calls with its journal. It runs on the agent's event loop.
 
-A call either claims a recorded entry or starts new work. After each outcome, the function runs until it is idle. New work starts
-only when no recorded outcome is left to deliver. Once the engine has decided to stop an attempt, nothing new starts, and the
-attempt finishes for that reason even if the function catches the exception. Everything here runs on the agent's event loop.
+A call either matches a recorded entry or starts new work. Outcomes are delivered one at a time, and after each one `Pace` waits
+until the function is idle. New work starts only when no recorded outcome is left to deliver. If a new step is the task's only
+pending work, nothing can race with it, so it starts and returns its result without waiting for `Pace`.
 
-A step that is the only thing that its function does has no order to keep. It starts and is delivered without waiting for `Pace`.
+Once the engine has decided to stop an attempt, nothing new starts, and the attempt ends as decided even if the function catches
+the exception.
 """
 
 from __future__ import annotations
@@ -145,7 +146,7 @@ class Replay:
     def release(self) -> None:
         """Drops all journal entries and calls to free their memory.
 
-        A durable call made afterwards still raises the exception that unwinds the task function.
+        If the task function makes another durable call afterwards, that call still raises the exception that stops the function.
         """
         # The history is replaced instead of emptied, because that of a suspended task stays in the agent's cache.
         self.journal.history = History()
@@ -212,8 +213,8 @@ class Replay:
         if ledger.life is not Life.ACTIVE:
             calls[0].cut_off_outer_steps()
             raise ledger.interruption()
-        # Reject calls from the `finally` blocks of a revoked attempt. If the revocation was a mistake, the cluster would record
-        # them, and a replay would never reach them.
+        # Reject calls that a revoked attempt makes from its `finally` blocks. If the agent is wrong about the revocation, the
+        # cluster would accept their records, and the journal would hold calls that a replay does not make.
         if self._hold.lost_reason:
             self._hold.check_held()
         waiter, now_ms = Waiter(calls, EngineFuture(loop=self.loop)), self.wall_ms()
@@ -228,7 +229,8 @@ class Replay:
             notes |= self.timing(call)
             ledger.pending[call] = None
             ledger.calls.append(call)
-            # Leave `ctx.timeout` out of the calls that the enclosing step waits for, because the step keeps running meanwhile.
+            # A step with calls in `inner` counts as waiting for them. Do not add `ctx.timeout`, because the step keeps working
+            # while its timeout counts down.
             if call.outer is not None and not call.is_time_limit:
                 call.outer.inner.add(call)
             if (match := ledger.matcher.at_own_place(call)) is not None:
@@ -611,8 +613,8 @@ class Replay:
                 self.execution.start(call)
 
     def _note_repeated_child(self, call: DurableCall) -> None:
-        # This child may repeat the effects of an earlier child. `may_repeat` makes it ask `verify` or a person before it runs one
-        # of them. The cluster supports that only if the assignment has `effects_in_doubt`.
+        # This child may repeat an earlier child's effects. `may_repeat` makes it ask `verify` or a person before it runs one of
+        # them. Send the flag only if the assignment has the field `effects_in_doubt`, which shows that the cluster supports it.
         if "effects_in_doubt" in self.state.assignment:
             call.request = {**call.request, "may_repeat": True}
         self.warnings.caution(

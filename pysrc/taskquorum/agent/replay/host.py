@@ -20,7 +20,7 @@ from taskquorum.common.offloading import BlobAccess
 
 
 class RecordSource(Protocol):
-    """A journal that supplies the body of a request with its unsent step records, and receives the response."""
+    """A journal, as `RecordSender` sees it. It supplies its unsent step records as a request body, and receives the response."""
 
     task_id: str
 

@@ -4,7 +4,8 @@ Requests are sent one at a time and in order. Records that arrive in the meantim
 retried through outages for as long as the agent holds the attempt, because the results in it have been paid for. `history`
 changes only after the cluster has confirmed a change.
 
-Step records first go through the agent's `StepSender`. An asyncio task takes over if the response is not the usual one.
+The agent's `StepSender` normally sends the step records. If that request fails, or rows must be read back from the cluster, the
+journal continues in an asyncio task of its own.
 """
 
 from __future__ import annotations
@@ -85,10 +86,11 @@ class Journal:
     def __init__(
         self, requests: Requests, hold: Holding, on_change: Callable[[Sequence[Entry]], None], restart: Callable[[], None]
     ) -> None:
-        """Creates the journal of one run.
+        """Creates the journal for one run of the task function.
 
-        `on_change` receives the changed entries after each request, or at the latest after the last queued request. `restart` is
-        called if the cluster's copy of the journal has been replaced, which makes this run invalid.
+        `on_change` is called with the changed entries whenever a write or a reload updates the journal. It may also be called
+        with no entries once all queued requests have finished. `restart` is called if the cluster's copy of the journal has been
+        replaced, which makes this run invalid.
         """
         self.history = History()
         self._older_server: OlderServer | None = None
@@ -401,7 +403,9 @@ class Journal:
         return await self._request("POST", "/call" if batch.are_children else "", batch.body or self._encode(batch), {})
 
     def _encode(self, batch: Batch) -> bytes:
-        """Returns the request with the records, and with the revisions of the keys that the task has newly read."""
+        """Builds the request body for a batch of records. It includes the revision of each shared-state key that the task has
+        read and not yet reported.
+        """
         fields = {"agent_id": self._requests.agent_id, "epoch": self.hold.key[1], "generation": self.history.generation}
         self._sequence += 1
         if not batch.are_children:
@@ -420,16 +424,16 @@ class Journal:
         self.is_tenant_full = response.get("held_back") == "tenant_bytes"
         if response["replayed"]:
             return None
-        # The cluster stores the revisions of the keys that the task has read in the request's first row. A retry of the task
-        # deletes some rows, so count the revisions as sent only if that row is of a kind that is kept.
+        # `batch.reads` has the revisions of the shared-state keys that the task has read. The cluster stores them in the batch's
+        # first row. If a retry of the task could delete that row, keep sending them with later batches.
         if batch.reads and batch.writes and batch.writes[0].wire["status"] in _LASTING:
             self._reads_sent.update(batch.reads)
         for write in batch.writes:
             if (status := write.wire["status"]) not in _PREDICTABLE or "until" in write.wire:
                 return None
             rows += status != "abandoned"
-        # If the task has read new keys, load the rows from the cluster. The cached history must include the revisions of those
-        # keys, and only the cluster knows which row holds them.
+        # If the task has read shared-state keys that the cached history lacks, load the rows from the cluster. The history needs
+        # the revisions of those keys, and only the cluster knows in which row it stored them.
         has_new_reads = self.hold.reads and not self.hold.reads.copy().keys() <= history.reads.keys()
         if has_new_reads or response["last_number"] != history.last_number + rows:
             return None

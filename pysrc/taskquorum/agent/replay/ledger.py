@@ -71,9 +71,9 @@ class Ledger:
 
     @property
     def cost_counted_until(self) -> int:
-        """The last journal position whose `add_cost` calls outside steps have already been charged.
+        """The journal position up to which costs reported outside steps have been charged.
 
-        A replay does not charge the calls at or before this position again.
+        A replay repeats the function's `ctx.add_cost` calls. Those at or before this position are not charged again.
         """
         return int(max(self.delivered, self.history.notes.get("cost_counted_until", 0)))
 

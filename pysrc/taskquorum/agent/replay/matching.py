@@ -393,7 +393,8 @@ class Matcher:
         """Releases the claims on the entries nested in a step that is about to be retried, and returns those entries."""
         released = []
         for identity, call in list(self.claims.items()):
-            # Keep the entries of `ctx.timeout` claimed, so that the retry starts a new timeout instead of reusing the old one.
+            # Keep the step's `ctx.timeout` records matched to their old calls. The step's retry then cannot reuse them, and
+            # starts a new timeout.
             if call.is_inside(step) and not call.is_time_limit:
                 del self.claims[identity]
                 if (entry := self._history.entries.get(identity)) is not None:

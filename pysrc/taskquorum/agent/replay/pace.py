@@ -65,9 +65,9 @@ class Pace:
             ledger.loop.call_soon(self._turn, context=self._context)
 
     def wake_after_resuming(self, future: asyncio.Future[None]) -> bool:
-        """If the task function is awaiting `future`, arranges for `wake` to be called when it next waits, and returns True.
+        """Arranges for `wake` to be called once the task function has resumed from `future` and is waiting again.
 
-        Otherwise, does nothing and returns False.
+        Returns False, and does nothing, if the task function is not waiting for `future`.
         """
         root = next(iter(self._state.branches.live), None)
         if root is None or root.awaits is not future or future.done():

@@ -18,10 +18,10 @@ task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
-"""The reason why an effect may already have happened (doubts.py).
+"""The reason why an effect may already have happened (see `_PROMPTS` in doubts.py).
 
-`checkpoint` means that an earlier attempt may have called it before the task's checkpoint. `unverifiable` means the same, but
-that call may have had other arguments, so `verify` may not find it.
+`checkpoint` means that an earlier attempt may have called the effect before the task's checkpoint. `unverifiable` is the same,
+except that the arguments may have differed, so the user's `verify` function could miss that call.
 """
 
 
@@ -123,7 +123,8 @@ class TaskNotes(TypedDict, total=False):
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.
     shown_question: Sequence[int]  # The number of a question in an asyncio timeout, and the end of its suspension.
-    # The number of the last journal row when the task was suspended, and the time at which its asyncio timeout expires.
+    # Keeps an asyncio timeout from restarting at each suspension, as `(number of the newest journal row, cluster time of
+    # expiry)`. If the journal has gained a row by the next suspension, the expiry is computed again.
     timeout_due: Sequence[int]
     running_effects: list[str]  # The effects whose threads have outlasted an attempt.
     locks_in_doubt: list[str]

@@ -151,10 +151,10 @@ def passes_by_itself(error: BaseException) -> bool:
 
 
 def _pause_ms(error: BaseException, waits_before: int) -> int:
-    """Returns how long the task should pause before it retries a model call, or 0 if the error does not call for a pause.
+    """Returns how long the task should pause before it retries a failed model call, or 0 for most errors.
 
-    Two errors do: a rate limit that was passed on to a model library, and a response that was cut off to fit a rate limit or the
-    step's part of the budget.
+    The task pauses in two cases. Either the SDK passed a provider's rate limit error on to the model's client library, or the
+    response was cut off to stay within a rate limit or the step's share of the budget.
     """
     if isinstance(error, BudgetExhausted):
         return int(error.attempt_retryable)

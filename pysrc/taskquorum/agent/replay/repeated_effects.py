@@ -42,9 +42,10 @@ class RepeatedEffects:
         if call.kind == "effect" and not matcher.spans_checkpoints(call.group):
             keys.append(("group", call.group))
         elif call.kind == "effect":
-            # The journal has records of this effect under several checkpoints, which suggests that the function repeats it on
-            # purpose. However, one of those records may itself be an accidental repetition, so still check the records that were
-            # in doubt. If this call's site is known, also check the effect's records that have a call site.
+            # This effect was recorded after several different checkpoints, so it is probably called in a loop on purpose. It
+            # could also be a one-time effect that was repeated by accident. To detect that, still compare the call with two kinds
+            # of records: those already flagged as possible repeats, and those of calls made outside any loop, which are the ones
+            # that have a `site`.
             keys += [("doubted", call.group), *([("single", call.group)] if call.site is not None else [])]
         for entries in (self._earlier.get(key, []) for key in keys if call.is_resumed):
             while entries:

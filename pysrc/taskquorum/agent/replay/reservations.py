@@ -101,11 +101,11 @@ class Reservations:
                     return response
 
     async def _check_beside_enclosing(self, call: DurableCall, work: Work, body: dict[str, Any]) -> Mapping[str, Any] | None:
-        """Raises BudgetExhausted if the budget can never cover the estimates of this step and its enclosing steps together.
+        """Tries to reserve the sum of the estimates of this step and its enclosing steps. Returns the cluster's response if the
+        reservation is granted, and otherwise None.
 
-        Waiting would not help, because the enclosing steps keep their reservations until this step finishes. To find out, this
-        method asks the cluster to reserve the sum of the estimates. It returns the response if the reservation is granted, and
-        otherwise None.
+        Raises BudgetExhausted if the budget can never cover the sum. Waiting would not help, because the enclosing steps keep
+        their reservations until this step finishes.
         """
         held = [Counter(amounts) for one, amounts in self._holders.items() if call.is_inside(one) and one is not call]
         if not held or not work.estimate:
@@ -147,8 +147,8 @@ class Reservations:
     def _claims_beside(self, call: DurableCall) -> dict[str, Any]:
         """Returns the request fields that tell the cluster how much of the budget to leave for the task's other steps.
 
-        `siblings` is the number of steps that divide the budget with `call`.
-        `spared` is the total that the task's steps reserve or wait for, apart from `call` and those siblings.
+        `siblings` counts the other steps that accept an equal share of the budget. `spared` is the total amount needed by the
+        steps that do not.
         """
         siblings, spared = 0, Counter[str]()
         for one, amounts in (self._holders | self._waiting).items():

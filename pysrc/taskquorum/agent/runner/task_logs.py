@@ -45,7 +45,9 @@ def _is_captured(logger: logging.Logger, level: int) -> bool:
 
 @functools.cache
 def capture() -> None:
-    """Starts copying records for the attempts that have a `log_level`. Logging in all other code is not affected."""
+    """Patches `logging` to copy log records into the task's log, for attempts that have a `log_level`. Other code is not
+    affected.
+    """
     is_enabled_for, handle, task_log = logging.Logger.isEnabledFor, logging.Logger.handle, _TaskLog()
     task_log.setFormatter(logging.Formatter("%(name)s: %(message)s"))
 

@@ -22,7 +22,9 @@ RETRY_AFTER_MS_MAX: Final = 120_000
 """The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
 
 STEP_ERROR: Final = "taskquorum_step_error"
-"""The key in a response's `extensions` that holds the step's error, if the response was built from one."""
+"""When the SDK turns a step's error into an HTTP response for a model client, it keeps the error under this key in the response's
+`extensions`.
+"""
 
 _RECORDING: Final = "taskquorum.integrations.models.recording"
 _CLIENT_PACKAGES: Final = (
@@ -68,14 +70,17 @@ def rate_limited_ms(error: BaseException, refused_before: int) -> int | None:
 
 
 def is_passed_on(error: BaseException | None) -> bool:
-    """Returns whether the error comes from `integrations.models.recording`, which turns such errors back into HTTP responses for
-    the model library to retry or raise.
+    """Returns whether this is a provider's error that is left for the model library to retry or raise.
+    `integrations.models.recording` defines these errors, and passes them to the library as HTTP responses.
     """
     return type(error).__module__ == _RECORDING
 
 
 def step_error_behind(error: BaseException) -> BaseException | None:
-    """Returns the step's rate limit error if a model library has raised `error` in response to it, and otherwise None."""
+    """Returns the step's rate limit error that caused `error`, or None if there is none.
+
+    A model library receives a step's error as an HTTP response, and then raises its own exception, which is `error`.
+    """
     with contextlib.suppress(Exception):
         found: BaseException = error.response.extensions[STEP_ERROR]  # type: ignore[attr-defined]
         return found if rate_limited_ms(found, 0) else None

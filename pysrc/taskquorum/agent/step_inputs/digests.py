@@ -37,7 +37,7 @@ FIRST_BYTES, BYTES_PER_STEP = 48 << 20, 256 << 10
 _SMALL_BYTES: Final = 64 << 10
 _HOLDERS_MAX: Final = 1_000
 _COMPARED_ITEM_BYTES: Final = 64
-"""The cost of checking that one item of a growing list is unchanged. The unit is the cost of encoding one byte."""
+"""Checking that one item of a growing list is unchanged counts as the same work as encoding this many bytes."""
 
 
 Traits = dict[str, str]

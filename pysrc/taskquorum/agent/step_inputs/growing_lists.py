@@ -80,7 +80,7 @@ def _copy(value: Any, depth: int = 0) -> Any:
 
 
 class ListHash:
-    """A hash of JSON text that ends in a list, which can be extended with further list items.
+    """An incremental hash of JSON text that contains a growing list. `add` hashes new items without rehashing the earlier ones.
 
     `extra` holds any data that the caller wants to keep with the hash.
     """
@@ -107,10 +107,10 @@ class GrowingList:
 
     def __init__(self, first: Any, length: int) -> None:
         self.first, self.length = first, length
-        """`first` is the list's first item, by which the list is recognized again.
+        """`first` is the list's first item, by which the list is recognized. Its items are copied only once it is longer than
+        `length`.
 
-        Copying is slow, so the items are copied only once the list is longer than `length`. That is its length when it was first
-        seen, or twice its length after old items were edited.
+        Copying is slow, so it is worthwhile only for a list that grows.
         """
         self.copies: list[Any] = []
         self.digest = ""
@@ -157,8 +157,8 @@ class GrowingLists:
     def digest(self, value: list[Any], compute: Callable[[GrowingList, list[Any]], T], *, is_unchanged: bool = False) -> T | None:
         """Returns the result of `compute` if `value` extends a list seen earlier, or None if the caller must digest all of it.
 
-        Copying is slower than digesting, so a list is copied only after it has been seen to grow. `is_unchanged` means that none
-        of the user's code has run since `forget_last`, so a list that was checked since then is not compared again.
+        Copying is slower than digesting, so a list is copied only after it has been seen to grow. Pass `is_unchanged=True` to
+        skip the check for edited items, if no user code has run since the previous call.
         """
         if not self._lock.acquire(blocking=False):
             return None

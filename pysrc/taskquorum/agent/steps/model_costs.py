@@ -38,7 +38,10 @@ def is_managed_by_step(context: Context) -> bool:
 
 
 def is_accounted_for(context: Context) -> bool:
-    """Returns True if the caller is inside a step and, if the task has a budget, this or an enclosing step has an estimate."""
+    """Returns whether the calling code runs inside a step that covers the cost of a model call.
+
+    If the task has no budget, any step counts. Otherwise, the step or an enclosing step must have an estimate.
+    """
     step = context._state.step
     while step is not None and context.budget_units and not (step.work and step.work.estimate):
         step = step.outer

@@ -66,7 +66,7 @@ class Session:
         Args:
             last: The number of newest items to return. Without it, every turn copies the whole conversation into its journal.
             returns: The type to convert the list to, such as `list[Message]`.
-            with_changes: Whether to apply this turn's changes so far.
+            with_changes: Whether the list includes the changes that this turn has made so far.
 
         Raises:
             TaskFailed: The task is not a turn. The code is `no_session`.
@@ -187,7 +187,9 @@ class Session:
             return attempt.session_changes
 
     def _skipped_place(self) -> str | None:
-        """Describes the calling code's location if a replay might skip that code and lose its change. Returns None otherwise."""
+        """Returns a phrase for an error message, such as "inside a step", if a replay might skip the calling code and so lose its
+        change to the session. Returns None otherwise.
+        """
         if self._attempt.step is not None:
             return "inside a step, which a replay skips"
         if skippable.get() is not None:

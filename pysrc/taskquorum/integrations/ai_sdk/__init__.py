@@ -34,7 +34,7 @@ _QUESTION: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([
 async def chat_stream(
     client: AsyncClient, task_id: str, *, error_text: Callable[[TaskEvent], str] | None = None
 ) -> AsyncGenerator[str, None]:
-    """Returns the body that `useChat` reads: one assistant message, whose id is the task's, from its start until the task ends.
+    """Returns the response body for `useChat`. It streams the task's whole output as one assistant message with the task's id.
 
     Call it again with the same task to resume after a reload.
 

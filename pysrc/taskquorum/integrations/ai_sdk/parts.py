@@ -45,7 +45,10 @@ def key_of(part: Part) -> str | None:
 
 
 def chunks_of(part: Part, part_id: str) -> list[Chunk]:
-    """Returns the chunks that add or update the part. A text or reasoning part gets the id `part_id`, and is not ended."""
+    """Returns the stream chunks that add or update a part of a message.
+
+    A text or reasoning part gets the id `part_id`. Its end chunk is not included, so more text can follow.
+    """
     kind, names = part["type"], [name.rstrip("?") for name in _fields_of(part) or ()]
     fields = {name: part[name] for name in names if part.get(name) is not None}
     if kind in ("text", "reasoning"):

@@ -116,7 +116,8 @@ class Reply:
         chunks: list[Chunk] = [{"type": "reset-step"}]
         follows_tool = False
         for entry in entries:
-            # Start a new step after tool calls, because the AI SDK treats a message as unfinished if its last step has any.
+            # Send `start-step` after tool calls. The AI SDK divides a message into its own kind of steps, and treats the message
+            # as unfinished if the last one contains a tool call.
             if with_steps and follows_tool and not is_tool(entry.part):
                 chunks.append({"type": "start-step"})
             chunks += self._chunks(entry)

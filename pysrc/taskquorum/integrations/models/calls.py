@@ -63,7 +63,7 @@ class ModelCalls:
         match: A function that takes a `ModelRequest` and returns the value that identifies the call in a replay. With None, a
             call is identified only by its position. By default, it is identified by its conversation.
         record_inputs: Whether to record each request's model and content. By default, the agent's setting applies.
-        unrecorded_tools: The tools and output functions, or their names, that an adapter does not make steps. They run again in
+        unrecorded_tools: The tools and output functions, or their names, that are not recorded as steps. They run again in
             every replay.
 
     Raises:
@@ -245,8 +245,8 @@ class LiveCall:
 
     def send(self, item: Any) -> None:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
-        # Hold items back once the response has hit a limit on output. The usage that follows shows whether the budget caused the
-        # cut, and in that case the reader must get an error instead of a normal end.
+        # If the response has hit its output limit, hold back the remaining items until the token usage arrives. The usage shows
+        # whether our budget caused the cut, in which case the reader must get an error instead of a normal end of stream.
         self._held.append(item)
         if not ((meter := current_meter.get()) and meter.cut_at):
             self._release()

@@ -122,7 +122,7 @@ class Exchange:
         return None if self.stop_reasons or self.reading() else {"message": "the stream ended before the response was complete"}
 
     def feed(self, chunk: bytes) -> list[Json]:
-        """Returns the events of a stream that the chunk completes."""
+        """Parses the next bytes of a streamed response, and returns the events that are now complete."""
         events = self._frames.feed(chunk) if self.is_stream and self.api == "converse" else self._lines(chunk)
         for event in events:
             self._add(event)

@@ -29,7 +29,9 @@ LIMIT_MIN: Final = 16
 ENVELOPE_TOKENS: Final = 300
 """A reservation allows for this much input, and for a tenth more, that a framework or a provider adds to a request."""
 LONG_RESPONSE_TOKENS: Final = 8_000
-"""Parallel model calls divide a budget only if each share pays for this many output tokens. Otherwise, a call waits."""
+"""Parallel model calls split a budget into equal shares only if each share pays for at least this many output tokens. A call
+whose share would be smaller waits for more budget.
+"""
 
 
 class _Sent(NamedTuple):
@@ -188,8 +190,8 @@ class Meter:
         has_all_wanted = all(room[unit] >= wanted[unit] for unit in self._units & room.keys())
         # A fallback does not start the call again for more output than the first model could have generated.
         is_enough = self._has_asked and limit >= self._most
-        # A step that has only a share of the budget normally lowers the request's output limit to fit. It must reserve more
-        # instead if that limit cannot be changed, or if the caller has set it where the adapter could not see it.
+        # When parallel steps share a budget, each lowers its request's output limit to fit its share. That is not allowed if the
+        # request cannot be edited or the user has chosen the limit, so the step must then reserve the full amount.
         needs_whole = estimate.is_share and (is_fixed or estimates.chosen_limit(request.model, own) is not None)
         if limit < least or (limit < most and (needs_whole or (has_all_wanted and not is_enough))):
             needs, wants = (Counter(self._cost(request, given, tokens)) + spent for tokens in (least, most))
@@ -276,11 +278,12 @@ class Meter:
             needs, {}, f"the response of {self._request.model!r} was cut off at {cut_at} tokens to stay within {room}"
         )
         self._ctx.log(str(refusal), "warning")
-        # A step that has already streamed output cannot run again within this attempt. Allow a retry of the whole task if the
-        # response was cut off to fit a share of the budget or a rate limit, because a later call may get a higher output limit.
+        # If the response was cut off to fit a share of the budget or a rate limit, a later try may be allowed more tokens. Let
+        # the whole task be retried, because a step that has already streamed output cannot be retried alone.
         refusal.attempt_retryable = is_share
-        # Repeat the cut-off call. If it already had the whole budget, repeat it only once, because each repetition is paid for.
-        # That one repetition lets a budget with `when_exhausted=ask` ask a person for more.
+        # Setting `has_grown` runs the cut-off call again with a larger reservation. Do so even if the call had the whole budget,
+        # so that a budget with `when_exhausted=ask` can ask a person for more. In that case retry only once, because every try is
+        # billed.
         self.estimate.has_grown, self._was_cut = not self._was_cut, self._was_cut or not is_share
 
 

@@ -16,12 +16,15 @@ _MAXIMUM: Final = re.compile(r"(?<![\w.-])[1-9]\d{3,8}(?![\w-])")
 
 
 class Objection(Enum):
-    """The reason for which a provider has refused a request with an added limit on output."""
+    """Why a provider has rejected a request to which the SDK added a limit on output tokens."""
 
     RATE = auto()
-    """The account's rate limit or credit is too low. Some providers count the requested output against it."""
+    """The request exceeds the account's rate limit or credit. The output limit that the SDK added may be the cause, because some
+    providers count all of those tokens in advance.
+    """
     ABOVE_MAXIMUM = auto()
-    """The output limit that the SDK added exceeds the model's maximum, so the request stays within the budget without it."""
+    """The output limit that the SDK added is more than the model can produce. The SDK can drop it without exceeding the budget.
+    """
     REACHED = auto()
     """The model reached the output limit that the SDK added before it produced any text, for example while reasoning."""
     FIELD = auto()

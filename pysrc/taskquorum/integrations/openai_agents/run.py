@@ -160,7 +160,8 @@ class _Provider(ModelProvider):
 def _is_in_task(session: Any) -> bool:
     """Returns whether the session is a `TaskSession`, possibly wrapped.
 
-    Its writes are not recorded as steps, because a replay must make them again.
+    Writes to a `TaskSession` stay in memory until the turn completes. A replay must repeat them, so they are not recorded as
+    steps.
     """
     while hasattr(session, "underlying_session"):
         session = session.underlying_session

@@ -47,8 +47,8 @@ class SessionHistory(AbstractCapability[Any]):
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if (task := current_or_none()) is None:
             return await handler()
-        # If the run was given messages, it continues an earlier run of this turn. Omit this turn's changes in that case, so that
-        # the model does not get those messages twice.
+        # If the caller has passed a message history, it already contains the messages of this turn's earlier agent runs. Read the
+        # session without them, so that the model does not get them twice.
         items = await task.session.items(self.last, with_changes=not ctx.messages)
         self._earlier = ModelMessagesTypeAdapter.validate_python(items)
         if len(items) == self.last:

@@ -23,13 +23,14 @@ Rate = Annotated[int, Meta(ge=0, le=QUOTA_RATE_MAX)]
 class BudgetPut(Struct, forbid_unknown_fields=True):
     """A budget's spending limits.
 
-    `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as
-    `"5.00 USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides
-    whether tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+    `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as `"5.00
+    USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides whether
+    tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+
     With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
 
-    With `each`, every name that continues the budget's id with a slash is a budget too, such as `support/42` for `support`. It
-    has those limits, this budget as its parent, and the same period. `limits` may then be left out.
+    `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
+    `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
     """
 
     limits: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX), MONEY_AS_TEXT] | UnsetType = UNSET
@@ -95,7 +96,9 @@ class BudgetShown(Struct, kw_only=True):
     units: dict[str, BudgetUnit]
     each: dict[str, int] | UnsetType = UNSET
     automatic: bool | UnsetType = UNSET
-    """True if the budget takes its limits from its parent's `each`. Its `version` is 0 until a task uses it."""
+    """True if the budget's limits come from the `each` field of its parent budget. Such a budget has `version` 0 until a task
+    uses it.
+    """
     currency: str | UnsetType = UNSET
     """The cluster's currency. Present only if the budget limits money."""
     when_exhausted: Literal["fail", "ask"]

@@ -117,9 +117,9 @@ class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):
 class Tenant(Struct, forbid_unknown_fields=True):
     """A tenant's weight and limits. A limit of null means unlimited.
 
-    `weight` sets the tenant's share of the agents relative to other tenants. `max_live` limits its unfinished tasks, `max_bytes`
-    the total size of their data, steps, checkpoints and queued signals and of its keys, and `max_blob_bytes` that of its blobs.
-    Each field of `shares` overrides the field of the same name in the settings.
+    `weight` sets the tenant's share of the agents relative to other tenants. `max_live` limits its unfinished tasks. `max_bytes`
+    limits the total size of its keys, its sessions, and the data, steps, checkpoints and queued signals of those tasks.
+    `max_blob_bytes` limits the size of its blobs. Each field of `shares` overrides the field of the same name in the settings.
     """
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1

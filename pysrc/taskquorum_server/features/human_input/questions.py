@@ -86,7 +86,7 @@ def checked_question(body: QuestionBody, at: str) -> cmd.Ask:
                 "'otherwise'",
                 field=f"{at}/otherwise",
             )
-        # A default of null means that nobody answered, so it need not match the schema.
+        # `otherwise` is the answer to use when the deadline passes. Null stands for "no answer", so it need not match the schema.
         if body.schema is not UNSET and bytes(body.otherwise) != b"null":
             json_schema.check(bytes(body.schema), bytes(body.otherwise), f"{at}/otherwise")
         _bounded(bytes(body.otherwise), f"{at}/otherwise")

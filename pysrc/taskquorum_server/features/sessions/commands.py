@@ -1,4 +1,4 @@
-"""Builds the session fields of commands from a submit or a result."""
+"""Converts the session fields of a submitted task, or of a turn's result, into fields of state machine commands."""
 
 from __future__ import annotations
 

@@ -52,8 +52,8 @@ class SessionShown(Struct, kw_only=True):
 class SessionItems(Struct):
     """Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones.
 
-    `dropped` counts the items that turns have ever removed from the end. Their numbers are used again, so read from the start
-    when it has changed.
+    `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
+    again from the start if `dropped` has changed since your last request.
     """
 
     items: Annotated[list[Any], _ANY_ITEMS]

@@ -18,7 +18,7 @@ REQUESTS_PER_S: Final = 10
 
 
 class SignInGate:
-    """Gives handlers the identity provider, within the rate limit. Use it only from the event loop's thread."""
+    """Holds the identity provider, and limits the rate of sign-in requests. Use it only from the event loop's thread."""
 
     def __init__(self, settings: SignInSettings | None) -> None:
         self._provider: Provider | None = None

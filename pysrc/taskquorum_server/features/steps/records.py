@@ -21,9 +21,10 @@ _OLD_STATUSES: Final = frozenset(get_args(OldStatus))
 
 
 class UsualRecords(cmd.LazyCommands):
-    """The `RecordSteps` commands that Rust has already encoded.
+    """The `RecordSteps` commands of a request, already encoded by Rust.
 
-    Indexing returns a command with only the ids of the task and the agent, so use it only for authorization.
+    Indexing this object returns a placeholder command with only the task id and the agent id, which is enough to check
+    permissions.
     """
 
     def __init__(self, text: bytes, agent_id: str, task_ids: list[str]) -> None:

@@ -132,14 +132,14 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     enclosing: Costs = {}
     """The amounts reserved by steps that may be waiting for this one. To avoid a deadlock, this step does not wait for them."""
     least_share: Costs = {}
-    """The smallest reservation that the step accepts. If it is set, the step does not wait until `ceiling` is free, but takes an
-    equal part of the budget with the other waiting steps and tasks.
+    """The smallest reservation that the step accepts. If it is set, the step does not wait until the budget has room for its
+    whole `ceiling`. Instead, the budget is divided equally among this step and the other waiting steps and tasks.
     """
     siblings: Count = 0
-    """The number of the task's other steps that have, or wait for, an equal part of the budget because they set `least_share`."""
+    """The number of other steps in this task that also set `least_share`, and that hold or are waiting for a reservation."""
     spared: Costs = {}
-    """The total that the task's steps reserve or wait for, apart from this step and those counted in `siblings`. It is subtracted
-    from the task's part of the budget, and this step and its siblings divide the rest equally.
+    """The amounts to set aside for the task's other steps that are not counted in `siblings`: the total that they have reserved
+    or are waiting for. This step and its siblings equally divide what remains of the task's part of the budget.
     """
 
 
@@ -193,9 +193,9 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
     seen_number: Count | UnsetType = UNSET
     notes: Raw | UnsetType = UNSET
     ceiling: Costs = {}
-    """The most that the step waiting for budget can cost. `needs` is that step's estimate."""
+    """If a step is waiting for budget, the most that it can cost. Its estimated cost is in `needs`."""
     least_share: Costs = {}
-    """The smallest reservation that the step waiting for budget accepts. `needs` is that step's estimate."""
+    """If a step is waiting for budget, the smallest reservation with which it can start. Its estimated cost is in `needs`."""
     hand_back: HandBackBody | UnsetType = UNSET
     """Returns the task to the queue, and excludes the version in the agent's label `taskquorum.version`."""
 

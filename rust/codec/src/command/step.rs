@@ -220,8 +220,8 @@ pub struct BeginStep {
     #[prost(message, repeated, tag = "22")]
     #[serde(deserialize_with = "json::amounts")]
     pub enclosing: Vec<Amount>,
-    /// Set if the step accepts an equal part of the budget, instead of waiting until its whole `ceiling` is free. Added in
-    /// machine version 12.
+    /// Set if the step agrees to split the budget equally with other steps, instead of waiting until it can reserve its whole
+    /// `ceiling`. Added in machine version 12.
     #[prost(message, optional, tag = "23")]
     pub share: Option<BudgetShare>,
 }
@@ -307,7 +307,7 @@ pub struct AwaitSteps {
     #[prost(bytes = "vec", tag = "9")]
     #[serde(deserialize_with = "json::raw")]
     pub notes: Vec<u8>,
-    /// The most that the step waiting for budget can cost. `needs` is that step's estimate. Added in machine version 11.
+    /// If a step is waiting for budget, the most that it can cost. Its estimated cost is in `needs`. Added in machine version 11.
     #[prost(message, repeated, tag = "10")]
     #[serde(deserialize_with = "json::amounts")]
     pub ceiling: Vec<Amount>,

@@ -47,7 +47,7 @@ pub struct BudgetRow {
     /// The limits of the budgets that are created below this one on first use, sorted by name.
     #[prost(message, repeated, tag = "12")]
     pub each: Vec<Amount>,
-    /// True if the budget was created on first use, and therefore follows its parent's `each`.
+    /// True if the budget was created on first use. Its limits then come from its parent's `each` field, and change with it.
     #[prost(bool, tag = "13")]
     pub is_automatic: bool,
 }
@@ -70,8 +70,8 @@ pub struct Spending {
 pub struct BudgetId<'a>(pub &'a str);
 
 impl<'a> BudgetId<'a> {
-    /// Returns the ids of the budgets that could define this one as an automatic budget, through their `each` field. The nearest
-    /// comes first, so `a/b/c` gives `a/b` and then `a`.
+    /// Returns the ids of the budgets from whose `each` field this budget could be created on first use. The nearest comes first,
+    /// so `a/b/c` gives `a/b` and then `a`.
     pub fn templates(self) -> impl Iterator<Item = &'a str> {
         self.0.rmatch_indices('/').filter(move |(at, _)| at + 1 < self.0.len()).map(move |(at, _)| &self.0[..at])
     }

@@ -50,8 +50,10 @@ impl ConversationRow {
     /// The item number under which the session's state is stored. Real items start at 1.
     pub const STATE: u64 = 0;
 
-    /// Returns the time under which the session is listed in the index that retention scans. This is the time of its last use, or
-    /// 0 if it has rows left to delete. Returns `None` if it has nothing to delete and an unfinished turn keeps it from expiring.
+    /// Returns the session's sort key in the index that retention scans, which is normally the time of its last use.
+    ///
+    /// A session with rows waiting to be deleted gets 0, so that it comes first. Otherwise, a session with an unfinished turn
+    /// gets `None`, because it cannot expire.
     pub fn listed_wall_us(&self) -> Option<u64> {
         if self.is_deleting || self.stored_from < self.first_item || self.stored_until > self.next_item {
             return Some(0);

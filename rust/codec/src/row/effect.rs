@@ -4,7 +4,7 @@ use prost::Message;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct UnlistedEffects {
-    /// The effects of the task's descendants, and those of the task's own effects whose records `ForgetSteps` has deleted.
+    /// The effects that the task's descendants have started, plus the task's own effects whose records `ForgetSteps` has deleted.
     #[prost(message, required, tag = "1")]
     pub started: EffectSet,
     /// The effects of work that was discarded and now runs again, in this task or in an ancestor.

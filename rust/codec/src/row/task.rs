@@ -382,7 +382,8 @@ pub struct TaskRow {
     /// The wall time at which the schedule was due, or 0 if no schedule submitted the task. Children and forks inherit it.
     #[prost(uint64, tag = "213")]
     pub due_wall_us: u64,
-    /// True if the client explicitly set `retry` to the cluster's default, so that an agent's default does not replace it.
+    /// True if the client explicitly submitted a `retry` that equals the cluster's default. Without this flag, the policy would
+    /// look unset, and the agent's default for the task type would replace it.
     #[prost(bool, tag = "214")]
     pub has_retry: bool,
     /// True if `retry` was copied from the defaults of the task's latest agent, instead of being submitted with the task.
@@ -407,7 +408,7 @@ pub struct Positions {
 /// Identifies one run of a schedule or one turn of a session, which consists of the submitted task and all its descendants.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct ScheduledRun {
-    /// The row key of the schedule or session. It is built from the name, so a new one with the same name has the same key.
+    /// The row key of the schedule or session. A schedule or session that is recreated under the same name gets the same key.
     #[prost(bytes = "vec", tag = "1")]
     pub schedule: Vec<u8>,
     /// The revision at which the run was submitted or last retried. Runs execute in this order.
@@ -416,14 +417,15 @@ pub struct ScheduledRun {
 }
 
 impl ScheduledRun {
-    /// Returns the name of the session, or `None` if a schedule has submitted the run.
+    /// Returns the session's name if this value identifies a turn of a session, or `None` if it identifies a run of a schedule.
     pub fn session(&self) -> Option<&str> {
         key::conversation_name(&self.schedule).map(|(_, name)| name)
     }
 }
 
 impl TaskRow {
-    /// Returns the name of the session of which the task is a turn. The descendants of a turn and their clones are not turns.
+    /// Returns the name of the task's session if the task is a turn. Returns `None` for any other task, including a turn's
+    /// descendants and speculative clones.
     #[inline]
     pub fn session(&self) -> Option<&str> {
         self.run.as_ref().filter(|_| self.parent_id.is_empty() && self.clone_of.is_empty())?.session()

@@ -1,8 +1,8 @@
 //! Automatic budgets, which are created on first use. If the budget `support` has limits in its `each` field, then a budget such
 //! as `support/42` is created with those limits.
 //!
-//! An automatic budget that has no row behaves like an unused one. A renewal can therefore delete the row, even while tasks that
-//! use the budget are running.
+//! An automatic budget that has no row behaves like an unused one. When a new period begins, the budget can therefore be reset by
+//! deleting its row, even while tasks that use it are running.
 
 use std::sync::Arc;
 
@@ -56,9 +56,9 @@ impl StateContext<'_> {
         Ok(())
     }
 
-    /// Copies the settings of the budget `template` to its automatic children: the limits in `each`, the period, and the
-    /// behaviour when exhausted. `before` is the previous value of `each`. If a child's limit had been raised above that value,
-    /// the same raise is added to its new limit.
+    /// Copies the limits in `each`, the period and the behaviour when exhausted from the budget `template` to the children that
+    /// were created from it on first use. `before` is the previous `each`. A child keeps any extra allowance: if `each` goes from
+    /// 10 to 20, a child's limit of 15 becomes 25.
     pub(super) fn update_automatic_budgets(
         &mut self,
         tenant: &str,

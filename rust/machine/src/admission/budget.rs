@@ -119,7 +119,8 @@ pub(super) fn check_limits(limits: &[Amount], field: &str) -> ApplyResult {
     Ok(())
 }
 
-/// Returns `new`, but with the end time of `old` if the period is unchanged. A renewal that is due is then not skipped.
+/// Returns `old` if it has the same period and time zone as `new`, and otherwise `new`. Keeping the old end time ensures that
+/// editing a budget does not skip a renewal that is due.
 pub(super) fn with_period_of(old: Option<&Renewal>, new: Option<&Renewal>) -> Option<Renewal> {
     let is_same = |old: &&Renewal| new.is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
     old.filter(is_same).or(new).cloned()

@@ -1,8 +1,9 @@
-//! Makes the runs of one schedule execute one after the other (invariants.md: runs-take-turns). The turns of a session are runs
-//! too, for which the session takes the place of the schedule (invariants.md: turns-keep-order).
+//! Makes the runs of one schedule execute one after the other (invariants.md: runs-take-turns). The same code orders a session's
+//! turns, by treating the session as a schedule and each turn as a run (invariants.md: turns-keep-order).
 //!
-//! A run lasts as long as any of its tasks is live or any of their attempts is stopping. The tasks of later runs are blocked. All
-//! decisions here read the committed index, so the command that ends a run only sets a timer, which starts the next one.
+//! A run lasts as long as any of its tasks is live or any of their attempts is stopping. The tasks of later runs are blocked. The
+//! index of runs does not show the current command's changes, so the command that ends a run cannot start the next one. It sets a
+//! timer that does so.
 
 use std::collections::BTreeSet;
 

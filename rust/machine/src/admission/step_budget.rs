@@ -12,7 +12,7 @@ use crate::core::state_context::StateContext;
 /// A step does not wait for other reservations once this percentage of the amount that it could reserve is free. Otherwise one
 /// small reservation of a long task would hold back every call that needs the whole budget.
 const ENOUGH_PERCENT: i128 = 75;
-/// Maximum number of waiting tasks that are counted when a budget is divided equally among them.
+/// When a budget is divided among waiting tasks, the count of those tasks is capped at this number, to bound the work.
 const SHARERS_MAX: usize = 128;
 
 impl StateContext<'_> {
@@ -27,11 +27,11 @@ impl StateContext<'_> {
         Ok(wanted.amounts)
     }
 
-    /// Raises the amounts in `wanted` to the step's equal part of the budget. Returns false and changes nothing unless
-    /// `share.least` is free.
+    /// Raises the amounts in `wanted` to the step's equal share of the budget. If `share.least` is empty or is more than the
+    /// budget has free, it changes nothing and returns false.
     ///
-    /// The budget is divided among this task and the waiting tasks, and the task's part among its steps. A task that is itself
-    /// waiting passes its queue `position`, because the tasks ahead of it have already been served.
+    /// The budget is first divided among this task and the waiting tasks, and this task's share is then divided among its steps.
+    /// If this task is in the queue, `position` is its place there, and only the tasks behind it are counted.
     pub(super) fn raise_to_share(
         &self,
         row: &TaskRow,

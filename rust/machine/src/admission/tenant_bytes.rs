@@ -29,7 +29,7 @@ impl StateContext<'_> {
         self.check_step_room(tenant, |state| state.step_bytes(tenant) + state.kept_bytes(tenant) + added)
     }
 
-    /// Rejects a step's result if the tenant's steps already exceed twice its `max_bytes`, plus a reserve of `STEP_BYTES_MAX`.
+    /// Rejects a step's result if the tenant's recorded steps already take up more than `2 * max_bytes + STEP_BYTES_MAX` bytes.
     pub(crate) fn check_tenant_result(&self, tenant: &str) -> ApplyResult {
         self.check_step_room(tenant, |state| state.step_bytes(tenant).saturating_sub(STEP_BYTES_MAX))
     }

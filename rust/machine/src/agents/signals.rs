@@ -108,9 +108,10 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Gives a task any signal that it waits for and that is still being delivered to the waiting tasks. Call this after changing
-    /// the task's priority. Such a delivery visits the tasks in queue order, so it would miss a task that has moved to a position
-    /// that was already visited.
+    /// Delivers the signals that a task could miss because its priority has just changed.
+    ///
+    /// A signal with many waiters is delivered over several commands, in queue order. A new priority can move the task into the
+    /// part of the queue that the delivery has already passed.
     pub(crate) fn catch_up_on_signals(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         let is_waking = |signal: &&str| {

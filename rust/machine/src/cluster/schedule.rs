@@ -55,8 +55,8 @@ impl ApplyContext<'_> {
         if records_errors {
             row.last_error.clone_from(&command.error);
         }
-        // If the next due time is earlier than this one, the clock had jumped ahead and has been corrected. This due time was
-        // then never really reached, so do not record it as the last run.
+        // Record this due time as the last run, unless the next due time is earlier. That happens when the leader's clock was
+        // wrongly set ahead and has been corrected, so this due time is really in the future.
         if !(records_errors && (1..command.due_wall_us).contains(&command.next_wall_us)) {
             row.last_wall_us = command.due_wall_us;
         }

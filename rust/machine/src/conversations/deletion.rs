@@ -13,8 +13,8 @@ use crate::tasks::deletion::Portion;
 impl Machine {
     /// Returns the index keys of up to `limit` sessions that have rows left to delete, or were last used before `before_us`.
     pub(crate) fn conversations_to_forget(rows: &dyn StateRead, before_us: u64, limit: usize) -> Result<Vec<Vec<u8>>, ReadError> {
-        // The index is sorted by last use, and lists partly deleted sessions under time 0. If sessions never expire (`before_us`
-        // is 0), scan only time 0. Using a session moves its index key, so a wider scan would step over many RocksDB tombstones.
+        // If sessions never expire (`before_us` is 0), only those with rows left to delete matter, and the index lists them under
+        // time 0. Scan only that prefix, to avoid stepping over RocksDB's many tombstones in the rest of the index.
         let prefix = if before_us == 0 { index::by_use(0, &[]) } else { vec![index::BY_USE] };
         let mut found = Vec::new();
         rows.scan(Cf::Index, &prefix, &prefix, &mut |index_key, _| {
@@ -41,8 +41,9 @@ impl ApplyContext<'_> {
         Ok(Outcome { succeeded, create_revision, ..Outcome::accepted(self.state.revision) })
     }
 
-    /// Deletes the sessions that retention has listed, or only their removed items, until the command reaches its work limit.
-    /// Returns the ids of the turns and their descendants, which the caller must delete.
+    /// Cleans up the sessions that retention has listed, until the command reaches its work limit. An expired or partly deleted
+    /// session is deleted. Any other loses only the rows of its removed items. Returns the ids of the turns and their descendants
+    /// that the caller must delete.
     pub(crate) fn forget_conversations(&mut self, index_keys: &[Vec<u8>]) -> ApplyResult<Vec<TaskId>> {
         let mut portion = Portion::default();
         for (time, row_key) in index_keys.iter().filter_map(|index_key| index::time_and_rest(index_key)) {
@@ -59,8 +60,8 @@ impl ApplyContext<'_> {
         Ok(portion.ids)
     }
 
-    /// Deletes a part of a session. If that is not possible yet, marks the session as just used, so that retention tries again
-    /// later.
+    /// Deletes the next batch of a session's rows. If that is rejected, for example because a turn is unfinished, marks the
+    /// session as just used, so that retention tries again later.
     fn delete_or_postpone(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult {
         match self.delete_portion(name, portion) {
             Err(Stop::Refused(_)) => {
@@ -73,7 +74,8 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Adds the session's next turns to `portion`, and deletes its values once no turn is left. Returns true if the session is gone.
+    /// Deletes as much of a session as fits into one command. It adds turns to `portion` for deletion, and deletes the items and
+    /// the state once no turn is left. Returns true if the whole session is gone.
     fn delete_portion(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult<bool> {
         if self.machine.runs_of(&name.row_key()).next().is_some() {
             let current = TaskId::from_slice(&self.state.conversation(name)?.current_turn).unwrap_or_default();

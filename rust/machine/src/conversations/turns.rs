@@ -11,7 +11,8 @@ use crate::tasks::reopen::is_graph;
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
-    /// Makes the submitted task `id` the newest turn of its session, and returns its run.
+    /// Makes the submitted task `id` the newest turn of its session. Returns the `ScheduledRun` that gives the turn its place in
+    /// the session's order.
     pub(crate) fn add_turn(&mut self, command: &Submit, turn: &Turn, id: TaskId) -> ApplyResult<ScheduledRun> {
         entity_name(&command.tenant, "/session", &turn.session)?;
         check_turn(command)?;
@@ -68,11 +69,11 @@ impl ApplyContext<'_> {
         Ok(None)
     }
 
-    /// Rejects the retry of an ended turn if its session may have changed since, because the turn's recorded reads would be
-    /// stale. This is the case if the session is being deleted, has a newer turn, or has already received this turn's result.
+    /// Rejects the retry of an ended turn if its session is being deleted, has a newer turn, or has already received this turn's
+    /// result. The session may then differ from what the turn's recorded steps have read.
     ///
-    /// The last rule does not apply to a turn whose function had returned and was only waiting for its children, because a retry
-    /// does not run that function again.
+    /// A received result does not prevent the retry if the turn was only waiting for its children after its function had
+    /// returned, because that function does not run again.
     pub(crate) fn check_turn_for_retry(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         let Some(session) = row.session() else { return Ok(()) };

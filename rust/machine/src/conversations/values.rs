@@ -1,6 +1,7 @@
 //! Changes the state and the items of a session (invariants.md: update-with-result).
 //!
-//! Removing items only changes the session's range of numbers. Their rows are deleted in portions, partly by retention.
+//! Removing items only narrows the range of item numbers that the session treats as valid. The rows of the removed items are
+//! deleted in limited batches, and retention deletes any that remain.
 
 use codec::command::ConversationUpdate;
 use codec::row::{Cf, ConversationRow, key, row_hash};

@@ -5,7 +5,7 @@
 //! into [`Effects`], which hold the rows to write, the change to the state hash and the updates to memory.
 //!
 //! Do not reword the messages passed to [`refuse`] or [`broken`] without a new machine version. They are stored with the
-//! session's outcomes and included in the state hash, so nodes with different wording would diverge. The same applies to task
+//! command's outcome and included in the state hash, so nodes with different wording would diverge. The same applies to task
 //! errors, warnings, conflict records and any other text that is written to a row. A new rejection has no text: build it with
 //! [`Outcome::refused_for`].
 

@@ -97,8 +97,8 @@ pub const ISOLATION_TASKS_MAX: usize = 16;
 pub const ISOLATION_SCAN_MAX: usize = 1_000;
 /// Interval, in microseconds of cluster time, at which a task that waits to run alone looks for an idle agent again.
 pub const IDLE_SEARCH_US: u64 = 5_000_000;
-/// Maximum size of the names and keys in the set that remembers effects without a journal record. A larger set drops its keys, so
-/// every effect with a listed name is in doubt. If it is still too large, all effects are.
+/// Maximum size of an `EffectSet`, which lists by name and key the effects that have no journal record. A set that grows larger
+/// drops its keys, and then matches effects by name alone. If it is still too large, it matches every effect.
 pub const EFFECT_SET_BYTES_MAX: usize = 1_024;
 /// Maximum number of agents that one task excludes. When the list is full, the oldest entry is dropped.
 pub const EXCLUDED_AGENTS_MAX: usize = 256;

@@ -38,9 +38,11 @@ pub const GROUPS_VERSION: u32 = 10;
 /// First machine version in which a task's constraints hold in combination with each other. A retry reopens the dependents of a
 /// task, stale reads discard checkpoints and plans, stopping attempts keep their claims, and scheduled runs execute in turn.
 pub const CONSTRAINTS_VERSION: u32 = 11;
-/// First machine version that remembers the effects of discarded work. It also adds sessions, automatic budgets, paused schedules,
-/// an agent's defaults for a task type, the journals of other SDKs, and the person and outcome in audit records. Any unfinished
-/// task can get a new priority, the search for an idle agent repeats, and checkpoints and queued signals count for a tenant.
+/// First machine version that remembers the effects of discarded work. It also adds sessions, automatic budgets, paused
+/// schedules, an agent's defaults for a task type, the journals of other SDKs, and the person and outcome in audit records.
+///
+/// From this version on, any unfinished task can get a new priority, and a task that must run alone keeps looking for an idle
+/// agent. Checkpoints and queued signals count toward the tenant's `max_bytes`.
 const DOUBTS_VERSION: u32 = 12;
 
 impl Machine {

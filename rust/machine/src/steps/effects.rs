@@ -10,8 +10,8 @@ use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::EFFECT_SET_BYTES_MAX;
 use crate::tasks::task::parent_of;
 
-/// Returns the name and key that identify an effect. A nested effect gets no key, because its key contains a position that can
-/// differ in another run.
+/// Returns the name and key that identify an effect. An effect inside another step is identified by name alone, because its key
+/// includes the outer step's position, which can change when the work runs again.
 fn name_of(step: &StepRow) -> EffectName {
     let id = step.id.clone().unwrap_or_default();
     EffectName { name: id.name, key: step.parent.is_none().then_some(id.key) }
@@ -66,8 +66,9 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<Unlist
 }
 
 impl ApplyContext<'_> {
-    /// Starts to remember the effects that have no record in a task's journal. Call this before the task gets a child or forgets
-    /// its steps. If the task already did either under an older machine version, every effect is assumed to have been started.
+    /// Starts tracking the effects that the task's journal will not show: those of its descendants and of deleted step records.
+    /// Call this before the task gets a child or deletes its step records. If it did either under an older machine version, those
+    /// effects are unknown, so every effect is assumed to have started.
     pub(crate) fn track_effects(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         if state.tracks_effects() && row.effects.is_none() {
@@ -78,7 +79,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Remembers an effect that has no record in the task's journal. Does nothing unless `track_effects` was called for the task.
+    /// Remembers an effect that the task's journal does not show, because a descendant started it or its record was deleted. Does
+    /// nothing unless `track_effects` was called for the task.
     pub(super) fn note_unlisted_effect(&mut self, id: TaskId, step: &StepRow) -> ApplyResult {
         let (effect, (row, state)) = (name_of(step), self.task_and_state(id)?);
         if let Some(effects) = row.effects.as_mut().filter(|effects| !contains(&effects.started, &effect)) {

@@ -142,8 +142,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Returns the agents on which a task might now run alone: all agents with `searches_all`, and otherwise only those that this
-    /// command may have made idle or eligible.
+    /// Returns the agents that might be able to run the task alone. Without `searches_all`, it considers only the agents that the
+    /// current command may have made available.
     fn candidates(&self, task: &TaskRow, searches_all: bool) -> Vec<Arc<str>> {
         let isolates = |id: &Arc<str>| self.machine.agents.get(id).map(|agent| &agent.row.isolates);
         let opened = self.agents.iter().any(|(id, edit)| isolates(id) != Some(&edit.row.isolates));

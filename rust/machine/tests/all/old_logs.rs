@@ -1,8 +1,7 @@
-//! Replays logs of sealed machine versions. This release must reach the same state after every entry.
+//! Replays logs of machine versions whose rules are final. After every entry, this release must reach the recorded state hash.
 //!
-//! Commit b6dcb7e wrote the files in `tests/version_6` from the random histories of its property test. Those in
-//! the folders of later versions are histories of the module `promises`, with the hashes that those versions compute. Never
-//! regenerate them.
+//! The logs in `tests/version_6` come from the property test at commit b6dcb7e. Those of later versions come from the module
+//! `promises`, with the hashes that each version computed. Never regenerate them.
 //!
 //! Each file is a sequence of records that consist of an entry's length (four bytes), the entry, and the state hash after it. The
 //! hash covers all rows, events and outcomes.

@@ -212,7 +212,7 @@ fn a_removed_observer_stops() {
     assert!(c.hosts[&101].halted.as_ref().expect("a reason").contains("removed"));
 }
 
-/// An idle observer needs no frequent timer, because its parent's heartbeats wake it. A waiting request does need one.
+/// An idle observer needs no frequent timer, because its parent's heartbeats wake it. It needs one while a request is waiting.
 #[test]
 fn an_observer_that_only_follows_sleeps_until_its_parent_is_overdue() {
     let mut c = cluster(3, 1);

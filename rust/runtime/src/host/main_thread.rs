@@ -1,7 +1,8 @@
-//! Runs the network and the driver on one thread, because passing each message between two would cost more than handling it.
+//! Runs the network and the driver on one thread, because passing a message between threads would cost more than handling it.
 //!
 //! A voter writes its log and its state on other threads, so that a slow disk never delays a heartbeat. An observer has no vote
-//! and no log to sync, so it also applies on this thread, which matters when a cluster has a hundred observers.
+//! and no log to sync, so it also applies entries on this thread. The saved thread switches add up in a cluster with a hundred
+//! observers.
 
 use crossbeam_channel::{Sender, unbounded};
 use loops::Next;

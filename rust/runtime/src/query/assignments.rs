@@ -83,7 +83,7 @@ pub(super) fn write_assignment(
     Ok(())
 }
 
-/// Writes each effect as an object. A name or key that is left out stands for any value.
+/// Writes the effects as a JSON array of `{name, key}` objects. A missing field matches any value, so `[{}]` means all effects.
 fn effects_in_doubt(out: &mut Vec<u8>, set: &codec::row::EffectSet) {
     if set.has_all {
         return out.extend(b"[{}]");

@@ -37,7 +37,7 @@ impl Family {
         {
             self.completed.extend(TaskId::from_slice(&complete.task_id).map(|id| (id, complete.epoch)));
         }
-        // The submit of a turn can cancel an earlier turn.
+        // Treat the submit of a session's turn as a cancellation too, because it can interrupt or replace an earlier turn.
         let is_cancel = matches!(executed.command.body, Some(Body::Cancel(_) | Body::Submit(Submit { turn: Some(_), .. })));
         for event in executed.events.iter().filter(|event| event.kind().aggregate() == "task") {
             let Ok(id) = TaskId::from_slice(&event.id) else { continue };

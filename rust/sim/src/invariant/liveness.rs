@@ -17,7 +17,8 @@ const LOST_US: Time = 8_000_000;
 
 #[derive(Default)]
 pub struct Liveness {
-    /// True in the profile that must finish its tasks without an operator.
+    /// Whether the liveness checks are on. They run only in `Profile::Liveness`, where tasks must finish without an operator's
+    /// help.
     pub is_checked: bool,
     /// The epochs of the live registrations that no process uses, each with the time at which that was first seen.
     unused_since: BTreeMap<u64, Time>,
@@ -48,9 +49,10 @@ impl Liveness {
     }
 }
 
-/// Checks that no task waits to run alone while an idle agent could take it. Call this after every entry, because any later
-/// command from that agent would start the task and hide the fault. The check skips the cases in which the state machine relies
-/// on its periodic search for an idle agent.
+/// Checks that no task that must run alone is waiting while a suitable agent is idle.
+///
+/// Call this after every entry, because the agent's next command would start the task and hide the bug. The check skips cases in
+/// which a task may have to wait for the periodic search for idle agents, such as a task that excludes some agents.
 pub fn no_wait_beside_idle_agent(machine: &Machine) -> Check {
     let held_back = machine.tasks().filter(|(_, task)| task.is_held_back()).map(|(id, task)| (id, task.row()));
     let waiting: Vec<_> = held_back.filter(|(_, row)| row.held_back() == HeldBack::Isolation).collect();

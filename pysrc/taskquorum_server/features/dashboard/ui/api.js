@@ -29,7 +29,7 @@ export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const signedIn = () => JSON.parse(sessionStorage.getItem(PERSON) ?? "null");
 
 /**
- * Keeps a token for this tab; null forgets it.
+ * Stores the token for this tab, or removes it if null.
  * @param {string | null} token
  * @param {ReturnType<typeof signedIn>} [person]
  */

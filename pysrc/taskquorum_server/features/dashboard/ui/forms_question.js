@@ -90,7 +90,8 @@ function answerForm(key, schema, post) {
 
   function restoreDraft() {
     const draft = JSON.parse(sessionStorage.getItem(`${DRAFT} ${key}`) ?? "null");
-    // The page that saved the draft is still redrawn until the provider responds. It must leave the draft for the next page.
+    // Restore a draft only after the browser has returned from the sign-in provider. Restoring deletes the saved draft, so it
+    // would be lost if a redraw restored it before the browser left.
     if (draft === null || hasDraft(key)) return;
     sessionStorage.removeItem(`${DRAFT} ${key}`);
     form.toggleAttribute("data-draft", true);

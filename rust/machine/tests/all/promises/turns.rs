@@ -1,4 +1,4 @@
-//! Checks the promises of sessions from the requests alone: the order of turns, and the items that their results have added.
+//! Checks the order of each session's turns, and the items that they add, against a model built only from the requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Adds an accepted scenario command to the model. Returns whether each session contains the items of every completed turn
-    /// exactly once, and no other items.
+    /// Updates the expected session items after the cluster has accepted a scenario command. Returns whether each session
+    /// contains the items of every completed turn exactly once, and no other items.
     pub(super) fn holds_updates(&mut self, scenario: &Scenario, words: &Words<'_>, id: TaskId, row: Option<&TaskRow>) -> bool {
         self.sessions.extend(words.options.get("session").map(|session| (id, (*session).to_owned())));
         let mut is_first = true;
@@ -31,9 +31,8 @@ impl Turns {
         is_first && self.sessions.values().all(|session| conversations::items(&scenario.cluster, session) == expected(session))
     }
 
-    /// Notes an attempt of `id`, and returns whether all earlier turns have ended and no later turn has started.
-    ///
-    /// `executing` holds the tasks from which the other executing attempts descend.
+    /// Records that the turn `id` has started, and returns whether all earlier turns have ended and no later turn has started.
+    /// `executing` lists the top-level tasks of all other running attempts.
     pub(super) fn is_in_order(&mut self, id: TaskId, rows: &BTreeMap<TaskId, TaskRow>, executing: &[TaskId]) -> bool {
         let Some(session) = self.sessions.get(&id) else { return true };
         self.started.insert(id);

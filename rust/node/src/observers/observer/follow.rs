@@ -71,8 +71,7 @@ pub struct Follow {
     home: u64,
     root: u64,
     pulse: u64,
-    /// Until this time, the observer counts as in touch with the cluster, even while it changes its parent. Each new timestamp
-    /// from the cluster extends it.
+    /// The time until which the observer's knowledge of the cluster counts as recent. Each update from the cluster extends it.
     informed_until_us: Micros,
     pub depth: u32,
     pub leader: u64,
@@ -133,7 +132,8 @@ impl Follow {
         self.parent.as_ref().is_some_and(|p| p.taken && now_us < p.pulse_us + SILENCE_US)
     }
 
-    /// Returns true if what this node knows about the leader and the members is recent, even if it is changing its parent.
+    /// Returns true if this observer has recent information about the leader and the members. This stays true for a short time
+    /// while the observer switches to another parent, the node from which it receives the log.
     pub fn is_informed(&self, now_us: Micros) -> bool {
         self.has_contact(now_us) || now_us < self.informed_until_us
     }

@@ -54,7 +54,8 @@ type PeerName = (String, String);
 const REPORT_US: Micros = 1_000_000;
 /// How often an observer asks to be registered, until it is a member.
 const REGISTER_US: Micros = 500_000;
-/// Time between ticks. While an observer only follows its parent, it sets no timer and ticks when a batch arrives instead.
+/// Time between ticks. An observer with nothing to do but receive the log from its parent does not wake up for each tick. It runs
+/// an overdue tick when the next batch of entries arrives.
 const TICK_US: Micros = 50_000;
 /// How long the connection to the leader stays open after its last use.
 const LEADER_LINK_US: Micros = 30_000_000;
@@ -365,7 +366,7 @@ impl ObserverDriver {
     }
 
     fn name_of(&self, raft_id: u64) -> Option<PeerName> {
-        // Never look up the id 0. It means "no node", but would match the seeds and the members that have not joined yet.
+        // The id 0 means "no node". Return early, because nodes that have not been given an id yet are also listed with 0.
         if raft_id == 0 {
             return None;
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use loops::ApplyRequest;
 use node::ApplyInput;
 
-/// The longest time for which applying an entry is delayed. A local read on this node can be that much older.
+/// The longest time for which applying an entry is delayed. The delay can make a local read on this node that much more stale.
 const HOLD: Duration = Duration::from_millis(10);
 const BYTES_MAX: usize = 256 << 10;
 
@@ -19,8 +19,8 @@ pub(super) struct HeldEntries {
 }
 
 impl HeldEntries {
-    /// Delays a request that has only ordinary entries, if there is room. Any other request is returned, and the caller must send
-    /// it after the delayed entries from `take`.
+    /// Holds back the request's entries and returns `None`, if they fit within `BYTES_MAX` and include no membership change. Any
+    /// other request is returned. To keep the order, the caller must then send the entries from `take` before that request.
     pub(super) fn hold(&mut self, request: ApplyRequest) -> Option<ApplyRequest> {
         match request {
             ApplyRequest::Input(ApplyInput::Entries { entries, configurations }) if configurations.is_empty() => {
