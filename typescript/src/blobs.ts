@@ -26,7 +26,7 @@ export async function upload(link: Link, call: Call, bytes: Uint8Array<ArrayBuff
   const patienceMs = link.timeoutMs + bytes.length / COPIED_BYTES_PER_MS_MIN;
   let state = await send({ method: "POST", path: "/blobs", body: JSON.stringify({ sha256, bytes: bytes.length }) });
   let [furthest, deadline] = [-1, 0];
-  // Always continue from the offset that the node reports in `received`, because it returns to 0 when the leader changes.
+  // Continue from the offset that the node reports, and not from our own count, because a new leader restarts the upload at 0.
   while (state.status !== "stored") {
     const at = state.received;
     if (at > furthest) [furthest, deadline] = [at, performance.now() + patienceMs];

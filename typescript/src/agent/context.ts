@@ -72,7 +72,7 @@ export class Context {
     return this.#run.attempt.assignment.checkpoint;
   }
 
-  /** The units that the task's budgets and `max_cost` limit. */
+  /** The names of the units, such as `tokens`, that have a limit in the task's budgets or in its `max_cost`. */
   get budgetUnits(): readonly string[] {
     return this.#run.attempt.assignment.budget_units ?? [];
   }

@@ -18,10 +18,10 @@ task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
-"""The reason why an effect may already have happened (see `_PROMPTS` in doubts.py).
+"""The reason why an effect may already have happened. `_PROMPTS` in doubts.py describes the reasons.
 
-`checkpoint` means that an earlier attempt may have called the effect before the task's checkpoint. `unverifiable` is the same,
-except that the arguments may have differed, so the user's `verify` function could miss that call.
+`checkpoint` means that a task has resumed from a checkpoint and reached an effect that it may have run before saving it.
+`unverifiable` is the same case with possibly different arguments in the two calls, so `verify` could miss the first call.
 """
 
 

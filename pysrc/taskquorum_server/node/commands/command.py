@@ -31,4 +31,6 @@ class LazyCommands(Sequence[Command]):
 
     @abstractmethod
     def encoded(self) -> bytes | None:
-        """Returns the commands as comma-separated JSON, or None if they must be encoded again from their objects."""
+        """Returns the ready-made JSON of the commands, separated by commas, or None if the caller must encode the commands
+        itself.
+        """

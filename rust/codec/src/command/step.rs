@@ -237,8 +237,8 @@ pub struct BudgetShare {
     /// The number of the task's other steps that have, or wait for, a share of the budget.
     #[prost(uint32, tag = "2")]
     pub siblings: u32,
-    /// The total that the task's steps reserve or wait for, apart from this step and those counted in `siblings`. It is
-    /// subtracted from the task's part of the budget, and this step and its siblings divide the rest equally.
+    /// The amounts to set aside for the task's other steps that do not take an equal share, such as steps with a fixed estimate.
+    /// This step and its `siblings` divide the rest of the task's share equally.
     #[prost(message, repeated, tag = "3")]
     #[serde(deserialize_with = "json::amounts")]
     pub spared: Vec<Amount>,

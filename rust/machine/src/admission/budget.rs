@@ -160,7 +160,7 @@ impl StateContext<'_> {
         self.write_limits(tenant, id, row)
     }
 
-    /// Returns the parent and the period for a `PutBudget`. If it replaces an automatic budget, they default to that budget's.
+    /// Returns the parent and the period for a `PutBudget`. An automatic budget keeps both, unless the command sets new ones.
     fn parent_and_period(&self, command: &PutBudget, found: Option<&BudgetRow>) -> (String, Option<Renewal>) {
         let PutBudget { tenant, id, .. } = command;
         let implied = match found {

@@ -211,7 +211,8 @@ fn an_old_log_tries_only_one_idle_agent_for_a_suspected_task() {
     assert!(last_output(12, lines).starts_with("> assigned"));
 }
 
-/// Version 11 did not track children's effects. If a task had a child then and reruns after an upgrade, every effect is in doubt.
+/// Version 11 did not track children's effects. If a task that started a child under version 11 runs again after an upgrade, all
+/// of its effects are in doubt.
 #[test]
 fn an_old_log_only_warns_that_effects_may_repeat() {
     let before = "agent a slots=4 | dag order ; source ; user after=source on=run ; open | assign source a | fail source final \
