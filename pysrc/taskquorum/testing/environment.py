@@ -218,7 +218,10 @@ class TaskEnvironment:
 
     @property
     def cost(self) -> dict[str, int]:
-        """The total reported with `add_cost`, by unit. It includes steps, crashed attempts and child tasks."""
+        """The total reported with `add_cost`, by unit. It includes steps, crashed attempts and child tasks.
+
+        A step that reports nothing is not included, although its estimate counts against `budget` and `max_cost`.
+        """
         total = self._task.settled_cost + Counter({} if self._task.attempt is None else self._task.attempt.context.cost)
         for child in self.calls:
             total.update(child.environment.cost)
@@ -241,7 +244,7 @@ class TaskEnvironment:
 
         Args:
             function: The task function, async or plain.
-            data: The task's data.
+            data: The task's data. None stays None here, whereas a node turns it into `{}`.
             crash_after: Simulates a crash just after the step, effect, sleep or child task with this name is recorded.
             crash_during: Simulates a crash after the step or effect with this name has run, but before it is recorded.
             cancel_after: Cancels the task after the step with this name is recorded, or while the task waits for the sleep, child

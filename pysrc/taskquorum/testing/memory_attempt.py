@@ -78,6 +78,8 @@ class MemoryAttempt:
         self._reserved: Counter[str] = Counter()
         self._granted: dict[EntryId, Mapping[str, int]] = {}
         """The reservations of the running steps that have a ceiling."""
+        self._estimates: dict[EntryId, Mapping[str, int]] = {}
+        """The estimates of all running steps."""
         self._lock = threading.Lock()
         inputs, strict = (
             as_json(self.environment.inputs, "inputs"),
@@ -94,6 +96,8 @@ class MemoryAttempt:
     def end(self) -> None:
         """Finishes the attempt. Anything that the function does afterwards has no effect."""
         self.is_over = True
+        while self._estimates:
+            self._charge_estimate(self._estimates.popitem()[1], {})
         self.state.progress.close()
         self.state.lose("the attempt has finished")
 
@@ -193,7 +197,7 @@ class MemoryAttempt:
         wanted, is_held_back = dict(fields.get("ceiling", {})), False
         others = sum((Counter(one) for entry, one in self._granted.items() if entry != entry_id(fields)), Counter[str]())
         rooms = [
-            (unit, limits[unit] - owner.environment.cost.get(unit, 0))
+            (unit, limits[unit] - _spent(owner, unit))
             for owner, _, limits in self.task.limits()
             for unit in wanted.keys() & limits.keys()
         ]
@@ -206,10 +210,14 @@ class MemoryAttempt:
             for unit, room in rooms:
                 part = (room - fields["spared"].get(unit, 0)) // (1 + fields["siblings"])
                 wanted[unit] = min(wanted[unit], room - others[unit], max(part, least[unit]))
+        if "ceiling" not in fields:
+            running = (self._estimates | {entry_id(fields): fields["estimate"]}).values()
+            together = {unit: sum(one.get(unit, 0) for one in running) for unit, amount in fields["estimate"].items() if amount}
+            is_held_back = self._exhausted(together) is not None
         if is_held_back:
             return {"held_back": "budget", "cluster_us": 0}
         response = self.task.memory.request("POST", path, fields)
-        self._granted[entry_id(fields)] = wanted
+        self._granted[entry_id(fields)], self._estimates[entry_id(fields)] = wanted, fields["estimate"]
         return response | {"reserved": wanted, "is_share": wanted != whole} if wanted else response
 
     def _write(self, path: str, fields: dict[str, Any]) -> Any:
@@ -220,6 +228,9 @@ class MemoryAttempt:
                 self.task.settled_cost.update(record.get("cost", {}))
                 if record["status"] in ("completed", "failed", "abandoned"):
                     self._granted.pop(entry_id(record), None)
+                    estimate = self._estimates.pop(entry_id(record), {})
+                    if not record.get("retry_after_ms"):  # A call that a rate limit has rejected is free.
+                        self._charge_estimate(estimate, record.get("cost", {}))
         is_changed = interference.before_write(self, fields)
         if self.is_over:
             raise StaleEpochError(
@@ -237,6 +248,11 @@ class MemoryAttempt:
             self.environment.checkpoint = unwrapped(memory.checkpoint)
         interference.after_write(self, fields)
         return {**response, "replayed": response["replayed"] or is_changed}
+
+    def _charge_estimate(self, estimate: Mapping[str, int], reported: Mapping[str, int]) -> None:
+        """Charges a step's estimate for each unit that the step has not reported, as the cluster does."""
+        for owner in {owner for owner, _, _ in self.task.limits()}:
+            owner.charged_estimates.update({unit: amount for unit, amount in estimate.items() if unit not in reported})
 
     def _report(self) -> None:
         with self._lock:
@@ -286,7 +302,7 @@ class MemoryAttempt:
         unspent = self._reserved - Counter(self.context.cost)
         for owner, option, limits in self.task.limits():
             for unit, limit in limits.items():
-                left = max(0, limit - owner.environment.cost.get(unit, 0) - unspent[unit])
+                left = max(0, limit - _spent(owner, unit) - unspent[unit])
                 if wanted.get(unit, 0) > left:
                     needed, has = (format_amount(unit, amount, self.context.currency) for amount in (wanted[unit], left))
                     name = "its budget" if option == "budget" else f"the max_cost of the task {owner.memory.task_type!r}"
@@ -342,6 +358,10 @@ class _EndlessLease(Lease):
 def as_json(value: Any, what: str) -> Any:
     """Returns the value after a round trip through JSON, as the cluster would return it."""
     return decode(encode(value, what))
+
+
+def _spent(task: TestedTask, unit: str) -> int:
+    return task.environment.cost.get(unit, 0) + task.charged_estimates[unit]
 
 
 def _done(value: T, error: BaseException | None = None) -> Future[T]:

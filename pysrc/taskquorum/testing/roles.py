@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Protocol
 
@@ -43,6 +44,7 @@ class TestedTask(Protocol):
 
     environment: Scenario
     memory: MemoryTask
+    charged_estimates: Counter[str]
 
     def cancel(self) -> None: ...
 

@@ -52,6 +52,8 @@ class SimulatedTask:
         self.attempts_in_run = 0
         self.interference = Interference()
         self.on_request: Callable[[], None] = lambda: None
+        self.charged_estimates: Counter[str] = Counter()
+        """The estimates charged to this task and its descendants for steps that did not report their cost."""
         self.settled_cost: Counter[str] = Counter()
         self.sleeps: list[float] = []
         self.assigned: Mapping[str, Any] = {}
