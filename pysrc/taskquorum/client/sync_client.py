@@ -392,7 +392,7 @@ class Client(SyncBase):
 
         Args:
             task_id: The task's id.
-            data: Replaces the task's data.
+            data: Replaces the task's data. None keeps the current data.
             budget: New limits for the task's budget, by unit.
             from_step: The `number` of a step, as `steps` shows it. That step runs again, and so does every step that was called
                 after it returned. This also works for a completed or cancelled task. Effects do not run again, and the response

@@ -156,7 +156,10 @@ class Task:
     task_type: str
     """The name of the agent function that runs the task."""
     data: Any = None
-    """The task's input: a JSON value, a dataclass, a Pydantic model or a msgspec struct (docs/guides/types.md)."""
+    """The task's input: a JSON value, a dataclass, a Pydantic model or a msgspec struct (docs/guides/types.md).
+
+    With None, the task function receives `{}`.
+    """
     capabilities: Mapping[str, float | Mapping[str, float]] = field(default_factory=dict)
     """The minimum level, from 0 to 1, that the agent needs in each capability, or a dict with `min` and `weight`."""
     name: str | None = None

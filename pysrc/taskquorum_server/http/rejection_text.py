@@ -327,7 +327,7 @@ MESSAGES: dict[str, str] = {
         "this owner already holds the lock in the other mode (shared or exclusive). Release it first."
     ),
     "{} share this lock": "the lock already has the maximum of {0} shared holders. Retry after some have released it.",
-    "somebody else has the lock": "the lock is held by another owner. Retry later, or set wait_ms to wait for it.",
+    "somebody else has the lock": "the lock is held by another owner. Retry later, or allow more time to wait for it.",
     "{} wait for this lock": "the lock already has the maximum of {0} waiters. Retry later.",
     "the owners would wait for each other for ever: release what you hold, then ask again": (
         "waiting for this lock would cause a deadlock. Release the locks that you hold, then try again."
