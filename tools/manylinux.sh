@@ -18,6 +18,8 @@ mkdir -p "$COMPILERS/static"
 ln -sf "$("$PREFIX-g++" -print-file-name=libstdc++.a)" "$COMPILERS/static/"
 # Disable GCC's specs file, which would embed the cache's path in the library as a run-time search path.
 rm -f "$COMPILERS"/lib/gcc/*/*/specs
+# An enclosing `make` exports the RocksDB that the system's compiler has built, which needs the system's glibc.
+unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
 export CC=$PREFIX-gcc CXX=$PREFIX-g++ AR=$PREFIX-ar CARGO_TARGET_DIR=$CACHE/target-manylinux
 export RUSTFLAGS="-C linker=$CC -L native=$COMPILERS/static"
 exec "$@"

@@ -1,7 +1,7 @@
 """Checks the release wheels for one interpreter as a user gets them: `python -m tests.packaging.release dist/release`.
 
 It audits the libraries in the server's wheel, installs both wheels into an empty environment that has no compiler on its PATH,
-measures the time until the first task has finished, and runs the demo. It needs only the standard library.
+measures the time until the first task has finished, and runs the demo. It needs only the standard library and `nm`.
 """
 
 import json
@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import zipfile
 from pathlib import Path
 
 GLIBC_MINOR_MAX = 28
@@ -37,6 +38,12 @@ def audit(wheel: Path, folder: Path) -> None:
     shown = " ".join(run(folder / "audit/bin/auditwheel", "show", wheel, folder=folder, path=os.defpath).split())
     tag = re.search(r'platform tag: "manylinux_2_(\d+)_\w+"', shown)
     assert tag and int(tag[1]) <= GLIBC_MINOR_MAX, shown
+    # auditwheel reads only the versions of symbols. A symbol that the linker's glibc lacks gets no version, and would pass.
+    with zipfile.ZipFile(wheel) as archive:
+        libraries = [archive.extract(name, folder / "libraries") for name in archive.namelist() if name.endswith(".so")]
+    symbols = run("nm", "--dynamic", "--with-symbol-versions", *libraries, folder=folder, path=os.defpath)
+    missing = re.findall(r" U (?!_?Py)(\w+)$", symbols, re.MULTILINE)
+    assert not missing, f"{wheel.name} needs {missing}, so a part of it was compiled for a newer glibc"
     print(f"{wheel.name}: every library runs with glibc 2.{tag[1]}")
 
 
