@@ -3,6 +3,9 @@
 Runs that are upgraded midway are included. The two SDKs write at different points, so their runs cannot be paired, and whole
 programs are compared instead. If a program's run without faults was correct earlier, that run must be correct now. If all of a
 program's runs were correct earlier, all of them must be correct now.
+
+A program is not compared if a temporary error failed its run without faults on the earlier SDK. The oracle allows that failure,
+but the program never had a result that a user could rely on.
 """
 
 from __future__ import annotations
@@ -14,8 +17,17 @@ from dataclasses import dataclass, field, replace
 from tests.replay.campaign import Setup, for_each_seed, prepare, runs_of
 from tests.replay.driver import Plan, Run
 from tests.replay.oracle import FAILED, Allowed
+from tests.replay.programs import MIXES
 from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
 from tests.replay.virtual_loop import abandoning_coroutines
+
+_HANDLER_RAN = "An error handler runs before its step is retried, with a warning. b6dcb7e suspended before it saw the error."
+KNOWN_DIFFERENCES = {
+    84: _HANDLER_RAN,
+    114: "After a crash that follows the record of an error, a deploy adds an earlier step. Every attempt replays the error.",
+    171: _HANDLER_RAN,
+}
+"""Seeds of the mix `compatible` that were right on b6dcb7e and are not right now, each with its reason."""
 
 
 @dataclass
@@ -26,6 +38,7 @@ class Comparison:
     runs: int = 0
     """Number of runs on this SDK that were compared."""
     regressions: list[str] = field(default_factory=list)
+    known_differences: list[str] = field(default_factory=list)
     other_races: list[int] = field(default_factory=list)
     """Seeds of programs that completed earlier but now fail legitimately, because a different order of events reaches a call
     that always fails.
@@ -42,13 +55,27 @@ class Comparison:
                 f"{self.always_right:,} of those in every run. They ran {self.runs:,} times on this SDK.",
                 f"{len(self.other_races):,} programs now lose a race and fail in a way that the oracle allows: "
                 f"{self.other_races[:20]}",
-                f"{len(self.regressions):,} programs were right earlier, but fail or are wrong now.",
+                f"{len(self.known_differences):,} programs differ in a known way.",
+                *self.known_differences,
+                f"{len(self.regressions):,} other programs were right earlier, but fail or are wrong now.",
                 *self.regressions[:30],
             ]
         )
 
 
 def compare_seed(setup: Setup, seed: int) -> Comparison:
+    """Compares one program. A known difference is no regression, but an entry that no longer applies is reported as one."""
+    found = _compare_runs(setup, seed)
+    is_b6dcb7e = setup.earlier is not None and setup.earlier.name == "b6dcb7e"
+    is_known = is_b6dcb7e and setup.mix == MIXES["compatible"] and seed in KNOWN_DIFFERENCES
+    if not is_known:
+        return found
+    if not found.regressions:
+        return replace(found, regressions=[f"  seed {seed} no longer differs. Remove it from KNOWN_DIFFERENCES."])
+    return replace(found, regressions=[], known_differences=[f"{found.regressions[0]}. {KNOWN_DIFFERENCES[seed]}"])
+
+
+def _compare_runs(setup: Setup, seed: int) -> Comparison:
     with abandoning_coroutines():
         program, allowed = prepare(seed, setup.mix)
         if allowed is None:
@@ -64,7 +91,9 @@ def compare_seed(setup: Setup, seed: int) -> Comparison:
                     break
                 found.runs += 1
                 verdict = judge(run.observed, allowed)
-                fails_anew = run.result == FAILED and not has_failed
+                # A cancelled task is not retried, so it can end with the temporary error that it had just raised.
+                is_cancelled = "cancel" in run.plan.events.values()
+                fails_anew = run.result == FAILED and not has_failed and not is_cancelled
                 if verdict.kind not in (RIGHT, STEP_FAILED) or (fails_anew and not allowed.fails_without_bad_luck):
                     if mode == "upgraded" and _is_wrong_after_restart(setup, run, allowed):
                         continue
@@ -85,10 +114,14 @@ def _is_wrong_after_restart(setup: Setup, run: Run, allowed: Allowed) -> bool:
 def _right_runs(runs: Iterable[Run], allowed: Allowed) -> tuple[bool, bool] | None:
     """Returns whether any compared run failed, and whether all runs are correct.
 
-    Returns None if the run without faults is wrong. If any other run is wrong, only the run without faults is compared.
+    Returns None if the run without faults is wrong, or failed with a temporary error. If any other run is wrong, only the run
+    without faults is compared.
     """
     failed: list[bool] = []
     for run in runs:
+        failed_by_bad_luck = run.result == FAILED and not allowed.fails_without_bad_luck
+        if run.plan == Plan() and failed_by_bad_luck:
+            return None
         if judge(run.observed, allowed).kind != RIGHT:
             return None if run.plan == Plan() else (failed[0], False)
         failed.append(run.result == FAILED)
