@@ -22,13 +22,54 @@ async def in_anyio(seconds, work):
         await work
 
 
+class OwnTimeout:
+    """A timeout whose `deadline` is a plain attribute, so that assigning to it has no effect."""
+
+    deadline = None
+
+    async def limit(self, seconds, work):
+        self._work = asyncio.ensure_future(work)
+        self._has_expired = False
+        handle = asyncio.get_running_loop().call_later(seconds, self._on_timeout)
+        try:
+            await self._work
+        except asyncio.CancelledError:
+            if self._has_expired:
+                raise TimeoutError from None
+            raise
+        finally:
+            handle.cancel()
+
+    def _on_timeout(self):
+        self._has_expired = True
+        self._work.cancel()
+
+
+class ReadOnlyTimeout(OwnTimeout):
+    """A timeout whose `deadline` is read-only, as in the package async-timeout."""
+
+    @property
+    def deadline(self):
+        return None
+
+
+async def in_own(seconds, work):
+    await OwnTimeout().limit(seconds, work)
+
+
+async def in_read_only(seconds, work):
+    await ReadOnlyTimeout().limit(seconds, work)
+
+
 async def in_enumerate(seconds, work):
     for _, done in enumerate(asyncio.as_completed([work], timeout=seconds)):
         await done
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-@pytest.mark.parametrize("limited", [in_stack, in_anyio, in_enumerate, lambda seconds, work: asyncio.wait_for(work, seconds)])
+@pytest.mark.parametrize(
+    "limited", [in_stack, in_anyio, in_own, in_read_only, in_enumerate, lambda seconds, work: asyncio.wait_for(work, seconds)]
+)
 def test_a_timeout_expires_whether_it_is_short_or_long(limited, new_loop):
     async def job(ctx, seconds):
         await limited(seconds, ctx.sleep(3_600))

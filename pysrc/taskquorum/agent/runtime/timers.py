@@ -33,7 +33,7 @@ class Timer(NamedTuple):
     def expire(self) -> None:
         """Makes the timeout expire now, without waiting for its deadline."""
         self.handle.cancel()
-        if hasattr(self.owner, "deadline"):
+        if _has_movable_deadline(self.owner):
             # Move the deadline of an anyio cancel scope. Firing its timer would not work, because the scope checks the time
             # again.
             self.owner.deadline = -math.inf
@@ -72,6 +72,12 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
 
     if getattr(schedule, "__module__", None) != __name__:
         setattr(loop, name, call_at if is_absolute else call_later)
+
+
+def _has_movable_deadline(owner: Any) -> bool:
+    """Returns whether assigning to `deadline` reschedules a timeout. In the package async-timeout, the property is read-only."""
+    deadline = getattr(type(owner), "deadline", None)
+    return isinstance(deadline, property) and deadline.fset is not None
 
 
 def _ends_block(callback: Any) -> bool:
