@@ -163,7 +163,7 @@ class StillBusyError(BusyError, ServerUnreachableError):
 class StillUnavailableError(UnavailableError, ServerUnreachableError):
     """The cluster kept rejecting the request with the status 503 until the client timed out. The request had no effect.
 
-    It is a subclass of ServerUnreachableError, so code that catches that error after a timeout catches this one too.
+    It is both a ServerUnreachableError and a ProblemError. To treat it as an outage, catch ServerUnreachableError first.
     """
 
 

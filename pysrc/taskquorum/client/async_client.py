@@ -88,7 +88,8 @@ class AsyncClient(
 
     Every method can raise ProblemError or one of its subclasses when the cluster rejects the request, and ServerUnreachableError
     when no node responds in time. A request that is still rejected with 429 or 503 after `timeout_s` raises an error of both
-    kinds.
+    kinds, for example while the cluster has no quorum. Catch ServerUnreachableError before ProblemError, so that an outage is not
+    mistaken for a final rejection.
     """
 
     def __init__(
