@@ -59,6 +59,10 @@ def with_status(status):
     return error
 
 
+def named(name):
+    return type(name, (Exception,), {})()
+
+
 UNKNOWN = [
     TimeoutError(),
     ConnectionResetError(),
@@ -78,6 +82,10 @@ UNKNOWN = [
     caused_by(ValueError(), asyncio.CancelledError()),
     caused_by(TaskFailed("no_payment", retryable=False), with_status(504)),
     TaskFailed("timeout"),
+    TaskFailed("cancelled"),
+    *(TaskFailed(code, retryable=False) for code in ("timed_out", "connection_lost", "503", "http_502", "service_unavailable")),
+    *map(named, ("ServiceUnavailable", "GatewayUnavailableError", "Unavailable", "Cancelled", "QueryCanceled", "ConnectError")),
+    *map(named, ("ClientConnectorError", "ServerDisconnectedError", "BrokenResourceError", "BrokenProcessPool")),
     ExceptionGroup("all", [ValueError(), TimeoutError()]),
 ]
 KNOWN = [
@@ -86,7 +94,16 @@ KNOWN = [
     subprocess.CalledProcessError(1, "pay"),
     urllib.error.HTTPError("http://127.0.0.1", 402, "Payment Required", None, None),
     with_status(429),
-    TaskFailed("declined", retryable=False),
+    *(
+        TaskFailed(code, retryable=False)
+        for code in ("declined", "already_cancelled", "cancelled", "deadline_passed", "over_500")
+    ),
+    TaskFailed("offer_expired", "the offer has timed out", retryable=False),
+    TaskFailed("seat_unavailable"),
+    *map(named, ("SeatUnavailable", "AlreadyCancelled", "CannotCancel", "AccountNotConnected", "BrokenItem")),
+    KeyError(512),
+    KeyError("timeout"),
+    ValueError("timeout must be positive"),
 ]
 
 

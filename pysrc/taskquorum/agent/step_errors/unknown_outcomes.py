@@ -12,11 +12,19 @@ import errno
 import re
 from typing import Any, Final
 
-from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.agent.exceptions import StepFailed, TaskFailed
 from taskquorum.common.json_values import NotJsonError, TooLargeError, text_of
 
+_SERVICES: Final = (
+    "service|server|gateway|backend|upstream|provider|api|database|db|host|network|node|cluster|broker|endpoint|system|transport"
+    "|actor|replica|deployment"
+)
 _NAMES: Final = re.compile(
-    r"Time[dD]?[oO]ut|DeadlineExceeded|Connect|Disconnect|TransportError|NetworkError|ProtocolError|Broken|Cancel|Unavailable"
+    r"Time[dD]?[oO]ut|DeadlineExceeded|TransportError|NetworkError|ProtocolError"
+    r"|Connect(?!ed|ing)|(^|Socket|Client|Server)NotConnected|(?<!Already)Disconnect"
+    r"|Broken(Pipe|Resource|Executor|ProcessPool|ThreadPool|Worker|Stream|Socket)"
+    r"|(^|Operation|Request|Call|Query|Task|Future|Stream|Upload|Rpc)Cancel(l?ed|lation)(Error|Exception)?$"
+    rf"|(?i:{_SERVICES})(Temporarily)?Unavailable|^(Temporarily)?Unavailable(Error|Exception)?$"
     r"|ServerError|BadGateway|Incomplete(Read|Body)|ChunkedEncoding|PayloadError|BadStatusLine|HTTPClientError|EOFError|SSLError"
     r"|JSONDecodeError"
     r"|^(OperationalError|InterfaceError|gaierror)$"
@@ -26,11 +34,17 @@ _NAMES: Final = re.compile(
 `JSONDecodeError` is included because a response that is not JSON is often a gateway's error page. The last three names come from
 database drivers and DNS lookups.
 """
-_CODES: Final = re.compile(r"time[d_ ]*out|connection|cancel|unavailable|deadline|^(internal|unknown|5\d\d)$", re.IGNORECASE)
-"""Matches the `TaskFailed` codes and gRPC status names that leave an outcome unknown."""
+_CODES: Final = re.compile(
+    r"time[d_ -]*out|deadline.?exceeded|connection|bad.?gateway|server.?error|^(internal|unknown|unavailable|deadline)$"
+    rf"|({_SERVICES}).?unavailable|(^|(http|status|error|{_SERVICES}).?)5(\d\d|xx)$",
+    re.IGNORECASE,
+)
+"""Matches the `TaskFailed` codes and gRPC status names that name a timeout, a connection or a 5xx status."""
+_CANCELLED: Final = re.compile(r"((operation|request|call|query|task|parent).?)?cancell?ed", re.IGNORECASE)
+"""Matches the codes that mean that the call itself was cancelled."""
 _MESSAGES: Final = re.compile(
     r"^5\d\d$|\b(http|status|status.code|returned|responded(\swith)?)\W{1,3}5\d\d\b"
-    r"|\b(server error|bad gateway|service unavailable|timed out|timeout)\b",
+    r"|\b(server error|bad gateway|service unavailable|timed out|timeout(?! (must|should|cannot|has to)\b))\b",
     re.IGNORECASE,
 )
 """Matches messages that mention a timeout or a 5xx response, for programs that replace the original error with their own."""
@@ -61,10 +75,14 @@ def is_unknown(error: BaseException) -> bool:
 def _is_unknown_itself(error: BaseException) -> bool:
     if isinstance(error, NotJsonError | TooLargeError):
         return error.what == "step"  # The function has returned, but its result could not be recorded.
-    if _MESSAGES.search(text_of(error)[:1_000]):
+    # `StepFailed` is not the program's own verdict. It only passes on the error of a nested step or child.
+    if isinstance(error, TaskFailed) and not error.attempt_retryable and not isinstance(error, StepFailed):
+        return bool(_CODES.search(str(error.code)))
+    has_message = not isinstance(error, KeyError)
+    if has_message and _MESSAGES.search(text_of(error)[:1_000]):
         return True
     if isinstance(error, TaskFailed):
-        return bool(_CODES.search(str(error.code)))
+        return _is_unknown_code(str(error.code))
     if isinstance(error, asyncio.CancelledError) or any(_NAMES.search(kind.__name__) for kind in type(error).__mro__):
         return True
     if isinstance(error, OSError) and error.errno in _NETWORK_ERRNOS:
@@ -72,8 +90,12 @@ def _is_unknown_itself(error: BaseException) -> bool:
     if isinstance(exit_code := getattr(error, "returncode", None), int):
         return exit_code < 0 or exit_code in _LOST_EXIT_CODES  # A negative code is the signal that has killed the program.
     if any(kind.__name__ == "RpcError" for kind in type(error).__mro__) and callable(code := getattr(error, "code", None)):
-        return bool(_CODES.search(code().name))
+        return _is_unknown_code(code().name)
     return any(type(one) is not bool and (500 <= one < 600 or one == _REQUEST_TIMEOUT) for one in _statuses(error))
+
+
+def _is_unknown_code(code: str) -> bool:
+    return bool(_CODES.search(code) or _CANCELLED.fullmatch(code))
 
 
 def _statuses(error: BaseException) -> list[int]:
