@@ -189,6 +189,51 @@ def test_what_the_standard_allows_is_accepted(node, provider):
     assert sign_in(node, provider, aud=[CLIENT_ID, "api"], azp=CLIENT_ID, iat=int(time.time()) + 30).status == 201
 
 
+@pytest.mark.parametrize("supported", [None, ["client_secret_basic", "client_secret_post"]])
+def test_the_client_may_be_registered_for_either_method_of_sending_its_secret(node, provider, supported):
+    provider.metadata = {"token_endpoint_auth_methods_supported": supported}
+    for method in ("client_secret_post", "client_secret_basic"):
+        provider.client_method = method
+        assert sign_in(node, provider).status == 201
+        rejections = provider.client_rejections
+        assert sign_in(node, provider).status == 201
+        assert provider.client_rejections == rejections
+
+
+@pytest.mark.parametrize("groups", [["support"], None])
+@pytest.mark.parametrize(("is_verified", "status"), [(False, 403), ("false", 403), (True, 201), (None, 201)])
+def test_an_address_is_refused_if_only_userinfo_marks_it_as_unverified(node, provider, groups, is_verified, status):
+    provider.userinfo = DANA | {"email_verified": is_verified}
+    assert sign_in(node, provider, email_verified=None, groups=groups).status == status
+
+
+def test_a_provider_that_never_sends_email_verified_needs_no_userinfo(node, provider):
+    for status in (401, 404, 503):
+        provider.faults["/me"] = lambda status=status: (status, {})
+        assert sign_in(node, provider, email_verified=None).status == 201
+
+    released = threading.Event()
+
+    def hang():
+        released.wait(30)
+        return 500, {}
+
+    provider.faults["/me"] = hang
+    assert sign_in(node, provider, email_verified=None).status == 201
+    released.set()
+
+    provider.metadata = {"userinfo_endpoint": None}
+    assert sign_in(node, provider, email_verified=None).status == 201
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_an_outage_of_userinfo_does_not_skip_a_verification_that_the_provider_declares(node, provider, status):
+    provider.metadata = {"claims_supported": ["email", "email_verified"]}
+    provider.faults["/me"] = lambda: (status, {})
+    assert problem(sign_in(node, provider, email_verified=None)) == (502, "provider_error")
+    assert sign_in(node, provider, email_verified=True).status == 201
+
+
 def test_missing_claims_come_from_the_userinfo_of_the_same_subject(node, provider):
     provider.userinfo = DANA | {"email": "other@example.org"}
     assert sign_in(node, provider, groups=None).body["person"] == DANA["email"]

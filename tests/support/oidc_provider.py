@@ -46,6 +46,9 @@ class FakeOidc:
         self.claims = dict(DANA)
         self.userinfo = {}
         self.metadata = {}
+        self.client_method = "client_secret_basic"
+        """The method of authentication for which the client is registered."""
+        self.client_rejections = 0
         self.keys = {"first": self._first_key}
         """The published keys. The last one signs, unless `sign` is replaced."""
         self.sign = lambda claims: jwt.encode(claims, [*self.keys.values()][-1], "RS256", {"kid": [*self.keys][-1]})
@@ -90,11 +93,13 @@ class FakeOidc:
         return self._redeem(fields, authorization) if path == "/token" else (404, {})
 
     def _redeem(self, form, authorization):
-        if self.metadata.get("token_endpoint_auth_methods_supported") == ["client_secret_post"]:
+        supports_only_post = self.metadata.get("token_endpoint_auth_methods_supported") == ["client_secret_post"]
+        if supports_only_post or self.client_method == "client_secret_post":
             client = [form.get("client_id"), form.get("client_secret")]
         else:
             client = [unquote(part) for part in base64.b64decode(authorization.removeprefix("Basic ")).decode().split(":")]
         if client != [CLIENT_ID, SECRET]:
+            self.client_rejections += 1
             return 401, {"error": "invalid_client"}
         query, claims = self._codes.pop(form["code"], ({}, {}))
         if (query.get("code_challenge"), query.get("redirect_uri")) != (
