@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import subprocess
+import sys
 import threading
 import urllib.request
 from collections.abc import Iterator
@@ -16,6 +18,7 @@ from taskquorum import Agent, Client, ConflictError, Context, Dag, ProblemError,
 from tests.support import nginx
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.fleet import agent_in_thread
+from tests.support.ports import free_ports
 from tests.support.skip import Skip
 from tests.support.waiting import until
 
@@ -163,9 +166,13 @@ def test_everything_works_under_a_path_prefix(node: Node, tmp_path: Path) -> Non
             assert page.url == f"{url}/ui/"
 
 
-def test_a_proxy_that_resolves_dots_never_leads_to_another_session(node: Node, tmp_path: Path) -> None:
-    site, name = nginx.default_site(node).replace(node.url, f"{node.url}/"), "mine/../theirs"
-    with nginx.nginx(site, tmp_path) as url, Client(url) as client, agent_in_thread(agent_at(url)):
+def decoding_site(node: Node, path: str = "/") -> str:
+    return nginx.default_site(node).replace(node.url, node.url + path)
+
+
+@pytest.mark.parametrize("name", ["mine/../theirs", "./theirs", "/theirs"])
+def test_a_proxy_that_resolves_dots_never_leads_to_another_session(node: Node, tmp_path: Path, name: str) -> None:
+    with nginx.nginx(decoding_site(node), tmp_path) as url, Client(url) as client, agent_in_thread(agent_at(url)):
         assert client.submit(Task("remember", ["private"], session="theirs"), wait=True).succeeded
         turn = client.submit(Task("remember", ["private"], session=name, retry=1), wait=True)
         assert "rewrites paths" in str(turn.error)
@@ -177,6 +184,57 @@ def test_a_proxy_that_resolves_dots_never_leads_to_another_session(node: Node, t
         assert direct.submit(Task("remember", ["own"], session=name), wait=True).succeeded
         assert direct.session_items(name) == ["own"]
         direct.delete_session(name)
+        direct.delete_session("theirs")
+
+
+@pytest.mark.parametrize(
+    ("proxy_path", "names"),
+    [
+        ("/", ["./kept", "/kept", "x/../kept", "../leases/kept", "../../leases/kept", "kept/drain", ".", ".."]),
+        ("$uri", ["kept?", "%6Bept"]),
+    ],
+)
+def test_a_decoding_proxy_never_deletes_another_object(node: Node, tmp_path: Path, proxy_path: str, names: list[str]) -> None:
+    with nginx.nginx(decoding_site(node, proxy_path), tmp_path) as url, Client(url) as client:
+        client.grant_lease(60_000, "kept")
+        deletions = (
+            client.delete_task,
+            client.remove_agent,
+            client.revoke_lease,
+            client.revoke_token,
+            client.delete_session,
+            client.delete_schedule,
+            client.unpublish_task_type,
+            client.remove_member,
+        )
+        for name in names:
+            for delete in deletions:
+                with pytest.raises(ServerUnreachableError, match="rewrites paths"):
+                    delete(name)
+        command = [sys.executable, "-m", "taskquorum", "token", "revoke", "../leases/kept", "--server", url]
+        assert "rewrites paths" in subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stderr
+        client.revoke_lease("kept")
+
+
+def test_a_deletion_is_also_guarded_after_a_failover(node: Node, tmp_path: Path) -> None:
+    [closed_port] = free_ports(1)
+    with (
+        nginx.nginx(decoding_site(node), tmp_path) as url,
+        Client([f"http://127.0.0.1:{closed_port}", url]) as client,
+        pytest.raises(ServerUnreachableError, match="rewrites paths"),
+    ):
+        client.revoke_lease("./kept")
+
+
+def test_names_that_a_proxy_preserves_can_be_deleted(node: Node, tmp_path: Path) -> None:
+    for site, names in (
+        (nginx.default_site(node), ["./a", "/a", "a/../b", ".", "..", "a\\b?#%"]),
+        (nginx.default_site(node, "location /api/v1/tasks/ { return 403; }"), ["a/b"]),
+        (decoding_site(node), ["a..b", "a b?#%é"]),
+    ):
+        with nginx.nginx(site, tmp_path) as url, Client(url) as client:
+            for name in names:
+                client.revoke_lease(client.grant_lease(60_000, name))
 
 
 def test_the_documented_proxy_serves_again_as_soon_as_the_nodes_do(node: Node, tmp_path: Path) -> None:

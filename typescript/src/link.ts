@@ -3,6 +3,7 @@
 import { parseServers } from "./addresses.ts";
 import { ProblemError, UnreachableError } from "./errors.ts";
 import { Failure, rejected, unanswered } from "./failures.ts";
+import { mayBeRewritten, probeFor, TRUSTED_MS } from "./probes.ts";
 
 /** How long a node may be silent, in addition to the request's `waitMs`, before the client tries the next node. */
 const SILENCE_MS = 10_000;
@@ -65,6 +66,8 @@ export class Link {
   readonly servers: readonly string[];
   readonly headers: Record<string, string> = {};
   readonly #fetch: typeof fetch | undefined;
+  /** For the URL of each probe, the time until which reads need no new probe. */
+  readonly #trustedUntil = new Map<string, number>();
   #current = 0;
   #hasReachedNode = false;
 
@@ -91,9 +94,14 @@ export class Link {
   /** Returns the body of the response. */
   async send(call: Call, request: Request): Promise<Uint8Array<ArrayBuffer>> {
     const pauseAfter = this.#retries(call, request);
+    const probe = probeFor(request.method, request.path);
     for (;;) {
       const used = this.#current;
       try {
+        if (probe !== undefined) {
+          await this.#checkPath(call, request, probe);
+          if (this.#current !== used) continue; // Another request has failed over, and each address can have its own proxy.
+        }
         const chunks: Uint8Array[] = [];
         for await (const chunk of this.#exchange(call, request)) chunks.push(chunk);
         const body = new Uint8Array(chunks.reduce((size, chunk) => size + chunk.length, 0));
@@ -135,6 +143,30 @@ export class Link {
         await pauseAfter(error, used);
       }
       yield undefined;
+    }
+  }
+
+  /** Throws an `UnreachableError` if a proxy in front of the current server could direct the request to another object. */
+  async #checkPath(call: Call, { method, path }: Request, probe: string): Promise<void> {
+    const url = this.servers[this.#current] + probe;
+    if (method === "GET" && performance.now() < (this.#trustedUntil.get(url) ?? 0)) return;
+    try {
+      for await (const _ of this.#exchange(call, { method: "GET", path: probe })) break;
+    } catch (failure) {
+      if (!(failure instanceof Failure)) throw failure;
+      // Only a failure of `fetch` has a cause.
+      const isBlocked = failure.isLasting && failure.cause === undefined;
+      if (!failure.isFinal && !isBlocked) {
+        failure.mayHaveApplied = false; // The request itself has not been sent.
+        throw failure;
+      }
+      if (mayBeRewritten(path, failure.problem)) {
+        this.#trustedUntil.clear();
+        const danger = `${method} ${path} could reach an object with another name`;
+        const reason = `a proxy rewrites paths or blocks GET ${probe}`;
+        throw new UnreachableError(`${call.name}: ${danger}, because ${reason}. Configure it to pass paths unchanged`, false);
+      }
+      if (failure.problem?.status === 405) this.#trustedUntil.set(url, performance.now() + TRUSTED_MS);
     }
   }
 

@@ -2,7 +2,7 @@
 
 import { path } from "./addresses.ts";
 import { exchange } from "./blobs.ts";
-import { ProblemError, UnreachableError } from "./errors.ts";
+import { ProblemError } from "./errors.ts";
 import type { Call, Link, Query } from "./link.ts";
 import type * as wire from "./wire.ts";
 
@@ -19,10 +19,7 @@ async function read<Body>(link: Link, call: Call, route: string, query: Query = 
 }
 
 export async function readSession<State>(link: Link, call: Call, name: string): Promise<Session<State> | undefined> {
-  const found = await read<Session<State>>(link, call, path`/sessions/${name}`);
-  if (found === undefined || found.id === name) return found;
-  const problem = `requested the session ${JSON.stringify(name)}, got ${JSON.stringify(found.id)}`;
-  throw new UnreachableError(`${call.name}: ${problem}: a proxy rewrites paths. Configure it to pass them unchanged`, false);
+  return read<Session<State>>(link, call, path`/sessions/${name}`);
 }
 
 export async function readItems<Item>(
@@ -32,9 +29,6 @@ export async function readItems<Item>(
   { last, after }: { last?: number; after?: number },
 ): Promise<SessionItems<Item>> {
   const route = path`/sessions/${name}/items`;
-  // A proxy may treat `..` in the name as a relative path, and fetch another session. A page of items does not name its session,
-  // so call `readSession`, which throws if it gets the wrong one.
-  if (name.includes("..")) await readSession(link, call, name);
   let found: SessionItems<Item> | undefined;
   for (;;) {
     const query = found === undefined ? { after, last } : { after: found.last_number };

@@ -96,8 +96,12 @@ test("sessions are read across pages", async () => {
 test("a proxy that resolves dots never leads to another session", async () => {
   await run("remember", [1], { session: "theirs" });
   const proxied = new Client({ servers, fetch: (url, options) => fetch(decodeURIComponent(String(url)), options) });
-  await assert.rejects(proxied.session("mine/../theirs"), /rewrites paths/);
-  await assert.rejects(proxied.sessionItems("mine/../theirs"), /rewrites paths/);
+  for (const name of ["mine/../theirs", "./theirs", "/theirs", "theirs?", "theirs#", "%74heirs", ".\\theirs"]) {
+    await assert.rejects(proxied.session(name), /rewrites paths/);
+    await assert.rejects(proxied.sessionItems(name), /rewrites paths/);
+    assert.equal(await client.session(name), undefined);
+  }
+  assert.deepEqual((await proxied.sessionItems("theirs")).items, [1]);
 });
 
 test("errors name the call and the remedy", async (t) => {

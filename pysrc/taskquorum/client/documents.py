@@ -79,10 +79,6 @@ class Documents:
             return None
 
     async def delete(self, kind: str, name: str) -> None:
-        if ".." in name:
-            # Read the document first. The read fails if a proxy resolves the `..`, which would make the request delete a
-            # different document.
-            await self.get(kind, name)
         await self._link.call("DELETE", f"/{segment(kind)}/{segment(name)}", params=self.tenant_params(kind))
 
     def tenant_params(self, kind: str) -> dict[str, str] | None:

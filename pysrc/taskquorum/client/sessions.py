@@ -7,7 +7,8 @@ from typing import Any
 
 from taskquorum.client.base import ClientBase
 from taskquorum.common.protocol import LIST_LIMIT_MAX
-from taskquorum.common.session_items import SessionItems, item_count, read_items, session_path
+from taskquorum.common.session_items import SessionItems, item_count, read_items
+from taskquorum.common.urls import segment
 
 
 class SessionCalls(ClientBase):
@@ -19,7 +20,7 @@ class SessionCalls(ClientBase):
         Raises:
             NotFoundError: The session has had no turn, or has been deleted.
         """
-        return await self._read_session(await session_path(session_id, self._read_session), {})
+        return await self._read_session(f"/sessions/{segment(session_id)}", {})
 
     async def session_items(self, session_id: str, *, last: int | None = None, after: int = 0) -> SessionItems:
         """Returns a session's items as a list, oldest first.
@@ -32,7 +33,7 @@ class SessionCalls(ClientBase):
         Raises:
             NotFoundError: The session has had no turn, or has been deleted.
         """
-        path = await session_path(session_id, self._read_session) + "/items"
+        path = f"/sessions/{segment(session_id)}/items"
         last = None if last is None else item_count(last, "last")
         return await read_items(lambda query: self._read_session(path, query), last, item_count(after, "after"))
 
@@ -54,7 +55,7 @@ class SessionCalls(ClientBase):
             NotFoundError: The session does not exist.
             ConflictError: A turn has not finished, or an unfinished task needs the result of one.
         """
-        path = await session_path(session_id, self._read_session)
+        path = f"/sessions/{segment(session_id)}"
         await self.link.call("DELETE", path, params=self._tenant_params(None))
 
     async def _read_session(self, path: str, query: dict[str, str]) -> Mapping[str, Any]:

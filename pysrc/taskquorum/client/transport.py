@@ -26,6 +26,7 @@ from yarl import URL
 
 from taskquorum.client.connections import Connections, Unanswered, is_unconnected
 from taskquorum.client.trace_context import trace_headers
+from taskquorum.common import path_probes
 from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
 from taskquorum.common.forward_proxy import basic_credentials, proxy_for
 from taskquorum.common.json_values import decode, encode
@@ -209,6 +210,8 @@ class Link:
         self.cleanups: set[asyncio.Task[None]] = set()
         """The running cleanup tasks of cancelled calls. `close` waits for them."""
         self._answered: set[str] = set()
+        self._trusted_until: dict[tuple[str, str], float] = {}
+        """For each server and probe, the time until which reads need no new probe (see `path_probes.py`)."""
         self._waits: set[asyncio.Timeout] = set()
 
     @property
@@ -422,7 +425,7 @@ class Link:
 
         Raises:
             ProblemError: The request was rejected, and retrying would not help.
-            ServerUnreachableError: No server responded in time.
+            ServerUnreachableError: No server responded in time, or a proxy would change the name in the path.
             NotJsonError: `json` cannot be encoded.
         """
         safe = method == "GET" if safe is None else safe
@@ -437,7 +440,11 @@ class Link:
         why, may_have_applied = "", False
         hopeless: set[str] = set()
         """Servers on which a retry would fail in the same way."""
+        probe = path_probes.probe_for(method, path)
         while True:
+            if probe is not None:
+                await self._check_path(method, path, probe, deadline)
+                sent_at = time.monotonic()
             server = self.server
             attempt += 1
             if is_adjustable:
@@ -501,6 +508,28 @@ class Link:
                     f"the client was closed during {method} {path}. Keep it open until all of its calls have returned"
                 ) from last
             sent_at = time.monotonic()
+
+    async def _check_path(self, method: str, path: str, probe: str, deadline: float) -> None:
+        """Raises PathRewrittenError if a proxy in front of the current server could direct the request to another object."""
+        server = None
+        while server != self.server:  # After a failover, probe again, because each address can have its own proxy.
+            server = self.server
+            now = time.monotonic()
+            if method == "GET" and now < self._trusted_until.get((server, probe), 0.0):
+                return
+            try:
+                await self.call("GET", probe, timeout_s=deadline - now)
+            except ServerUnreachableError:
+                raise
+            except ProblemError as response:
+                if path_probes.may_be_rewritten(path, response):
+                    self._trusted_until.clear()
+                    raise path_probes.PathRewrittenError(
+                        f"{method} {path} could reach an object with another name, because a proxy at {self.server} rewrites "
+                        f"paths or blocks GET {probe}. Configure it to pass paths through unchanged"
+                    ) from None
+                if path_probes.is_intact(response) and server == self.server:
+                    self._trusted_until[server, probe] = now + path_probes.TRUSTED_S
 
     async def stream(
         self, path: str, params: Mapping[str, str], headers: Mapping[str, str] | None = None

@@ -55,5 +55,5 @@ async def persist(
 
 def _may_pass(error: ServerUnreachableError | ProblemError) -> bool:
     if not isinstance(error, ProblemError):
-        return True
+        return error.retryable
     return error.status in (408, 429) or error.status >= 500 or error.code == "unknown"
