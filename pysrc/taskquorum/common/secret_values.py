@@ -81,6 +81,13 @@ def is_secret_key(key: object) -> bool:
     return isinstance(key, str) and _ECHOED_BY_AWS.fullmatch(key) is not None
 
 
-def is_secret_input(name: str, value: Any) -> bool:
+def is_secret_name(name: object) -> bool:
+    """Returns whether a key, an attribute or a variable is named like a secret."""
+    text = name.decode("latin-1") if isinstance(name, bytes) else name
+    # The adapters append apostrophes to tell context variables with the same name apart.
+    return isinstance(text, str) and _SECRET_NAME.search(text.rstrip("'")) is not None
+
+
+def is_secret_input(name: object, value: Any) -> bool:
     """Returns whether an argument or field is masked in recorded inputs. None and integers are never masked."""
-    return value is not None and not isinstance(value, int) and _SECRET_NAME.search(name) is not None
+    return value is not None and not isinstance(value, int) and is_secret_name(name)

@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from taskquorum import Context
+from taskquorum.agent.replay.watching import ASSIGNMENTS, CONTEXT_VARIABLE
 from taskquorum.agent.steps.model_costs import replay_of, warn
 from taskquorum.integrations.program_variables import marks_of, variables_of
 
@@ -55,8 +56,8 @@ class ToolStep:
         """
         for name, variable in self._in_context.items():
             if all(variable.get(None) is not other for other in (None, *values.values())):
-                values[f"the context variable {name}"] = variable.get()
-        return self._ctx.watching(**values, **{"a context variable": self._assigned, "module variables": self._changes})
+                values[CONTEXT_VARIABLE + name] = variable.get()
+        return self._ctx.watching(**values, **{ASSIGNMENTS: self._assigned, "module variables": self._changes})
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:

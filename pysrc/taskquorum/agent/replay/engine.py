@@ -88,8 +88,8 @@ class Replay:
         """
         self.divergence = Divergence(self.ledger, self.warnings, self.refuse)
         self.replayed_count = 0
-        self.changes = InputChanges(state.branches, self.warnings.caution)
-        self.watching = Watching(state.branches, self.warnings.caution)
+        self.changes = InputChanges(state.branches, self.warnings)
+        self.watching = Watching(state.branches, self.warnings)
         self.pace = Pace(self.ledger, state, self._advance, self.end)
         self.recording = Recording(self.ledger, state, self.warnings, self.wall_ms)
         self.execution = Execution(self.ledger, state, self.warnings, costs, self, self.changes, self.watching, self.recording)

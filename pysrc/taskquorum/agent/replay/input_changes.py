@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.records import Notes
+from taskquorum.agent.replay.warnings import WarningSink
+from taskquorum.agent.replay.watching import reporter
 from taskquorum.agent.runtime.branches import Branches
 from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, shown
 from taskquorum.agent.step_inputs.value_walk import ATOMS
@@ -18,8 +19,8 @@ CHANGES_MAX: Final = 4
 class InputChanges:
     """Compares the inputs of each step before and after its function runs."""
 
-    def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
-        self._branches, self._caution = branches, caution
+    def __init__(self, branches: Branches, warnings: WarningSink) -> None:
+        self._branches, self._warnings = branches, warnings
 
     @property
     def _digests(self) -> Digests:
@@ -30,7 +31,8 @@ class InputChanges:
         for value in call.values if self._branches.digests.changed else ():
             if step := self._digests.lost_by(value):
                 reason = f"{call.title} runs with {_shown(call, [value.name])} as it was before {step} changed it"
-                self._caution("change_lost", f"{reason}, because a replay skips that step. Return the new value from it.")
+                report = reporter(self._warnings, value.name)
+                report("change_lost", f"{reason}, because a replay skips that step. Return the new value from it.")
         if self._branches.spawned or call.is_timed:
             call.values = self._digests.again(call.values)
         return self._branches.runs
@@ -78,7 +80,8 @@ class InputChanges:
 
     def _report(self, call: DurableCall, names: list[str]) -> None:
         reason = f"{call.title} has changed {_shown(call, names)}. A replay skips the step, so that change is lost"
-        self._caution("step_changes_input", f"{reason}. Return the new value, and assign it outside the step.")
+        report = reporter(self._warnings, *names)
+        report("step_changes_input", f"{reason}. Return the new value, and assign it outside the step.")
 
 
 def _shown(call: DurableCall, names: list[str]) -> str:

@@ -15,14 +15,21 @@ import orjson
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.warnings import Report, WarningSink
 from taskquorum.agent.runtime.branches import Branch, Branches
 from taskquorum.agent.step_inputs import snapshots
 from taskquorum.agent.step_inputs.object_parts import is_scalar
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
+from taskquorum.common.secret_values import is_secret_name
 
 PATCH_BYTES_MAX: Final = 512 << 10
 COMPARISONS_MAX: Final = 2_000
 _REMEDY: Final = "Return the new value from the step, or keep it in a blob or a database."
+
+CONTEXT_VARIABLE: Final = "the context variable "
+"""The prefix of the name under which an adapter watches a context variable's value. Journals store these names."""
+ASSIGNMENTS: Final = "a context variable"
+"""The name under which an adapter watches the values that a tool assigns with `ContextVar.set`."""
 
 watched: ContextVar[Mapping[str, Any] | None] = ContextVar("taskquorum_watched", default=None)
 """The values of the enclosing `ctx.watching` block."""
@@ -44,8 +51,8 @@ class _Group:
 class Watching:
     """The watched values of one run of a task function."""
 
-    def __init__(self, branches: Branches, caution: Callable[[str, str], None]) -> None:
-        self._branches, self._caution = branches, caution
+    def __init__(self, branches: Branches, warnings: WarningSink) -> None:
+        self._branches, self._warnings = branches, warnings
         self._groups: dict[tuple[int, DurableCall | None], _Group] = {}
 
     def _values(self, call: DurableCall) -> Iterator[tuple[str, Any, tuple[int, DurableCall | None]]]:
@@ -88,7 +95,8 @@ class Watching:
         for name, value, key in self._values(call):
             group = self._groups[key]
             try:
-                if not (patch := group.snapshot.patch()) and group.last_writer is None:
+                patch = self._patch(call, name, group.snapshot)
+                if not patch and group.last_writer is None and not group.snapshot.omitted:
                     continue
                 if self._branches.digests.shared_name(value) is not None:
                     raise PatchError("the value was created outside the task function")
@@ -102,26 +110,61 @@ class Watching:
                 changes[name], group.last_writer = text.decode(), call.id
             except Exception as error:  # noqa: BLE001 — the user's objects can raise anything, which must not lose the result.
                 reason = f"{call.title} has changed {name!r}, and a replay cannot repeat that change, because {_reason(error)}"
-                self._caution("step_changes_input", f"{reason}. {_REMEDY}")
+                reporter(self._warnings, name)("step_changes_input", f"{reason}. {_REMEDY}")
             call.values = [one for one in call.values if one.value is not value]  # The digests must not report it again.
             if len(group.running) > 1:
                 group.snapshot = Snapshot(value, self._branches.digests)
         self.end(call)
         return orjson.dumps(changes) if changes else None
 
+    def _patch(self, call: DurableCall, name: str, snapshot: Snapshot) -> list[Any]:
+        """Returns the changes that may be stored, and warns about those that may not."""
+        patch = snapshot.patch(omits_secrets=is_unasked(name))
+        if patch and is_unasked(name) and is_secret_name(variable := name.removeprefix(CONTEXT_VARIABLE)):
+            snapshot.omitted.append(variable)
+            patch = []
+        if snapshot.omitted:
+            self._warnings.warn(
+                "step_changes_input",
+                f"{call.title} has changed {name!r}, and a replay cannot repeat that change in full, because the value of "
+                f"{snapshot.omitted[0]!r:.100} is a secret and is not stored. Get the secret again wherever it is missing.",
+            )
+        return patch
+
     def restore(self, call: DurableCall, entry: Entry, history: History) -> None:
         """Repeats the changes of a skipped step, once."""
         values, call.watched = call.watched, {}
-        try:
-            for name, text in orjson.loads(history.details[entry.notes["patch"][0]]).items() if values else ():
+        if not values:
+            return
+        if (row := history.details.get(entry.notes["patch"][0])) is None:
+            self._warnings.caution("change_lost", _not_repeated(call, PatchError("its record is missing")))
+            return
+        for name, text in orjson.loads(row).items():
+            report = reporter(self._warnings, name)
+            try:
                 patch, others, is_parallel = orjson.loads(text)
-                snapshots.apply(values[name], patch, self._branches.digests, checks=not is_parallel)
-                if not all(history.shows(StepId(*one), "completed") for one in others):
-                    reason = f"{name!r} was changed while {call.title} ran beside a step that now runs again"
-                    self._caution("change_lost", f"{reason}, so a change can be repeated or lost. Run such steps one at a time.")
-        except Exception as error:  # noqa: BLE001 — a deploy may have changed the value's classes in any way.
-            reason = f"the replay cannot repeat a change of {call.title} to a watched value, because {_reason(error)}"
-            self._caution("change_lost", f"{reason}. {_REMEDY}")
+                digests = self._branches.digests
+                snapshots.apply(values[name], patch, digests, checks=not is_parallel, omits_secrets=is_unasked(name))
+            except Exception as error:  # noqa: BLE001 — a deploy may have changed the value's classes in any way.
+                report("change_lost", _not_repeated(call, error))
+                continue
+            if not all(history.shows(StepId(*one), "completed") for one in others):
+                reason = f"{name!r} was changed while {call.title} ran beside a step that now runs again"
+                report("change_lost", f"{reason}, so a change can be repeated or lost. Run such steps one at a time.")
+
+
+def is_unasked(name: str) -> bool:
+    """Returns whether the SDK has chosen to watch the value with this name, without being asked by the program."""
+    return name == ASSIGNMENTS or name.startswith(CONTEXT_VARIABLE)
+
+
+def reporter(warnings: WarningSink, *names: str) -> Report:
+    """Returns the function that reports a lost change to these values. One that the SDK chose to watch never fails the task."""
+    return warnings.warn if all(map(is_unasked, names)) else warnings.caution
+
+
+def _not_repeated(call: DurableCall, error: Exception) -> str:
+    return f"the replay cannot repeat a change of {call.title} to a watched value, because {_reason(error)}. {_REMEDY}"
 
 
 def _reason(error: Exception) -> str:

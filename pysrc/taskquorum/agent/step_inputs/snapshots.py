@@ -25,6 +25,7 @@ from taskquorum.agent.step_inputs.object_parts import (
     parts_of,
     set_part,
 )
+from taskquorum.common.secret_values import is_secret_input, is_secret_name
 
 OBJECTS_MAX: Final = 20_000
 """A snapshot covers this many objects, those nearest to the root first."""
@@ -53,6 +54,9 @@ class Snapshot:
 
     def __init__(self, root: Any, digests: Digests) -> None:
         self.root, self._digests = root, digests
+        self.omitted: list[Any] = []
+        """The names of the changed secrets that the last patch has left out."""
+        self._omits_secrets = False
         self._seen: dict[int, _Seen] = {}
         self._new: dict[int, int] = {}
         left: deque[tuple[Any, tuple[Any, ...]]] = deque([(root, ())])
@@ -71,18 +75,27 @@ class Snapshot:
             return {name: part for name, part in parts.items() if not self._digests.shared_name(cells_of(value)[name])}
         return parts
 
-    def patch(self) -> list[Any]:
-        """Returns the changes since the snapshot was taken. Raises PatchError."""
+    def patch(self, *, omits_secrets: bool = False) -> list[Any]:
+        """Returns the changes since the snapshot was taken, with or without those to secrets. Raises PatchError."""
+        self._omits_secrets = omits_secrets
+        self.omitted = []
         edits = []
-        for value, _, old in self._seen.values():
+        for value, path, old in self._seen.values():
             new = None if old is None else self._content(value)
-            if isinstance(old, dict) and isinstance(new, dict):
+            secret_names = list(filter(is_secret_name, path)) if self._omits_secrets else []
+            if secret_names:
+                self.omitted += secret_names[:1] if _has_changed(old, new) else []
+            elif isinstance(old, dict) and isinstance(new, dict):
                 edits += self._edit(value, old, new)
             elif old != new:
                 raise PatchError(f"its {type(value).__name__} cannot be stored")
         return edits
 
     def _edit(self, value: Any, old: dict[Any, Any], new: dict[Any, Any]) -> list[Any]:
+        if secrets := self._secret_keys(value, new):
+            self.omitted += [name for key, name in secrets.items() if not _is_same(old.get(key, _MISSING), new[key])]
+            old = {key: part for key, part in old.items() if key not in secrets}
+            new = {key: part for key, part in new.items() if key not in secrets}
         kept = [key for key in old if key in new]
         is_reordered = isinstance(value, dict) and kept != list(new)[: len(kept)]
         deleted = [self._dump(key) for key in reversed(old) if is_reordered or key not in new]
@@ -93,6 +106,28 @@ class Snapshot:
         ]
         return [[self._dump(value), deleted, assigned]] if deleted or assigned else []
 
+    def _secret_keys(self, value: Any, parts: dict[Any, Any]) -> dict[Any, Any]:
+        """Returns the keys of the parts that must not be stored, each with its name."""
+        if not self._omits_secrets:
+            return {}
+        names: dict[Any, Any] = {key: key for key in parts}
+        if isinstance(value, tuple) and hasattr(value, "_fields"):
+            names = dict(enumerate(value._fields))
+        elif isinstance(value, tuple) and len(value) == 2:  # A name and a value, as in a list of HTTP headers.
+            names = {1: value[0]}
+        return {key: name for key, name in names.items() if is_secret_input(name, parts[key])}
+
+    def _storable_parts(self, value: Any) -> dict[Any, Any]:
+        """Returns the parts of a new value. A secret is left out of a dictionary, and is None in any other object."""
+        parts = parts_of(value) or {}
+        for key, name in self._secret_keys(value, parts).items():
+            self.omitted.append(name)
+            if isinstance(value, dict):
+                del parts[key]
+            else:
+                parts[key] = None
+        return parts
+
     def _dump(self, value: Any) -> Any:
         kind: Any = type(value)
         if value is None or kind in (str, bool) or (kind is int and abs(value) < 1 << 53):
@@ -102,7 +137,8 @@ class Snapshot:
         if isinstance(value, enum.Enum):
             return ["enum", name_of(kind), self._dump(value.value)]
         if kind in (tuple, frozenset) or (isinstance(value, tuple) and hasattr(kind, "_make")):
-            return ["frozen", name_of(kind), *map(self._dump, value)]
+            items = value if kind is frozenset else self._storable_parts(value).values()
+            return ["frozen", name_of(kind), *map(self._dump, items)]
         if id(value) in self._seen:
             return ["at", *map(self._dump, self._seen[id(value)].path)]
         if (name := self._digests.shared_name(value)) and len(self._digests.shared_values(name)) == 1:
@@ -114,11 +150,14 @@ class Snapshot:
         if not is_plain(kind) or (kind is deque and value.maxlen is not None):
             raise PatchError(f"the new {kind.__name__} cannot be stored")
         self._new[id(value)] = len(self._new)
-        return ["new", name_of(kind), *(self._dump(one) for pair in (parts_of(value) or {}).items() for one in pair)]
+        return ["new", name_of(kind), *(self._dump(one) for pair in self._storable_parts(value).items() for one in pair)]
 
 
-def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool) -> None:
-    """Makes the changes in place. With `checks`, it changes nothing unless each part has its old or its new value."""
+def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool, omits_secrets: bool = False) -> None:
+    """Makes the changes in place. With `checks`, it changes nothing unless each part has its old or its new value.
+
+    With `omits_secrets`, a part under a secret's name is not checked, because an earlier patch may have left it out.
+    """
     loader = _Loader(root, digests)
     edits = [
         (
@@ -129,7 +168,8 @@ def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool) -> Non
         for at, deleted, assigned in patch
     ]
     for value, _, assigned in edits if checks else ():
-        if any(_mark(loader.parts(value).get(key, _MISSING)) not in (old, _mark(part)) for key, part, old in assigned):
+        checked = [(key, part, old) for key, part, old in assigned if not (omits_secrets and is_secret_name(key))]
+        if any(_mark(loader.parts(value).get(key, _MISSING)) not in (old, _mark(part)) for key, part, old in checked):
             raise PatchError("its value before the step is different now")
     for value, deleted, assigned in edits:
         for key in deleted:
@@ -187,6 +227,12 @@ class _Loader:
                 raise PatchError(f"the class {name} has not been imported")
             self._classes[name] = found[-1]
         return self._classes[name]
+
+
+def _has_changed(old: Any, new: Any) -> bool:
+    if isinstance(old, dict) and isinstance(new, dict):
+        return old.keys() != new.keys() or not all(_is_same(part, new[key]) for key, part in old.items())
+    return bool(old != new)
 
 
 def _is_same(old: Any, new: Any) -> bool:

@@ -1,0 +1,96 @@
+"""Tests that a secret in a context variable stays in the process, and that such a variable never fails a task."""
+
+import asyncio
+import collections
+import contextvars
+import copy
+import dataclasses
+
+import pytest
+
+from taskquorum.testing import TaskEnvironment
+from tests.integrations.test_tool_variables import frameworks, with_runner
+
+pytestmark = pytest.mark.usefixtures("provider", "durable_runs")
+
+SECRET = "made-up-0123456789"
+login = contextvars.ContextVar("login")
+access_token = contextvars.ContextVar("access_token")
+Pair = collections.namedtuple("Pair", "user password")
+
+
+@dataclasses.dataclass
+class Account:
+    user: str
+    password: str
+
+
+def replayed(run, tool, variable, first):
+    """Returns the variable's value in a replay, after checking that the task has only warned and has not stored the secret."""
+
+    async def job(ctx, data):
+        variable.set(copy.deepcopy(first))
+        await run(tool)
+        await ctx.sleep(60)
+        seen.append(variable.get())
+
+    seen = []
+    task = TaskEnvironment(strict_replay=True, fail_on_warnings=True)
+    task.run(job)
+    assert SECRET not in repr([task._task.memory.store.rows, task.warnings])
+    assert {warning["code"] for warning in task.warnings} == {"step_changes_input"}
+    return seen[-1]
+
+
+@frameworks
+def test_only_the_other_changes_are_stored(run):
+    async def sign_in() -> str:
+        """Signs in."""
+        state = login.get()
+        state.update(user="dana", access_token=SECRET, account=Account("dana", SECRET), pair=Pair("dana", SECRET))
+        state.update(headers={"Authorization": SECRET, "Accept": "json"}, raw=[(b"x-api-key", SECRET)])
+        state["credentials"]["value"] = SECRET
+        return "done"
+
+    assert replayed(run, sign_in, login, {"credentials": {}}) == {
+        "credentials": {},
+        "user": "dana",
+        "account": Account("dana", None),
+        "pair": Pair("dana", None),
+        "headers": {"Accept": "json"},
+        "raw": [(b"x-api-key", None)],
+    }
+
+
+async def assign() -> str:
+    access_token.set(SECRET)
+    return "done"
+
+
+async def append() -> str:
+    access_token.get().append(SECRET)
+    return "done"
+
+
+@pytest.mark.parametrize("tool", [assign, append])
+def test_the_name_of_the_variable_counts_too(tool):
+    assert replayed(with_runner, tool, access_token, []) == []
+
+
+def test_a_change_that_cannot_be_stored_does_not_fail_the_task():
+    async def report() -> str:
+        login.get().put_nowait("Searching")
+        return "done"
+
+    assert replayed(with_runner, report, login, asyncio.Queue()).empty()
+
+
+def test_a_value_that_the_program_watches_keeps_its_secret():
+    async def job(ctx, data):
+        state = {}
+        with ctx.watching(state=state):
+            await ctx.step("sign in", lambda: state.update(password=SECRET), match=None)
+        await ctx.sleep(60)
+        return state
+
+    assert TaskEnvironment(fail_on_warnings=True).run(job) == {"password": SECRET}
