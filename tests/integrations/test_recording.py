@@ -9,6 +9,7 @@ import pytest
 from langchain.agents import create_agent
 
 from taskquorum import TaskFailed, current
+from taskquorum.agent.replay import short_waits
 from taskquorum.integrations.langchain import DurableMiddleware
 from taskquorum.integrations.models import record_model_calls, requests
 from taskquorum.integrations.openai import durable
@@ -187,3 +188,26 @@ def test_the_record_of_a_stream_lists_its_tool_calls(provider, api):
     (task := TaskEnvironment()).run(job)
     listed = [one["function"] for one in task.steps[0]["result"]["response"]["tool_calls"]]
     assert [(one["name"], json.loads(one["arguments"])) for one in listed] == calls
+
+
+@pytest.mark.parametrize("quota", [None, "provider"])
+@pytest.mark.parametrize(("status", "retry_after_ms", "result"), [(429, 20, TEXT), (429, 2_001, "sorry"), (503, 20, "sorry")])
+def test_only_a_short_rate_limit_is_waited_out(provider, quota, status, retry_after_ms, result):
+    record_model_calls(quota=quota)
+    provider.refuse(status, 3, retry_after_ms)
+    assert TaskEnvironment().run(ask_or_apologise, 0) == result
+    assert len(provider.requests) == (4 if result == TEXT else 1)
+
+
+def test_the_retries_of_a_library_share_the_time_for_short_rate_limits(provider, monkeypatch):
+    monkeypatch.setattr(short_waits, "WAITED_MS_MAX", 100)
+    provider.refuse(429, 50, 20)
+    assert TaskEnvironment().run(ask_or_apologise, 2) == "sorry"
+    assert len(provider.requests) == 5 + 3
+
+
+async def ask_or_apologise(ctx, retries):
+    try:
+        return (await openai.AsyncOpenAI(max_retries=retries).responses.create(model="gpt-4o", input="Why?")).output_text
+    except openai.OpenAIError:
+        return "sorry"

@@ -36,6 +36,7 @@ from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.replay.recording import NoRoom, Recording, Unrecorded
 from taskquorum.agent.replay.reservations import Reservations
+from taskquorum.agent.replay.short_waits import ShortWaits
 from taskquorum.agent.replay.spans import TRACING, step_span
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import Watching
@@ -88,6 +89,7 @@ class Execution:
         self._hold, self._warnings, self._costs = ledger.journal.hold, warnings, costs
         self._permits: dict[int, asyncio.Semaphore] = {}
         self._reservations: Reservations | None = None
+        self.short_waits = ShortWaits()
         self._recording, self._context = recording, contextvars.Context()
 
     @property
@@ -218,7 +220,8 @@ class Execution:
                 if pause_ms is not None:
                     self._abandon(call, work, round_, pause_ms)
                     round_, refused, is_in_doubt = round_ + 1, refused + 1, is_unknown
-                    if may_repeat and refused <= provider_errors.RATE_LIMITED_MAX and not provider_errors.is_passed_on(error):
+                    may_wait = may_repeat and refused <= provider_errors.RATE_LIMITED_MAX
+                    if may_wait and self.short_waits.take(call, error, pause_ms):
                         await self._prepare_repetition(call, 0)
                         continue
                 failed += 1

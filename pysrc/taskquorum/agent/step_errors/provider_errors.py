@@ -20,6 +20,8 @@ PAUSE_MS_MAX: Final = 86_400_000
 
 RETRY_AFTER_MS_MAX: Final = 120_000
 """The longest pause that a provider's Retry-After can cause. The request is then sent again, and may be refused again."""
+SHORT_PAUSE_MS_MAX: Final = 2_000
+"""The longest Retry-After that `record_model_calls` waits out by itself."""
 
 STEP_ERROR: Final = "taskquorum_step_error"
 """When the SDK turns a step's error into an HTTP response for a model client, it keeps the error under this key in the response's
@@ -74,6 +76,12 @@ def is_passed_on(error: BaseException | None) -> bool:
     `integrations.models.recording` defines these errors, and passes them to the library as HTTP responses.
     """
     return type(error).__module__ == _RECORDING
+
+
+def is_short_rate_limit(error: BaseException) -> bool:
+    """Returns whether the error is a 429 whose Retry-After is at most `SHORT_PAUSE_MS_MAX`."""
+    said_ms = _retry_after_ms(error)
+    return _status(error) == 429 and said_ms is not None and said_ms <= SHORT_PAUSE_MS_MAX
 
 
 def step_error_behind(error: BaseException) -> BaseException | None:

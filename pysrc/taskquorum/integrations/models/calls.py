@@ -13,6 +13,7 @@ from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Context, Retry, TaskFailed, current, step
 from taskquorum.agent.replay.call import Default, ModelWork, Preview
+from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.steps.model_costs import replay_of
@@ -388,13 +389,18 @@ class _Work(ModelWork):
         self._live._held.clear()
         self._meter.settle(None, is_free=provider_errors.is_free(error))
         pause_ms = provider_errors.rate_limited_ms(error, refused)
-        may_wait = self.is_repeatable() and self._calls.quota is None and not provider_errors.is_passed_on(error)
+        may_wait = self.is_repeatable() and self._calls.quota is None
         if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:
+            raise error
+        step = running_step.get()
+        if step is not None and not replay_of(self._ctx).execution.short_waits.take(step, error, pause_ms):
             raise error
         self._ctx.note_retry(waited_ms=pause_ms)
         return pause_ms / 1000
 
     def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
+        if (step := running_step.get()) is not None:
+            replay_of(self._ctx).execution.short_waits.on_success(step)
         request = result.request or self._request
         model, failure = result.model or request.model, self._live.failure
         if self._meter.cut_at:
