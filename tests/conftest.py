@@ -7,6 +7,7 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
+from tests.support.process import deaths
 from tests.support.waiting import PATIENCE
 
 # The fault suites use fixed ports. Each worker gets its own range, above the range of suites that run beside the tests.
@@ -77,6 +78,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     _fail_if_a_tool_is_missing(report)
+    if report.failed and (found := deaths()):
+        report.sections.append(("Processes that have died", "\n\n".join(found)))
     # Reports travel between processes as UTF-8, and some tests log strings that UTF-8 cannot encode.
     report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
     return report

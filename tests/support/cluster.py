@@ -113,7 +113,9 @@ class Node(Process):
 
     def ready(self) -> bool:
         if not self.alive:
-            raise RuntimeError(f"{self.name} has exited. {self.log} ends with:\n{self.log_tail()}")
+            raise RuntimeError(
+                f"{self.name} has exited with the code {self.wait_ended()}. {self.log} ends with:\n{self.log_tail()}"
+            )
         answer = self.try_call("GET", "/readyz")
         return answer is not None and answer.status == 200
 

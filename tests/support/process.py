@@ -7,6 +7,7 @@ import contextlib
 import signal
 import subprocess
 import time
+import weakref
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Self
@@ -15,6 +16,8 @@ from taskquorum.common.process import child_environment
 
 STOP_S = 30.0
 """Time that a process gets to exit after SIGTERM before it is killed."""
+
+_started: weakref.WeakSet["Process"] = weakref.WeakSet()
 
 
 class Process:
@@ -26,6 +29,7 @@ class Process:
         self.log = log
         self.environment = dict(environment or {})
         self.process: subprocess.Popen[bytes] | None = None
+        self.is_stopped = False
 
     @property
     def alive(self) -> bool:
@@ -40,10 +44,13 @@ class Process:
         environment = child_environment() | self.environment
         with contextlib.nullcontext() if self.log is None else self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
+        self.is_stopped = False
+        _started.add(self)
 
     def kill(self, number: int = signal.SIGKILL) -> float:
         """Sends a signal, waits for the process to exit, and returns the monotonic time of the signal."""
         assert self.process is not None
+        self.is_stopped = self.is_stopped or self.alive
         moment = time.monotonic()
         self.process.send_signal(number)
         self.process.wait(30)
@@ -63,7 +70,9 @@ class Process:
 
     def log_tail(self, lines: int = 15) -> str:
         """Returns the last lines of the log, for use in failure messages."""
-        return "" if self.log is None else "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
+        if self.log is None or not self.log.exists():
+            return ""
+        return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
 
     def __enter__(self) -> Self:
         self.start()
@@ -73,9 +82,24 @@ class Process:
         self.stop()
 
 
+def deaths() -> list[str]:
+    """Describes the processes that have failed without `stop` or `kill`, with their exit codes."""
+    found = []
+    for each in list(_started):
+        code = None if each.is_stopped or each.process is None else each.process.poll()
+        if code:
+            cause = f" ({signal.strsignal(-code)})" if code < 0 else ""
+            found.append(f"{each.command} has exited with the code {code}{cause}. Its log ends with:\n{each.log_tail()}")
+    return found
+
+
 def stop_all(processes: Iterable[Process], timeout_s: float = STOP_S) -> None:
     """Stops several processes at the same time, in the same way as `Process.stop`."""
-    living = [each.process for each in processes if each.process is not None and each.alive]
+    living = []
+    for each in processes:
+        if each.process is not None and each.alive:
+            each.is_stopped = True
+            living.append(each.process)
     for process in living:
         process.terminate()
     for process in living:

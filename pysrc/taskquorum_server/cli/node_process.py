@@ -4,11 +4,17 @@ import gc
 import os
 from typing import Final
 
-ENVIRONMENT: Final = {"OPENBLAS_NUM_THREADS": "1", "MIMALLOC_ALLOW_THP": "0"}
+ENVIRONMENT: Final = {
+    "OPENBLAS_NUM_THREADS": "1",
+    "MIMALLOC_ALLOW_THP": "0",
+    "OPENBLAS_MAIN_FREE": "1",
+    "GOTOBLAS_MAIN_FREE": "1",
+}
 """Environment defaults, which numpy and the Rust allocator read when they are loaded.
 
 Without the first, numpy starts a busy thread per core. Without the second, the allocator uses huge pages where the kernel offers
-them, which adds 20 to 30 MB to a node.
+them, which adds 20 to 30 MB to a node. numpy sets the others itself during its import unless they are set already. By then the
+node has threads, and a `getenv` in one of them can crash while the environment changes.
 """
 
 
