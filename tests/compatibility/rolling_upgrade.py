@@ -20,8 +20,8 @@ from tests.compatibility.versions import (
     PATIENT_TIMERS,
     agent_of,
     assert_replicas_agree,
-    machine_version,
     node_environment_of,
+    wait_for_current_machine_version,
 )
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
@@ -121,7 +121,7 @@ def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_be
         wanted = count() + steps_between
         until(lambda: count() >= wanted, "further steps run", 120)
 
-    version_before, restarts = machine_version(cluster), []
+    restarts = []
     waiting = list(cluster.nodes.values())
     while waiting:
         wait_for_steps()
@@ -132,7 +132,7 @@ def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_be
         node.environment = {name: value for name, value in node.environment.items() if name not in node_environment_of(earlier)}
         cluster.restart(node)
         restarts.append((began, time.time()))
-    until(lambda: machine_version(cluster) > version_before, "the machine version is raised", 60)
+    wait_for_current_machine_version(cluster)
     wait_for_steps()
     earlier_agent.stop()
     wait_for_steps()

@@ -11,10 +11,10 @@ from tests.compatibility.versions import (
     cluster_of,
     machine_version,
     upgrade,
+    wait_for_current_machine_version,
     with_nodes_of,
 )
 from tests.support.cluster import Cluster
-from tests.support.waiting import until
 from tools.earlier_versions import COMMITS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
@@ -69,6 +69,6 @@ def test_a_cluster_is_upgraded_node_by_node(earlier: str) -> None:
             upgrade(cluster, node)
             work(cluster, 10)
             assert_replicas_agree(cluster)
-        until(lambda: machine_version(cluster) > MACHINE_VERSIONS[earlier], "the machine version is raised")
+        wait_for_current_machine_version(cluster)
         work(cluster, 10)
         assert_replicas_agree(cluster)

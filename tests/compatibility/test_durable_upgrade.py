@@ -15,13 +15,12 @@ from taskquorum import Client, Task
 from tests.compatibility.rolling_upgrade import VERSIONS
 from tests.compatibility.versions import (
     CURRENT,
-    MACHINE_VERSIONS,
     agent_of,
     assert_replicas_agree,
     cluster_of,
-    machine_version,
     marks_for_nodes,
     upgrade,
+    wait_for_current_machine_version,
     with_nodes_of,
 )
 from tests.support.cluster import Cluster
@@ -144,10 +143,6 @@ def tasks_on(version: str, folder: Path, nodes: int = 1) -> Iterator[Tasks]:
         yield Tasks(cluster, client, bill)
 
 
-def wait_until_raised(cluster: Cluster, earlier: str) -> None:
-    until(lambda: machine_version(cluster) > MACHINE_VERSIONS[earlier], "the machine version is raised")
-
-
 def changes_from(earlier: str) -> list[Any]:
     """Returns the versions of the server and the SDK before and after each change, as test parameters."""
     changes = {
@@ -176,7 +171,7 @@ def test_waiting_tasks_finish_after_a_change_of_version(
         tasks.leave_waiting(sdk_before)
         if server_after != server_before:
             upgrade(tasks.cluster, tasks.cluster.leader())
-            wait_until_raised(tasks.cluster, server_before)
+            wait_for_current_machine_version(tasks.cluster)
         with tasks.agent(sdk_after):
             tasks.finish()
 
@@ -199,7 +194,7 @@ def in_background(work: Callable[[], None]) -> Iterator[None]:
             repeating.result()
 
 
-@with_nodes_of(["b6dcb7e", PREVIOUS])
+@with_nodes_of(["b6dcb7e", "72b1a2e", PREVIOUS])
 def test_a_rolling_upgrade_with_tasks_in_flight(earlier: str, tmp_path: Path) -> None:
     """Some tasks wait through the whole upgrade. Others run on agents of both versions while each node restarts."""
     with tasks_on(earlier, tmp_path, nodes=3) as tasks:
@@ -215,6 +210,6 @@ def test_a_rolling_upgrade_with_tasks_in_flight(earlier: str, tmp_path: Path) ->
                 for node in tasks.cluster.nodes.values():
                     upgrade(tasks.cluster, node)
                     assert_replicas_agree(tasks.cluster)
-                wait_until_raised(tasks.cluster, earlier)
+                wait_for_current_machine_version(tasks.cluster)
             tasks.finish()
         assert_replicas_agree(tasks.cluster)

@@ -1,6 +1,7 @@
 """Runs nodes and agents of this version or of an earlier one that `make earlier` has installed."""
 
 import os
+import re
 import signal
 import sys
 from collections.abc import Iterable
@@ -8,12 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
+from tests.support.waiting import until
 from tools.earlier_versions import INSTALLED, PREVIOUS, is_compiled
 
 CURRENT = "current"
-MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11}
+MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11, "9e414c9": 12}
 # Compiling the placement kernels of this earlier build would take minutes, so it runs them as plain Python.
 _INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
 _NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}
@@ -77,6 +80,15 @@ def upgrade(cluster: Cluster, node: Node) -> None:
 def machine_version(cluster: Cluster) -> int:
     """Returns the cluster's state machine version, or 0 if the leader is too old to report it."""
     return int(cluster.leader().call("GET", "/cluster/status").body.get("machine_version", 0))
+
+
+def wait_for_current_machine_version(cluster: Cluster) -> None:
+    """Waits until an upgraded cluster uses this checkout's machine version, which can be the same as the previous release's."""
+    source = ROOT / "rust/machine/src/core/version.rs"
+    declared = re.search(r"pub const MACHINE_VERSION: u32 = (\d+);", source.read_text())
+    assert declared is not None, f"{source} does not declare MACHINE_VERSION"
+    current = int(declared[1])
+    until(lambda: machine_version(cluster) == current, f"the machine version is {current}", 60)
 
 
 def assert_replicas_agree(cluster: Cluster) -> None:
