@@ -302,8 +302,13 @@ test-compatibility: earlier
 
 ##: test-previous-release	Run the previous release's examples and black-box tests on this version (needs the git history) [COMMIT=c]
 .PHONY: test-previous-release
-test-previous-release: build
+test-previous-release: build $(if $(COMMIT),,test-previous-typescript)
 	$(BIN)/python -m tests.previous_release $(if $(COMMIT),--commit $(COMMIT)) $(WORKERS) $(call pytest-options,previous-release)
+
+##: test-previous-typescript	Run only the previous release's TypeScript tests, on its own SDK and on this one (needs the git history)
+.PHONY: test-previous-typescript
+test-previous-typescript: build javascript
+	$(WITH_NODE) $(BIN)/python -m tests.previous_release.typescript --test-reporter=spec
 
 REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
 
@@ -322,6 +327,7 @@ test-replay-earlier: build earlier-sdks
 	$(REPLAY) --compare --earlier build/earlier/b6dcb7e --mix compatible --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/a3fc37f --strict --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/72b1a2e --mix full --runs $(or $(REPLAY_RUNS),13000)
+	$(REPLAY) --compare --earlier build/earlier/9e414c9 --mix full --runs $(or $(REPLAY_RUNS),13000)
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

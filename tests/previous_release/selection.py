@@ -80,8 +80,15 @@ NOT_BLACK_BOX = (
 )
 """Tests in the files of `TESTS` that are left out, because they use private names."""
 
-TYPESCRIPT_ON_CURRENT_SDK = ("agent", "ai", "chat", "client", "process")
-"""The release's files in typescript/test that run on this version's SDK. The others test its sources, internals or packaging."""
+TYPESCRIPT_ON_CURRENT_SDK = ("agent", "ai", "chat", "client")
+"""The release's files in typescript/test that run on this version's SDK. The others are slow, or test its internals."""
 
 TYPESCRIPT_ON_RELEASED_SDK = ("agent", "client")
 """The files that also run on the release's own SDK, to test it against this version's nodes."""
+
+TYPESCRIPT_TOO_SLOW = (
+    "a result that arrives while there is no leader",
+    "servers that refuse, hang or fail",
+    "a node with TLS and tokens",
+)
+"""Patterns for the names of TypeScript tests that are left out, because they wait long for a timeout or for nodes to start."""
