@@ -39,7 +39,7 @@ RESPONSE_FIELDS: Final = ("replayed", "held_back", "calls_ended", "last_number",
 PAGE_FIELDS: Final = ("generation", "calls_ended", "last_number", "notes", "failures", "max_attempts", "data_version")
 ROW_FIELDS: Final = (
     *("number", "name", "key", "n", "status", "kind", "order", "parent", "result", "error", "cancelled_after"),
-    *("reopened", "reopens_at_retry", "called_after", "notes"),
+    *("reopened", "reopens_at_retry", "rewound", "called_after", "notes"),
 )
 
 

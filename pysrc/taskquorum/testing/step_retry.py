@@ -51,6 +51,7 @@ def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[st
     for entry in affected:
         if entry in store.effects:
             store.reopen(entry)
+            store.rows[entry]["rewound"] = True
             kept.append({name: store.rows[entry][name] for name in ("number", "name", "key", "n")})
         elif entry in around:
             store.reopen(entry, status="open")

@@ -301,6 +301,7 @@ impl Body {
             _ => false,
         };
         match () {
+            () if self.is_of_version_13() => 13,
             () if self.is_of_version_12() => 12,
             () if self.is_of_version_11() => 11,
             () if self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())) => 9,
@@ -310,6 +311,10 @@ impl Body {
             () if self.has_fields_of_version_5() => 5,
             () => 1 + u32::from(of_version_2),
         }
+    }
+
+    fn is_of_version_13(&self) -> bool {
+        self.has_task(|task| !task.warnings.is_empty())
     }
 
     fn is_of_version_12(&self) -> bool {
@@ -417,6 +422,7 @@ impl Body {
             Self::AcquireLock(acquire) if machine_version < 7 => {
                 (acquire.keep, acquire.yields) = (LockKeep::Attempt as i32, false)
             }
+            Self::Submit(submit) if machine_version < 13 => submit.tasks.iter_mut().for_each(|task| task.warnings.clear()),
             Self::ReleaseLock(release) if machine_version < 7 => release.keep = false,
             Self::BeginStep(begin) if machine_version < 7 => begin.borrows = false,
             // Older versions do not know `NotInBucket`, so send a harmless report instead. It says that a node's copy is missing,

@@ -285,6 +285,7 @@ class StepShown(Struct):
     cancelled_after: int | UnsetType = UNSET
     reopened: bool | UnsetType = UNSET
     reopens_at_retry: bool | UnsetType = UNSET
+    rewound: bool | UnsetType = UNSET
     question: Question | UnsetType = UNSET
     answered_by: dict[str, str | None] | UnsetType = UNSET
     """The `name` and the `token` of whoever has answered the question."""

@@ -66,6 +66,11 @@ class Sharing(Part):
     negotiate: Negotiate | None = None
 
 
+class Warning(Part):
+    code: str
+    message: str = ""
+
+
 class TaskSpec(Part):
     id: str
     task_type: str
@@ -99,6 +104,7 @@ class TaskSpec(Part):
     releases_while_waiting: bool = False
     has_priority: bool = False
     has_retry: bool = False
+    warnings: Sequence[Warning] = []
 
 
 class Turn(Part):
@@ -609,11 +615,6 @@ class StepRecord(Part):
     question: Ask | None = None
     cancelled_after: int = 0
     cancel_child: bool = False
-
-
-class Warning(Part):
-    code: str
-    message: str = ""
 
 
 class RecordSteps(Command):

@@ -6,6 +6,7 @@ use prost::{DecodeError, Enumeration, Message, length_delimiter_len};
 use serde::Deserialize;
 
 use super::conversation::Turn;
+use super::journal::Warning;
 use super::need::{Amount, Label, Requirements};
 use super::sharing::Sharing;
 use super::start::StartRules;
@@ -173,6 +174,9 @@ pub struct TaskSpec {
     /// type then does not replace it. Ignored before machine version 12.
     #[prost(bool, tag = "62")]
     pub has_retry: bool,
+    /// The warnings that the client attaches to the task. Only `Submit` uses them. Added in machine version 13.
+    #[prost(message, repeated, tag = "63")]
+    pub warnings: Vec<Warning>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

@@ -79,6 +79,10 @@ pub struct StepRow {
     /// The cluster time at which an answer, a signal or a child's outcome arrived. It is 0 for other steps.
     #[prost(uint64, tag = "23")]
     pub arrived_cluster_us: u64,
+    /// True for an effect that a retry or fork from a step has kept, until the row is reopened or recorded again. Added in machine
+    /// version 13.
+    #[prost(bool, tag = "24")]
+    pub rewound: bool,
 }
 
 impl StepRow {

@@ -118,3 +118,12 @@ fn sessions_need_version_12() {
         assert_eq!(body.machine_version(), 12, "{}", body.name());
     }
 }
+
+#[test]
+fn a_submit_drops_its_warnings_before_version_13() {
+    let mut body = common::customers::submit_with_warning();
+    body.adapt_to(13);
+    assert_eq!(body.machine_version(), 13);
+    body.adapt_to(12);
+    assert_eq!(body.machine_version(), 1);
+}

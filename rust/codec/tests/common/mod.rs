@@ -7,6 +7,7 @@ pub mod commands;
 pub mod constraints;
 pub mod conversations;
 pub mod cost_limits;
+pub mod customers;
 mod doubts;
 pub mod holds;
 pub mod journal;
@@ -33,6 +34,7 @@ pub fn samples() -> Vec<Sample> {
         cost_limits::samples(),
         constraints::samples(),
         doubts::samples(),
+        customers::samples(),
         conversations::samples(),
         log_samples(),
         peer_samples(),

@@ -11,7 +11,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
 /// The newest machine version that this release supports. New clusters start at this version.
-pub const MACHINE_VERSION: u32 = 12;
+pub const MACHINE_VERSION: u32 = 13;
 /// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
@@ -44,6 +44,8 @@ pub const CONSTRAINTS_VERSION: u32 = 11;
 /// From this version on, any unfinished task can get a new priority, and a task that must run alone keeps looking for an idle
 /// agent. Checkpoints and queued signals count toward the tenant's `max_bytes`.
 const DOUBTS_VERSION: u32 = 12;
+/// First machine version that marks the effects which a retry or fork from a step keeps, and accepts warnings with a submit.
+const CUSTOMERS_VERSION: u32 = 13;
 
 impl Machine {
     pub(crate) fn writes_groups(&self) -> bool {
@@ -92,6 +94,10 @@ impl StateContext<'_> {
 
     pub(crate) fn tracks_effects(&self) -> bool {
         self.machine.meta().machine_version >= DOUBTS_VERSION
+    }
+
+    pub(crate) fn marks_rewound_effects(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
     }
 
     pub(crate) fn knows_other_sdks(&self) -> bool {

@@ -41,7 +41,7 @@ pub(super) fn reopened(row: StepRow, number: u32) -> StepRow {
     if let Some(question) = row.question.as_mut().filter(|question| question.signal_returned) {
         (question.signal_sequence, question.signal_returned) = (0, false);
     }
-    StepRow { cancelled_after: None, reopens_at_retry: false, reopened: true, ..row }
+    StepRow { cancelled_after: None, reopens_at_retry: false, reopened: true, rewound: false, ..row }
 }
 
 /// Moves a step's row to an unfinished state, clearing its result and error. The list of keys that the task read before the step

@@ -217,7 +217,8 @@ impl ApplyContext<'_> {
             if kept.kept.len() < KEPT_EFFECTS_LISTED_MAX {
                 kept.kept.push(KeptEffect { number, id: row.id.clone() });
             }
-            self.put_step(id, None, reopened(row, number))
+            let rewound = self.state.marks_rewound_effects();
+            self.put_step(id, None, StepRow { rewound, ..reopened(row, number) })
         } else if encloses && row.child_id.is_empty() {
             self.put_step(id, None, reopened(without_outcome(row, StepState::Open), number))
         } else {

@@ -91,6 +91,7 @@ pub(crate) fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec
         join: None,
         plans: false,
         predicted_ms: 0,
+        warnings: Vec::new(),
     }
 }
 

@@ -92,6 +92,7 @@ impl ApplyContext<'_> {
             (row.run, row.due_wall_us) = (run.clone(), due_wall_us);
             funding.pass_to(&mut row);
             self.insert(*id, row, &spec.payload)?;
+            self.add_warnings(*id, &spec.warnings)?;
             if position == 0 && spec.join.is_some() {
                 funding = Funding::of(self.task(*id)?);
             }

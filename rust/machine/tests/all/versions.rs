@@ -249,3 +249,11 @@ fn an_old_log_stores_no_due_time() {
     };
     assert_eq!((due_time(11), due_time(12)), (0, 7));
 }
+
+#[test]
+fn an_old_log_does_not_mark_the_effects_that_a_retry_keeps() {
+    let lines = "agent a | submit t | assign t a | record t ; one completed result=1 after=0 | record t ; pay begun after=1 \
+                 | complete t | retry t from=1 | journal t";
+    assert!(last_output(12, lines).ends_with("pay begun reopened\n"));
+    assert!(last_output(13, lines).ends_with("pay begun reopened rewound\n"));
+}

@@ -155,7 +155,7 @@ fn entry(object: &mut Object<'_>, step: &StepRow) {
     if let Some(cancelled_after) = step.cancelled_after {
         object.number("cancelled_after", cancelled_after.into());
     }
-    for (name, is_set) in [("reopened", step.reopened), ("reopens_at_retry", step.reopens_at_retry)] {
+    for (name, is_set) in [("reopened", step.reopened), ("reopens_at_retry", step.reopens_at_retry), ("rewound", step.rewound)] {
         if is_set {
             object.boolean(name, true);
         }

@@ -142,6 +142,7 @@ impl Scenario {
             (row.order > 0).then(|| format!("order={}", row.order)),
             row.cancelled_after.map(|after| format!("cancelled_after={after}")),
             row.reopened.then(|| "reopened".to_owned()),
+            row.rewound.then(|| "rewound".to_owned()),
             row.reopens_at_retry.then(|| "reopens_at_retry".to_owned()),
         ];
         let parts = [format!("{number}:"), self.step_row(row)].into_iter().chain(details.into_iter().flatten());
