@@ -3,6 +3,7 @@
 import { parseServers } from "./addresses.ts";
 import { ProblemError, UnreachableError } from "./errors.ts";
 import { Failure, rejected, unanswered } from "./failures.ts";
+import { Liveness } from "./liveness.ts";
 import { mayBeRewritten, probeFor, TRUSTED_MS } from "./probes.ts";
 
 /** How long a node may be silent, in addition to the request's `waitMs`, before the client tries the next node. */
@@ -68,6 +69,7 @@ export class Link {
   readonly #fetch: typeof fetch | undefined;
   /** For the URL of each probe, the time until which reads need no new probe. */
   readonly #trustedUntil = new Map<string, number>();
+  readonly #liveness: readonly Liveness[];
   #current = 0;
   #hasReachedNode = false;
 
@@ -83,6 +85,9 @@ export class Link {
     this.tenant = tenant;
     this.timeoutMs = timeoutMs;
     this.#fetch = fetch;
+    // A single address is not watched. It is often a load balancer, where a probe and a request can reach different nodes.
+    const watched = this.servers.length > 1 ? this.servers : [];
+    this.#liveness = watched.map((server) => new Liveness((signal) => this.#checkHealth(server, signal)));
   }
 
   /** The field that marks a blob reference. It is random, so that users' data is never mistaken for one. */
@@ -170,6 +175,12 @@ export class Link {
     }
   }
 
+  async #checkHealth(server: string, signal: AbortSignal): Promise<void> {
+    const options = { method: "GET", headers: new Headers(this.headers), redirect: "manual", cache: "no-store", signal } as const;
+    const response = await (this.#fetch ?? fetch)(new URL(`${server}/healthz`), options);
+    await response.arrayBuffer();
+  }
+
   /** Sends the request once to the current server, and yields the response's body. Throws a `Failure`, or the signal's reason. */
   async *#exchange({ signal }: Call, request: Request): AsyncGenerator<Uint8Array> {
     signal?.throwIfAborted();
@@ -184,15 +195,24 @@ export class Link {
     const controller = new AbortController();
     const abort = (): void => controller.abort();
     const limitMs = Math.min(SILENCE_MS, this.timeoutMs) + (request.waitMs ?? 0);
+    const liveness = this.#liveness[this.#current];
+    const isWatched = limitMs > SILENCE_MS && (request.method === "GET" || request.isSafe);
+    let silence = `it did not respond within ${limitMs} ms`;
+    const onFrozen = (): void => {
+      silence = "it did not respond, even to a health check";
+      abort();
+    };
     const inTime = async <T>(promise: Promise<T>): Promise<T> => {
       const timer = setTimeout(abort, limitMs);
+      if (isWatched) liveness?.watch(onFrozen);
       try {
         return await promise;
       } catch (error) {
         signal?.throwIfAborted();
-        throw controller.signal.aborted ? new Failure(`it did not respond within ${limitMs} ms`) : unanswered(error);
+        throw controller.signal.aborted ? new Failure(silence) : unanswered(error);
       } finally {
         clearTimeout(timer);
+        liveness?.unwatch(onFrozen);
       }
     };
     signal?.addEventListener("abort", abort);
@@ -201,6 +221,7 @@ export class Link {
       // Set `cache: "no-store"`, because some frameworks replace `fetch` with a version that caches responses.
       const options = { method: request.method, body: request.body, headers, redirect: "manual", cache: "no-store" } as const;
       const response = await inTime((this.#fetch ?? fetch)(url, { ...options, signal: controller.signal }));
+      liveness?.reset();
       if (!response.ok || response.headers.get("Content-Type")?.startsWith("text/html")) {
         const failure = rejected(response, await inTime(response.text()));
         this.#hasReachedNode ||= failure.problem !== undefined;
@@ -238,7 +259,9 @@ export class Link {
       const round = ++count - (problem?.status === 429 ? 1 : this.servers.length);
       const backoffMs = Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** round) * (0.5 + Math.random() / 2);
       const pauseMs = round < 0 ? 0 : Math.max(backoffMs, Math.min(failure.retryAfterMs, RETRY_AFTER_MAX_MS));
-      const hasTime = performance.now() + pauseMs < deadline || (call.isPatient && this.#hasReachedNode);
+      // One long poll can outlast the deadline, so it is tried on every server regardless.
+      const hasUntriedServer = Boolean(request.waitMs) && round < 0;
+      const hasTime = hasUntriedServer || performance.now() + pauseMs < deadline || (call.isPatient && this.#hasReachedNode);
       const isSafe = !mayHaveApplied || (request.isSafe && !isInDoubt);
       if (isSafe && hasTime && hopeless.size < this.servers.length) return sleep(pauseMs, call.signal);
 

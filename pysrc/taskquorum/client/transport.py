@@ -17,6 +17,7 @@ import time
 from collections.abc import AsyncGenerator, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, cast
 from urllib.parse import urlsplit
 
@@ -25,6 +26,7 @@ import orjson
 from yarl import URL
 
 from taskquorum.client.connections import Connections, Unanswered, is_unconnected
+from taskquorum.client.liveness import Liveness, expire
 from taskquorum.client.trace_context import trace_headers
 from taskquorum.common import path_probes
 from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
@@ -213,6 +215,7 @@ class Link:
         self._trusted_until: dict[tuple[str, str], float] = {}
         """For each server and probe, the time until which reads need no new probe (see `path_probes.py`)."""
         self._waits: set[asyncio.Timeout] = set()
+        self._liveness: dict[str, Liveness] = {}
 
     @property
     def server(self) -> str:
@@ -295,7 +298,15 @@ class Link:
         return problem
 
     def request(
-        self, server: str, method: str, path: str, params: Mapping[str, str] | None, headers: Mapping[str, str], **options: Any
+        self,
+        server: str,
+        method: str,
+        path: str,
+        params: Mapping[str, str] | None,
+        headers: Mapping[str, str],
+        *,
+        pool: Connections | None = None,
+        **options: Any,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Starts one HTTP request, through the forward proxy if there is one. `options` are those of aiohttp."""
         headers = {**trace_headers(), **self.basic_credentials[server], **headers}
@@ -310,9 +321,37 @@ class Link:
         options.setdefault("allow_redirects", False)
         # Call this even for a stream, which uses another pool, because it raises if another thread is using the link.
         session = self.session()
-        return (self._streams.session() if headers.get("Accept") == _EVENTS else session).request(
-            method, url, headers=headers, **options
-        )
+        if pool is not None:
+            session = pool.session()
+        return session.request(method, url, headers=headers, **options)
+
+    def _watch(self, server: str) -> Liveness | None:
+        """Returns the watch for a frozen server, or None if the client has no other server to move to.
+
+        A single address is often a load balancer, where a probe and a waiting request can reach different nodes.
+        """
+        if len(self.servers) == 1:
+            return None
+        liveness = self._liveness.get(server)
+        if liveness is None or liveness.loop is not asyncio.get_running_loop():
+            liveness = Liveness(partial(self._probe, server, self.closings))
+            self._liveness[server] = liveness
+        return liveness
+
+    async def _probe(self, server: str, closings: int) -> None:
+        """Returns unless the server is silent. A node that refuses new connections can still serve those that are open."""
+        if self.closings != closings:
+            return
+        with contextlib.suppress(aiohttp.ClientError, OSError):
+            request = self.request(server, "GET", "/healthz", None, {}, pool=self._streams, timeout=aiohttp.ClientTimeout())
+            async with _Wait(self._waits, None), request as response:
+                await response.content.readany()
+
+    def _note_response(self, server: str) -> None:
+        self._answered.add(server)
+        liveness = self._liveness.get(server)
+        if liveness is not None and liveness.loop is asyncio.get_running_loop():
+            liveness.reset()
 
     def session(self) -> aiohttp.ClientSession:
         """Returns the running event loop's connection pool, and opens it on first use. Raises OSError for an invalid CA file."""
@@ -345,11 +384,8 @@ class Link:
         if self.cleanups:
             await asyncio.wait(self.cleanups, timeout=CLEANUP_S)
         self.closings += 1
-        now = asyncio.get_running_loop().time()
-        for wait in self._waits:
-            if not wait.expired():
-                # Expire the timeout now, because closing a connection does not wake a task that is reading from it.
-                wait.reschedule(now)
+        expire(self._waits)  # Closing a connection does not wake a task that is reading from it.
+        self._liveness.clear()
         await self._connections.close()
         await self._streams.close()
 
@@ -363,10 +399,12 @@ class Link:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = ATTEMPT_S,
         raw: bool = False,
+        is_watched: bool = False,
     ) -> Answer:
         """Sends one request to the current server, without retrying.
 
-        `path` must already be encoded (see `urls.segment`). With `raw`, the response body is returned as bytes.
+        `path` must already be encoded (see `urls.segment`). With `raw`, the response body is returned as bytes. With
+        `is_watched`, the request times out early if the server freezes.
 
         Raises:
             ProblemError: The response has status 400 or higher.
@@ -375,9 +413,10 @@ class Link:
         server = self.server
         sent = {"Content-Type": "application/json"} if body is not None else {}
         sent.update(headers or {})
-        async with _Wait(self._waits, timeout_s), self.request(server, method, path, params, sent, data=body) as response:
+        wait = _Wait(self._waits, timeout_s, self._watch(server) if is_watched else None)
+        async with wait, self.request(server, method, path, params, sent, data=body) as response:
             text = await response.content.read(-1)
-            self._answered.add(server)
+            self._note_response(server)
             if len(text) > BODY_BYTES_MAX:
                 raise ServerUnreachableError(
                     f"{server} sent a response of {len(text)} bytes, and the client accepts at most {BODY_BYTES_MAX}. "
@@ -457,7 +496,16 @@ class Link:
                     body = encode({**json, "wait_ms": wait_ms}, "the request")
             limit_s = min(max(0.001, deadline - sent_at), ATTEMPT_S + wait_ms / 1000)
             try:
-                answer = await self.once(method, path, params=params, body=body, headers=headers, timeout_s=limit_s, raw=raw)
+                answer = await self.once(
+                    method,
+                    path,
+                    params=params,
+                    body=body,
+                    headers=headers,
+                    timeout_s=limit_s,
+                    raw=raw,
+                    is_watched=safe and wait_ms > 0,
+                )
             except ProblemError as error:
                 if isinstance(error, StorageFullError):
                     hopeless.add(server)
@@ -480,7 +528,7 @@ class Link:
                 may_have_applied |= method != "GET" and not broken.nothing_sent
                 if broken.is_lasting:
                     hopeless.add(server)
-                if not broken.nothing_sent:
+                if not broken.nothing_sent and not isinstance(error, TimeoutError):
                     self._note_cut(wait_ms, sent_at, is_timeout=False)
                 pause = self._pause(attempt)
                 if last is not None and isinstance(error, TimeoutError) and limit_s < BRIEF_ATTEMPT_S:
@@ -540,16 +588,20 @@ class Link:
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=STREAM_IDLE_S)
         accept = {"Accept": _EVENTS, **(headers or {})}
-        options = {"timeout": timeout, "read_bufsize": STREAM_BYTES, "allow_redirects": True}
+        options: dict[str, Any] = {"timeout": timeout, "read_bufsize": STREAM_BYTES, "allow_redirects": True}
         closings = self.closings
-        async with self.request(self.server, "GET", path, params, accept, **options) as response:
+        liveness = self._watch(self.server)
+        async with contextlib.AsyncExitStack() as stack:
+            async with _Wait(self._waits, None, liveness):
+                request = self.request(self.server, "GET", path, params, accept, pool=self._streams, **options)
+                response = await stack.enter_async_context(request)
             if response.status >= 400:
                 raise self._problem(response, await response.read())
             if response.content_type == _EVENTS:
                 self._note_contact()
             parser = SseParser()
             while True:
-                chunk = await self._read_some(response, closings)
+                chunk = await self._read_some(response, closings, liveness)
                 if not chunk:
                     return
                 messages = parser.feed(chunk)
@@ -578,11 +630,11 @@ class Link:
                     return
                 yield piece
 
-    async def _read_some(self, response: aiohttp.ClientResponse, closings: int) -> bytes:
+    async def _read_some(self, response: aiohttp.ClientResponse, closings: int, liveness: Liveness | None = None) -> bytes:
         """Returns the next part of a body. Raises TimeoutError if the link has been closed since `closings` was read."""
         if self.closings != closings:
             raise TimeoutError
-        async with _Wait(self._waits, None):
+        async with _Wait(self._waits, None, liveness):
             return await response.content.readany()
 
     def _pause(self, attempt: int) -> float:
@@ -597,18 +649,27 @@ class Link:
 
 
 class _Wait:
-    """Applies a timeout to a block, and keeps it in `waits`, so that closing the link also raises TimeoutError in the block."""
+    """Applies a timeout to a block, and keeps it in `waits`, so that closing the link also raises TimeoutError in the block.
 
-    __slots__ = ("_timeout", "_waits")
+    With `liveness`, a frozen server does the same.
+    """
 
-    def __init__(self, waits: set[asyncio.Timeout], timeout_s: float | None) -> None:
+    __slots__ = ("_liveness", "_timeout", "_waits")
+
+    def __init__(self, waits: set[asyncio.Timeout], timeout_s: float | None, liveness: Liveness | None = None) -> None:
+        self._liveness = liveness
         self._waits, self._timeout = waits, asyncio.timeout(timeout_s)
 
     async def __aenter__(self) -> None:
         self._waits.add(await self._timeout.__aenter__())
+        if self._liveness is not None:
+            self._liveness.waits.add(self._timeout)
+            self._liveness.start()
 
     async def __aexit__(self, *error: Any) -> None:
         self._waits.discard(self._timeout)
+        if self._liveness is not None:
+            self._liveness.waits.discard(self._timeout)
         await self._timeout.__aexit__(*error)
 
 
