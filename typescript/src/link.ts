@@ -11,6 +11,8 @@ const SILENCE_MS = 10_000;
 const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 1_000;
 const RETRY_AFTER_MAX_MS = 5_000;
+/** A refused stream is logged only if no stream of the client was refused for this long. */
+const REFUSALS_APART_MS = 60_000;
 
 export interface Connection {
   /** A URL, several separated by commas, or a list. The default is `TASKQUORUM_SERVER`, or else `http://127.0.0.1:8080`. */
@@ -71,6 +73,7 @@ export class Link {
   readonly #trustedUntil = new Map<string, number>();
   readonly #liveness: readonly Liveness[];
   #current = 0;
+  #refusalsQuietUntil = 0;
   #hasReachedNode = false;
 
   constructor({ servers, token, tenant, timeoutMs = 30_000, fetch, ...unknown }: Connection) {
@@ -175,6 +178,15 @@ export class Link {
     }
   }
 
+  /** Logs one warning for a series of refusals. Streams retry without end, so their callers never see the error. */
+  #noteRefusedStream({ path }: Request, refusal: Failure): void {
+    const now = performance.now();
+    if (now >= this.#refusalsQuietUntil) {
+      console.warn(`taskquorum: the stream ${path} was refused, and the client keeps trying: ${refusal.message}`);
+    }
+    this.#refusalsQuietUntil = now + REFUSALS_APART_MS;
+  }
+
   async #checkHealth(server: string, signal: AbortSignal): Promise<void> {
     const options = { method: "GET", headers: new Headers(this.headers), redirect: "manual", cache: "no-store", signal } as const;
     const response = await (this.#fetch ?? fetch)(new URL(`${server}/healthz`), options);
@@ -225,6 +237,8 @@ export class Link {
       if (!response.ok || response.headers.get("Content-Type")?.startsWith("text/html")) {
         const failure = rejected(response, await inTime(response.text()));
         this.#hasReachedNode ||= failure.problem !== undefined;
+        const isStream = headers.get("Accept") === "text/event-stream";
+        if (isStream && response.status === 429) this.#noteRefusedStream(request, failure);
         throw failure;
       }
       this.#hasReachedNode = true;

@@ -65,7 +65,9 @@ class Patience:
             raise link.unreachable_error(error, describe(error)) from error
         if is_unconnected(error):
             link.note_unreachable(describe(error))
-        link.note_outage(describe(error))
+        is_refused_stream = isinstance(error, ProblemError) and error.status == 429 and not is_refusal
+        if not is_refused_stream:  # `Link.stream` has logged the reason.
+            link.note_outage(describe(error))
         await asyncio.sleep(pause_s)
 
     async def outlast(self, request: Callable[[], Awaitable[T]]) -> T:

@@ -84,6 +84,8 @@ TIMER_SLACK_S = 0.005
 """Tolerance for a node's timer firing slightly early."""
 UNREACHABLE_WARNING_S = 0.15
 """How long a new client's connections must keep failing before it warns. It has tried every address by then."""
+REFUSALS_APART_S = 60.0
+"""A refused stream is logged only if no stream of the client was refused for this long."""
 _PROXY_TIMEOUTS = (408, 504, 524)
 _EVENTS = "text/event-stream"
 
@@ -204,6 +206,7 @@ class Link:
         self._has_warned = False
         self._unreachable_since: float | None = None
         self._has_warned_unreachable = False
+        self._refusals_quiet_until = 0.0
         self._current = 0
         self._connections = Connections(lambda: self._open(CONNECTIONS_MAX))
         self._streams = Connections(lambda: self._open(0))
@@ -277,6 +280,13 @@ class Link:
             self._has_warned_unreachable = True
             message = "cannot connect to %s (%s). %s. Still trying..."
             log.warning(message, ", ".join(self.servers), reason, no_server_hint(self.servers), extra={"is_progress": True})
+
+    def _note_refused_stream(self, path: str, refusal: ProblemError) -> None:
+        """Logs one warning for a series of refusals. Streams retry without end, so their callers never see the error."""
+        now = time.monotonic()
+        if now >= self._refusals_quiet_until:
+            log.warning("the stream %s was refused, and the client keeps trying: %s", path, refusal)
+        self._refusals_quiet_until = now + REFUSALS_APART_S
 
     def unreachable_error(self, failure: Exception, reason: str, request: str = "") -> ServerUnreachableError:
         """Returns the error for a request that has run out of time or of servers to try."""
@@ -596,7 +606,10 @@ class Link:
                 request = self.request(self.server, "GET", path, params, accept, pool=self._streams, **options)
                 response = await stack.enter_async_context(request)
             if response.status >= 400:
-                raise self._problem(response, await response.read())
+                problem = self._problem(response, await response.read())
+                if response.status == 429:
+                    self._note_refused_stream(path, problem)
+                raise problem
             if response.content_type == _EVENTS:
                 self._note_contact()
             parser = SseParser()
