@@ -1,6 +1,13 @@
 # docs/operations/containers.md explains how to install the chart. The chart creates no secrets, because an upgrade would
 # replace them.
 
+# For `condition: taskquorum.enabled` in a chart that has this one as a dependency.
+enabled: true
+# The name of the pods and services. The default is the release's name. Never change it, because the volumes are named after it.
+name: ""
+# Allows an upgrade while a pod is not ready, although the cluster may then lose its quorum.
+allowUnreadyUpgrade: false
+
 image: task-coordinator
 imagePullSecrets: []
 

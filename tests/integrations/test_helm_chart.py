@@ -89,6 +89,8 @@ def test_the_chart_passes_lint_and_the_official_schemas_with_every_value():
     ("values", "message"),
     [
         ({}, "tokenSecret is not set"),
+        ({"insecure": True, "name": "My.Tasks"}, "name"),
+        ({"insecure": True, "enabled": False}, "condition: taskquorum.enabled"),
         ({"insecure": "false"}, "insecure"),
         ({"insecure": True, "replica": 5}, "replica"),
         ({"insecure": True, "replicas": 1}, "less than clusterSize"),
@@ -111,6 +113,29 @@ def provide_volume(kubernetes, claim):
     metadata = {"name": claim, "annotations": {"pv.kubernetes.io/bind-completed": "yes"}}
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "20Gi"}}, "volumeName": claim}
     kubernetes.api.call("POST", "persistentvolumeclaims", "taskquorum", {"metadata": metadata, "spec": spec})
+
+
+def test_a_name_replaces_the_releases_name_everywhere():
+    values = yaml.safe_load(MANUAL) | {"config": "small = true"}
+    assert render(values | {"name": "tasks", "enabled": True}, "shop") == render(values, "tasks")
+
+
+@pytest.mark.cluster
+def test_an_upgrade_is_refused_while_a_remaining_pod_is_not_ready(tmp_path):
+    """The second pod never starts, because it has no volume."""
+    values = {"insecure": True, "name": "tasks", "replicas": 2, "clusterSize": 1}
+    with KubernetesCluster(tmp_path / "kubernetes") as kubernetes:
+        kubernetes.kubelet.images["task-coordinator"] = Image(tmp_path, ["sh", "-c", "exec sleep 600"])
+        kubernetes.kubectl("apply", "--filename", MANIFESTS / "kubernetes" / "namespace.yaml")
+        provide_volume(kubernetes, "data-tasks-0")
+        release = ("shop", CHART, "--namespace=taskquorum", f"--kubeconfig={kubernetes.kubeconfig}")
+        assert helm("install", *release, values=values).returncode == 0
+        until(lambda: kubernetes.kubelet.running("StatefulSet"), "the first pod runs", 180)
+        kubernetes.kubectl("--namespace=taskquorum", "wait", "--for=condition=Ready", "pod/tasks-0")
+
+        assert "tasks-1 is not ready" in helm("upgrade", *release, values=values).stderr
+        assert helm("upgrade", *release, values=values | {"allowUnreadyUpgrade": True}).returncode == 0
+        assert helm("upgrade", *release, values=values | {"replicas": 1}).returncode == 0
 
 
 async def refund(ctx, order):

@@ -2,8 +2,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $.Release.Name }}
-  labels: {app.kubernetes.io/name: "{{ $.Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 data:
   node.toml: {{ toJson . }}
 {{- end }}

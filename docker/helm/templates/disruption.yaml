@@ -2,9 +2,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+    matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}

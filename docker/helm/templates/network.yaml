@@ -4,16 +4,16 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+    matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+            matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
       ports:
         - {port: raft}
         - {port: http}

@@ -2,13 +2,13 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 spec:
   clusterIP: None
   # Nodes must find each other before they are ready, because a new cluster starts only when all its nodes have connected.
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  selector: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
   ports:
     - {name: raft, port: 5000, targetPort: raft}
     - {name: http, port: 8080, targetPort: http}
@@ -17,9 +17,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-api
-  labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}-api
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 spec:
-  selector: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  selector: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
   ports:
     - {name: http, port: 8080, targetPort: http}

@@ -1,20 +1,20 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+  name: {{ include "taskquorum.name" $ }}
+  labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ include "taskquorum.name" $ }}
   replicas: {{ .Values.replicas }}
   # Start all pods at once, because a new cluster needs all its nodes to connect. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   # Give a restarted node a moment to become able to lead before the next pod is stopped.
   minReadySeconds: 5
   selector:
-    matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+    matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+      labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
       {{- $annotations := deepCopy .Values.podAnnotations }}
       {{- with .Values.config }}
       {{- /* Nodes read the file only when they start, so a change must replace the pods. */}}
@@ -47,14 +47,14 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+                matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
       {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+            matchLabels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
       containers:
         - name: node
           image: {{ .Values.image }}
@@ -70,7 +70,7 @@ spec:
             - {name: TASKQUORUM_INSECURE, value: "1"}
             {{- end }}
             {{- with .Values.tokenSecret }}
-            # Used by commands that you run with `kubectl exec {{ $.Release.Name }}-0 -- taskquorum ...`.
+            # Used by commands that you run with `kubectl exec {{ include "taskquorum.name" $ }}-0 -- taskquorum ...`.
             - name: TASKQUORUM_TOKEN
               valueFrom:
                 secretKeyRef: {name: {{ quote . }}, key: TASKQUORUM_ADMIN_TOKEN, optional: {{ $.Values.insecure }}}
@@ -146,7 +146,7 @@ spec:
             {{- end }}
             {{- end }}
             {{- if .Values.config }}
-            {{- $volumes = append $volumes (dict "name" "config" "configMap" (dict "name" .Release.Name)) }}
+            {{- $volumes = append $volumes (dict "name" "config" "configMap" (dict "name" (include "taskquorum.name" $))) }}
             {{- end }}
             {{- range $volumes }}
             - {name: {{ .name }}, mountPath: /{{ .name }}, readOnly: true}
@@ -161,7 +161,7 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-        labels: {app.kubernetes.io/name: "{{ .Release.Name }}"}
+        labels: {app.kubernetes.io/name: "{{ include "taskquorum.name" $ }}"}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
