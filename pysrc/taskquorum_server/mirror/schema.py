@@ -175,7 +175,14 @@ CREATE TABLE task_warnings (
 
 _SESSIONS: Final = "ALTER TABLE tasks ADD COLUMN session TEXT;"
 
-MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS)
+_TENANTS_AND_BUDGETS: Final = """
+ALTER TABLE tasks ADD COLUMN tenant TEXT, ADD COLUMN budget TEXT;
+
+-- List all tasks again, so that those that the cluster still has get their values.
+UPDATE mirror_tenant SET listed = false, next_page = NULL;
+"""
+
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS, _TENANTS_AND_BUDGETS)
 """All migrations in order. The schema version is the number of migrations applied."""
 
 _OWN_VIEW_COMMENT: Final = "Created by the taskquorum mirror."

@@ -34,7 +34,7 @@ ON CONFLICT (log_index) DO NOTHING"""
 
 # Task columns that can change. The others only change together with `created_at`, when a deleted task's id is reused.
 _CHANGING: Final = ("status", "assigned_agent_id", "started_at", "completed_at", "priority", "retry_count", "created_at")
-_PUT: Final = (*_CHANGING, "parent_task_id", "task_type", "dependencies", "session")
+_PUT: Final = (*_CHANGING, "parent_task_id", "task_type", "dependencies", "session", "tenant")
 
 
 def _columns(table: str, names: tuple[str, ...]) -> str:
@@ -43,21 +43,26 @@ def _columns(table: str, names: tuple[str, ...]) -> str:
 
 _PUT_TASKS: Final = f"""
 INSERT INTO tasks (id, parent_task_id, task_type, task_data, status, assigned_agent_id, created_at, started_at, completed_at,
-                   dependencies, priority, retry_count, session)
+                   dependencies, priority, retry_count, tenant, session, budget)
     SELECT id::uuid, parent::uuid, type::varchar(50), data, status, agent::varchar(255), created::timestamp,
-           started::timestamp, completed::timestamp, dependencies::uuid[], priority, retries, session
+           started::timestamp, completed::timestamp, dependencies::uuid[], priority, retries, tenant, session, budget
     FROM unnest($1::text[], $2::text[], $3::text[], $4::jsonb[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[],
-                $10::text[], $11::integer[], $12::integer[], $13::text[])
-        AS task (id, parent, type, data, status, agent, created, started, completed, dependencies, priority, retries, session)
+                $10::text[], $11::integer[], $12::integer[], $13::text[], $14::text[], $15::text[])
+        AS task (id, parent, type, data, status, agent, created, started, completed, dependencies, priority, retries,
+                 tenant, session, budget)
 ON CONFLICT (id) DO UPDATE SET
     ({", ".join(_PUT)}) = ROW ({_columns("excluded", _PUT)}),
+    -- A node of an earlier release leaves the budget out of its stream of changes.
+    budget = coalesce(excluded.budget, CASE WHEN tasks.created_at = excluded.created_at THEN tasks.budget END),
     task_data = CASE WHEN tasks.created_at = excluded.created_at THEN tasks.task_data ELSE excluded.task_data END
-WHERE ({_columns("tasks", _CHANGING)}) IS DISTINCT FROM ({_columns("excluded", _CHANGING)})"""
+WHERE ({_columns("tasks", _CHANGING)}) IS DISTINCT FROM ({_columns("excluded", _CHANGING)})
+    OR tasks.tenant IS NULL
+    OR (tasks.budget IS NULL AND excluded.budget IS NOT NULL)"""
 
 _PUT_FORGOTTEN: Final = """
-INSERT INTO tasks (id, parent_task_id, task_type, status, assigned_agent_id, completed_at)
+INSERT INTO tasks (id, parent_task_id, task_type, status, assigned_agent_id, completed_at, tenant)
     SELECT id::uuid, (last ->> 'parent_task_id')::uuid, (last ->> 'task_type')::varchar(50), last ->> 'status',
-           (last ->> 'assigned_agent_id')::varchar(255), at::timestamp
+           (last ->> 'assigned_agent_id')::varchar(255), at::timestamp, last ->> 'tenant'
     FROM unnest($1::text[], $2::text[], $3::jsonb[]) AS forgotten (id, at, last)
 ON CONFLICT (id) DO UPDATE SET status = excluded.status, assigned_agent_id = excluded.assigned_agent_id,
     completed_at = coalesce(tasks.completed_at, excluded.completed_at)"""
@@ -242,8 +247,8 @@ class Writer:
             await commit(self._session, statements, self.place.revision or 0)
 
 
-_TASK: Final = tuple(name for name in TaskRow.__struct_fields__ if name not in ("tenant", "steps"))
-"""Columns of the `tasks` table, which are all fields of `TaskRow` except the tenant and the steps."""
+_TASK: Final = tuple(name for name in TaskRow.__struct_fields__ if name != "steps")
+"""Columns of the `tasks` table, which are all fields of `TaskRow` except the steps."""
 
 
 def _arrays(rows: Collection[TaskRow | LogRow | ForgottenTask], names: Sequence[str]) -> list[list[Any]]:

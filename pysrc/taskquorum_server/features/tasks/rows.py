@@ -12,7 +12,7 @@ class StepCount(Struct, frozen=True):
 
 
 class TaskRow(Struct, frozen=True):
-    """A task's mirrored columns and its tenant. `steps` is null if the task never had steps."""
+    """A task's mirrored columns. `steps` is null if the task never had steps."""
 
     id: str
     parent_task_id: str | None
@@ -29,6 +29,7 @@ class TaskRow(Struct, frozen=True):
     tenant: str
     steps: StepCount | None = None
     session: str | None = None
+    budget: str | None = None
 
 
 class LogRow(Struct, frozen=True):
