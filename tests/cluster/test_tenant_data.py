@@ -139,3 +139,33 @@ def test_a_file_that_changes_between_one_line_and_several_creates_no_duplicate(u
         )
     with Client(url, token=token) as client:
         assert (codes, len(list(client.search()))) == ([0, 0, 1], counts[0])
+
+
+def test_the_manuals_steps_remove_a_tenant(url):
+    def run(token, command):
+        done = CliRunner().invoke(app, command, env={"TASKQUORUM_SERVER": url, "TASKQUORUM_TOKEN": token})
+        assert done.exit_code == 0, (command, done.output, done.exception)
+        return done
+
+    run(ADMIN, "tenant put leaving max_live=5")
+    created = run(ADMIN, "token create --tenant leaving --scope read --scope submit --scope operate --days 1 --json")
+    token = json.loads(created.stdout)["token"]
+    run(token, "kv put leftover 1")
+    with Client(url, token=token) as client:
+        client.put_budget("leftover", each={"tokens": 10})
+        client.put_document("schedules", "leftover", {"every_ms": 3_600_000, "task": {"task_type": "leftover"}})
+        turn = client.submit(Task("leftover", session="leftover", budget="leftover/ada"))
+        task = client.submit(Task("leftover"))
+
+    run(token, "schedule delete leftover")
+    run(token, f"cancel {turn.id} --kill")
+    run(token, f"cancel {task.id} --kill")
+    run(token, "session delete leftover")
+    run(token, f"delete {task.id}")
+    run(token, "kv delete leftover")
+    assert "leftover/ada" in run(token, "budget list").stdout
+    run(token, "budget delete leftover/ada")
+    run(token, "budget delete leftover")
+    for group in ("", "schedule", "session", "kv", "budget", "template", "types", "quota", "blob"):
+        assert "leftover" not in run(token, f"{group} list").stdout
+    assert "tokens keep working" in run(ADMIN, "tenant delete leaving").stderr

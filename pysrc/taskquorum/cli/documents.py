@@ -22,6 +22,7 @@ from taskquorum.cli.output import (
     print_fields,
     print_json,
     print_rows,
+    say,
 )
 from taskquorum.client.sync_client import Client
 from taskquorum.common.money import DEFAULT_CURRENCY
@@ -93,6 +94,8 @@ def commands(
     cells: Mapping[str, Callable[[Any], str]] = {},
     terminal_columns: Sequence[str] = (),
     readable: Callable[[Any], Any] = _as_given,
+    delete_help: str = "",
+    delete_note: str = "",
 ) -> typer.Typer:
     """Returns the commands put, get, list and delete for one kind of document.
 
@@ -105,6 +108,8 @@ def commands(
         cells: Functions that format the values of some columns.
         terminal_columns: Extra columns for a terminal. They are not added to piped output, which scripts parse.
         readable: Converts a document into the form that is shown without `--json`.
+        delete_help: Replaces the summary in the help of `delete`.
+        delete_note: Describes the data that `delete` leaves. It is shown in the help, and after a deletion.
     """
     app = typer.Typer(help=about, no_args_is_help=True)
     noun = kind.removesuffix("s")
@@ -140,12 +145,16 @@ def commands(
             shown = [*columns, *terminal_columns] if on_terminal() else columns
             print_rows(shown, [[cell(column, item.get(column)) for column in shown] for item in map(readable, items)])
 
-    @app.command(help=f"Delete a {noun}.")
+    delete_summary = delete_help or f"Delete a {noun}."
+
+    @app.command(help=f"{delete_summary}\n\n{delete_note}".strip())
     def delete(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
         with Client(server) as client:
             client.delete_document(kind, name)
         if json:
             print_json({"name": name, "deleted": True})
+        elif delete_note:
+            say(delete_note)
 
     return app
 
@@ -159,6 +168,9 @@ tenants = commands(
     ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"),
     cells={"shares": amounts_text},
     terminal_columns=("shares",),
+    delete_help="Reset a tenant's weight, limits and shares to the defaults.",
+    delete_note="The tenant's tokens keep working, with the default limits. Its tasks, sessions, schedules, budgets, keys and "
+    "other data are kept. To remove them, see docs/operations/access.md#remove-a-tenant.",
 )
 pauses = commands(
     "pauses",
