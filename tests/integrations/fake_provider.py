@@ -131,6 +131,8 @@ class FakeProvider:
         self.requests: list[Request] = []
         self.refused_fields: set[str] = set()
         """A request with one of these fields gets the status 400."""
+        self.has_unique_call_ids = False
+        """Whether the tool calls of each response get new ids, as at a real provider. By default, ids depend on the turn."""
         self.rate_tokens: int | None = None
         """The tokens left in the simulated rate limit. As at OpenAI, a request's maximum output counts against it."""
         self._faults: deque[tuple[int | str, int]] = deque()
@@ -228,7 +230,8 @@ class _Handler(BaseHTTPRequestHandler):
         if fault not in (200, "cut_off"):
             return self._refuse(request, fault, retry_after_ms)
         reply = provider.script(request)
-        response = wire_formats.RESPONSES[api](request.id, request.body, reply, charge(request, reply), request.turn)
+        number = len(provider.requests) if provider.has_unique_call_ids else request.turn
+        response = wire_formats.RESPONSES[api](request.id, request.body, reply, charge(request, reply), number)
         if request.body.get("stream"):
             parts = list(_encoded(wire_formats.EVENTS[api](response, request.body)))
             kind = "application/vnd.amazon.eventstream" if api == "converse" else "text/event-stream"

@@ -263,7 +263,7 @@ BUGS: Final = (
         "An effect is repeated after a checkpoint",
         RepeatedEffects,
         "may_repeat",
-        _returning(False),
+        _returning(None),
         ("setup-effects",),
         (),
         0,

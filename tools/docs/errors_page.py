@@ -510,8 +510,8 @@ WARNINGS: Final = {
         "offset against a step's model request with another amount. Move the paid call and `add_cost` into the same step."
     ),
     "effect_repeated": (
-        "A child started anew, although it may have run before the task's checkpoint. Skip the call when the task has a "
-        "checkpoint, or give a different call its own `key`. With `fail_on_warnings`, this fails the task."
+        "An effect or a child started anew, although it may have run before the task's checkpoint. Skip it when the task has a "
+        "checkpoint, or give a different call its own `key`. With `fail_on_warnings`, such a child fails the task."
     ),
     "effects_may_repeat": "Effects may have run again without a decision. Only a cluster with older nodes gives this warning.",
     "error_not_recorded": (

@@ -920,6 +920,7 @@ export interface components {
             cancelled_after?: number;
             reopened?: boolean;
             reopens_at_retry?: boolean;
+            rewound?: boolean;
             question?: components["schemas"]["Question"];
             /** @description The `name` and the `token` of whoever has answered the question. */
             answered_by?: {

@@ -21,7 +21,7 @@ let count = 0;
  * Returns a fake model that picks its reply from `script` by the number of earlier replies in the prompt. Each entry is an error
  * to throw, or the reply's text followed by the names of the tools to call.
  */
-function scripted(script: (string[] | Error)[]) {
+function scripted(script: (string[] | Error)[], idOf = (turn: number, at: number) => `call-${turn}-${at}`) {
   const requests: unknown[] = [];
   const reply = ({ prompt }: { prompt: { role: string; content: unknown }[] }) => {
     const turn = prompt.filter(({ role }) => role === "assistant").length;
@@ -31,7 +31,7 @@ function scripted(script: (string[] | Error)[]) {
     const [text = "", ...tools] = step;
     const calls = tools.map((toolName, at) => ({
       type: "tool-call",
-      toolCallId: `call-${turn}-${at}`,
+      toolCallId: idOf(turn, at),
       toolName,
       input: `{"id":${at}}`,
     }));
@@ -123,6 +123,24 @@ test("a model's retry of a failed effect needs a decision", async (t) => {
   await client.answer(id, (await questionOf(id)).id, true);
   assert.deepEqual([(await client.wait(id)).result, calls], ["Done.", 1]);
 });
+
+for (const operation of ["retry", "fork"]) {
+  test(`a ${operation} from a model call asks before it pays again`, async (t) => {
+    const { model } = scripted([["", "pay"], ["Done."]], () => crypto.randomUUID());
+    let calls = 0;
+    const tools = { pay: tool({ inputSchema, execute: () => ++calls }) };
+    const first = await submit(t, async (ctx) => {
+      const durable = { model: durableModel(ctx, model), tools: durableTools(ctx, tools, { effects: ["pay"] }) };
+      return (await generateText({ ...durable, prompt: "Hi", stopWhen: isStepCount(5) })).text;
+    });
+    await client.wait(first);
+    const { id } = await client.request<{ id: string }>("POST", `/tasks/${first}/${operation}`, { body: { from_step: 1 } });
+    const question = await questionOf(id);
+    assert.match(question.prompt, /has kept the effect "pay"/);
+    await client.answer(id, question.id, true);
+    assert.deepEqual([(await client.wait(id)).result, calls], ["Done.", 1]);
+  });
+}
 
 test("parallel calls that differ only in their instructions get their own responses", async (t) => {
   const { model, requests } = scripted([["by "]]);

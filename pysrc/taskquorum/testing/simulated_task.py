@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.replay.doubt_prompts import EARLIER_CALL
 from taskquorum.agent.replay.history import HistoryCache
 from taskquorum.agent.runner.invocation import invoke
 from taskquorum.agent.runner.outcome import ended_by
@@ -193,6 +194,10 @@ class SimulatedTask:
 
 
 def labels_of(question: Mapping[str, Any]) -> list[str]:
-    """Returns the texts by which a test can refer to a question: its name, its prompt, and the prompt's first line."""
+    """Returns the texts by which a test can refer to a question: its name, its prompt, and the prompt's first line.
+
+    The line that compares two calls of an effect may be left out too, because it contains the number of a step.
+    """
     prompt = question.get("prompt") or ""
-    return [question["name"], prompt, prompt.partition("\n")[0]]
+    lines = prompt.split("\n")
+    return [question["name"], prompt, "\n".join(line for line in lines if not line.startswith(EARLIER_CALL)), lines[0]]

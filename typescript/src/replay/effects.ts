@@ -3,7 +3,7 @@
 
 import { sleep } from "../link.ts";
 import { type Call, type Execution, groupOf, scope, titleOf } from "./call.ts";
-import { idOf } from "./journal.ts";
+import { idOf, type Row } from "./journal.ts";
 import type { Run } from "./run.ts";
 
 export type Verify<T> = (step: {
@@ -44,12 +44,18 @@ export async function decide(
     ({ name = entry.name, key = entry.key }) => name === entry.name && key === entry.key,
   );
   const hasBegun = row?.status === "begun";
-  if (hasBegun ? row.notes?.failure === "known" : !run.unknownEffects.has(groupOf(call)) && !isDiscarded) return undefined;
-
+  const kept = hasBegun ? undefined : keptEffectFor(run, call);
   // Put the try's number into the question's key, so that a person's permission to run the effect again is used only once.
   const question = { name: entry.name, key: `${entry.key}!${entry.n}.${row?.notes?.tries ?? 0}?`, n: 0 };
   const asked = journal.rows.get(idOf(question));
-  if (asked?.status === "completed") return asked.result === true ? { value: true } : undefined;
+  const mayRepeat = run.unknownEffects.has(groupOf(call)) || isDiscarded || kept !== undefined || asked !== undefined;
+  if (hasBegun ? row.notes?.failure === "known" : !mayRepeat) return undefined;
+
+  const recovered = (value: unknown): { value: unknown } => {
+    entry.notes.repeats = kept && idOf(kept);
+    return { value };
+  };
+  if (asked?.status === "completed") return asked.result === true ? recovered(true) : undefined;
   if (asked?.status !== "asked") {
     const signal = call.controller?.signal ?? attempt.signal;
     const step: Execution = { call, signal, quota: undefined, cost: {}, isOver: false };
@@ -61,15 +67,23 @@ export async function decide(
       attempt.addCost(step.cost);
     }
     signal.throwIfAborted();
-    if (found !== false && found !== undefined && found !== null) return { value: found };
+    if (found !== false && found !== undefined && found !== null) return recovered(found);
     // If `verify` returned `false`, the effect may run. Ask a person instead if an aborted effect of this task is still running,
-    // or if the effect has a key and its earlier record was discarded. That earlier call may have used other arguments than those
-    // that `verify` has checked.
-    if (found === false && !hasAbandoned(run) && (hasBegun || !isDiscarded || call.key === "")) return undefined;
-    const prompt = `Has ${titleOf(entry)} happened? Its outcome is unknown. If you answer no, it is called again.`;
+    // or if the earlier call may have used other arguments than those that `verify` has checked.
+    const mayDiffer = kept !== undefined || (isDiscarded && !hasBegun && call.key !== "");
+    if (found === false && !hasAbandoned(run) && !mayDiffer) return undefined;
+    const prompt = kept
+      ? `This work has started again, and has kept ${titleOf(kept)}. Has that call done the work of ${titleOf(entry)}? If you answer no, the new call is made.`
+      : `Has ${titleOf(entry)} happened? Its outcome is unknown. If you answer no, it is called again.`;
     const fields = { kind: "question", called_after: entry.called_after, notes: { optional: true } } as const;
     void journal.write({ ...question, ...fields, status: "asked", question: { prompt, schema: { type: "boolean" } } });
   }
   run.block(call, { question, isOver: () => journal.rows.get(idOf(question))?.status === "completed" });
   return "blocked";
+}
+
+/** Returns the kept effect that the call may repeat: one with its name, and if possible with its key. */
+function keptEffectFor({ keptEffects }: Run, { entry }: Call): Row | undefined {
+  const namesakes = [...keptEffects.values()].filter(({ name }) => name === entry.name);
+  return namesakes.find(({ key }) => key === entry.key) ?? namesakes[0];
 }

@@ -38,6 +38,8 @@ export class Run {
   readonly withdrawals = new WeakSet<object>();
   /** The effects whose last call has an unknown outcome, identified by `groupOf`. */
   readonly unknownEffects = new Set<string>();
+  /** The effects that a retry or fork from a step has kept, by id, until a call claims them or is found to repeat them. */
+  readonly keptEffects = new Map<string, Row>();
   /** The number of steps that the run must wait for before it can end. */
   working = 0;
   #main: (() => unknown) | undefined;
@@ -117,6 +119,8 @@ export class Run {
       }
       count.activation = this.#delivered;
     }
+    // A call does not take the record of a kept effect with other values. It gets a record of its own, and needs a decision.
+    while (isKeptForOtherValues(this.journal.rows.get(idOf({ name, key, n: count.n })), notes.fingerprint)) count.n++;
     const entry = { kind, name, key, n: count.n++, called_after: this.#delivered, notes };
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
     const call: Call = { id: idOf(entry), key: own, entry, start, resolve, reject };
@@ -203,6 +207,7 @@ export class Run {
     const { entry } = call;
     const row = this.journal.rows.get(call.id);
     this.#claimed.add(call.id);
+    this.keptEffects.delete(call.id);
     // A retry of the task has reset this row (`reopened`), so its call may come at a different point than the recorded one.
     const isReopened = row?.reopened && (row.order === undefined || row.called_after !== entry.called_after);
     if (row === undefined || isReopened || row.status === "open" || row.status === "begun") this.#unstarted.add(call);
@@ -297,6 +302,9 @@ export class Run {
     this.#main = undefined;
     const { page, rows } = this.journal;
     for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.add(group);
+    for (const [id, row] of rows) {
+      if (row.rewound && row.status !== "open" && row.notes?.failure !== "known") this.keptEffects.set(id, row);
+    }
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
     return this.#activate(async () => {
@@ -364,6 +372,7 @@ export class Run {
     row.result = undefined; // Free the result, because the journal never delivers it again.
     if (row.kind === "effect") {
       this.unknownEffects.delete(groupOf(call));
+      if (typeof notes?.repeats === "string") this.keptEffects.delete(notes.repeats);
       if (error !== undefined && notes?.failure !== "known") this.unknownEffects.add(groupOf(call));
     }
     return this.#activate(() =>
@@ -487,6 +496,10 @@ export class Run {
   #outcomesUntil(order: number): number {
     return this.journal.outcomes.findLastIndex((outcome) => outcome.order <= order) + 1;
   }
+}
+
+function isKeptForOtherValues(row: Row | undefined, fingerprint: string | undefined): boolean {
+  return row?.rewound === true && row.status === "completed" && row.notes?.fingerprint !== fingerprint;
 }
 
 function lastTurnOf(row: Row): number {

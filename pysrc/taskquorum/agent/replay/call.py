@@ -12,7 +12,7 @@ from hashlib import blake2b
 from itertools import compress
 from typing import Any, Final, Literal, NamedTuple, cast
 
-from taskquorum.agent.replay.history import Group, StepId
+from taskquorum.agent.replay.history import Entry, Group, StepId
 from taskquorum.agent.replay.records import Doubt, Kind, Mark, Notes, Status
 from taskquorum.agent.runtime.callers import Caller
 from taskquorum.agent.step_inputs.digests import BRANCH, Value, differing
@@ -241,6 +241,8 @@ class DurableCall:
     activity: Activity = Activity.NONE
     doubt: Doubt | None = None
     """Why this effect may already have happened. If it is set, `verify` or a person decides whether the effect runs."""
+    earlier: Entry | None = None
+    """The record of the other call that has caused `doubt`, if there is one."""
     is_in_doubt: bool = False
     """True once `verify` or a person has been asked whether this effect has already happened."""
     has_dropped_call: bool = False
@@ -354,7 +356,7 @@ class DurableCall:
     def release(self) -> None:
         """Drops the references through which a finished call holds its arguments and its outcome."""
         self.waiter = self.owner = self.task = self.context = self.raised = None
-        self.work = self.input = self.counts = self.place = None
+        self.work = self.input = self.counts = self.place = self.earlier = None
         self.request, self.left_out, self.values, self.opaque, self.watched = _EMPTY, (), (), (), _EMPTY
 
     def cut_off_outer_steps(self) -> None:

@@ -1,7 +1,8 @@
 """Detects effects that may already have happened. `verify` or a person must then decide whether the effect is called.
 
 An effect is in doubt in any of four cases (invariants.md: effect-needs-decision): its start was recorded but its outcome was not;
-it retries a failed call; an earlier call with the same name and keys has an unknown outcome; or its record may have been deleted.
+it retries a failed call; an earlier call with the same name and keys has an unknown outcome; or it may repeat a record that no
+call has claimed.
 """
 
 from __future__ import annotations
@@ -13,26 +14,17 @@ from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall, Stage
 from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.replay.kept_effects import KeptEffects
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.records import Doubt, Notes, TaskNotes
-from taskquorum.agent.replay.repeated_effects import RepeatedEffects
+from taskquorum.agent.replay.repeated_effects import RepeatedEffects, Repetition
+from taskquorum.agent.replay.resemblance import digest_of, inputs_of, mark_of
 from taskquorum.agent.step_errors import failures
-from taskquorum.agent.step_inputs.digests import BRANCH, short_digest
+from taskquorum.agent.step_inputs.digests import BRANCH
 
 NOT_DONE: Final = object()
 FORGOTTEN_MAX: Final = 64
 """Maximum number of unknown outcomes that are remembered after `forget_steps` has deleted their records. The newest are kept."""
-
-BEFORE_CHECKPOINT: Final = "before the task's checkpoint"
-_ASK: Final = "Was the work of this call already done? Answer true to skip the call, or false to make it."
-_DIFFERENT: Final = "If the two calls are for different things, answer false, and give each its own key=."
-_PROMPTS: Final[dict[Doubt, str]] = {
-    "lost": "The effect {} was begun, and its outcome was lost. Was it done? Answer true or false.",
-    "repeat": f"An earlier call of the effect {{}} may have happened, and this call may repeat it. {_ASK} {_DIFFERENT}",
-    "checkpoint": f"An earlier attempt may have called the effect {{}} {BEFORE_CHECKPOINT}. {_ASK} {_DIFFERENT} If they are the "
-    "same, avoid this question by skipping the call when the task has a checkpoint.",
-    "restart": f"This work has started again, and its earlier run has called the effect {{}}. {_ASK} {_DIFFERENT}",
-}
 
 
 class _Likeness(IntEnum):
@@ -61,23 +53,16 @@ class _Ended(NamedTuple):
         return _Likeness.INPUTS if inputs == self.inputs else _Likeness(branch == self.branch)
 
 
-def prompt(doubt: Doubt, call: DurableCall) -> str:
-    """Returns the question for a person. A second line identifies the call if its name is ambiguous."""
-    text = _PROMPTS["checkpoint" if doubt == "unverifiable" else doubt].format(repr(call.name))
-    number = 1 + (call.id.n if call.id else 0)
-    if not call.own_key and number == 1:
-        return text
-    return f"{text}\nThis is call number {number} with that name" + (
-        f" and the key {call.own_key!r:.200}." if call.own_key else "."
-    )
-
-
 def distrusts_false(doubt: Doubt, call: DurableCall) -> bool:
     """Returns whether a person must be asked even though `verify` has returned False.
 
-    That is the case if the earlier call's record is gone and its arguments may have differed, so that `verify` could miss it.
+    That is the case if the work has started again and the earlier call's arguments may differ, so that `verify` could miss it.
     """
-    return doubt == "unverifiable" or (doubt == "restart" and call.has_own_key)
+    if doubt != "restart":
+        return doubt == "unverifiable"
+    if call.earlier is None:
+        return call.has_own_key
+    return inputs_of(call.earlier.notes) != inputs_of(call.notes())
 
 
 def identity(call: DurableCall) -> list[str]:
@@ -93,9 +78,9 @@ def identity(call: DurableCall) -> list[str]:
         keys += [outer.own_key] if outer.own_key and not outer.is_tool else []
         branches.append(outer.branch)
         outer = outer.outer
-    named = _digest(call.name, *filter(None, keys))
+    named = digest_of(call.name, *filter(None, keys))
     inputs = call.name, call.unscoped_key or named, call.fingerprint, [one for one in call.inputs.items() if one[0] != BRANCH]
-    return [named, _digest(inputs), _digest(*filter(None, branches))]
+    return [named, digest_of(inputs), digest_of(*filter(None, branches))]
 
 
 class Doubts:
@@ -109,6 +94,9 @@ class Doubts:
         """
         self._history, self._matcher, self._restarted = history, matcher, restarted
         self.repeats = RepeatedEffects(history, matcher)
+        self._kept = KeptEffects(history, matcher)
+        self._records: dict[str, Entry] = {}
+        """The records of effects, by the marks with which later calls refer to them."""
         self._ended: defaultdict[str, dict[str, _Ended]] = defaultdict(dict)
         """An index of the effect calls that have ended. A call can be looked up by the digest of its name and `key=`, or by the
         digest of its inputs. Each inner dict is keyed by `_Ended.mark`, the call's unique id.
@@ -120,6 +108,8 @@ class Doubts:
             self._add(_Ended(keys, inputs, branch, mark, None))
             self._followers[mark][None] = settled
         for entry in history.entries.values():
+            if entry.kind == "effect":
+                self._records[mark_of(entry)] = entry
             if "effect" in entry.notes:
                 self._add(_ended(entry.id, entry.notes))
             if "follows" in entry.notes:
@@ -128,12 +118,39 @@ class Doubts:
     def on_claimed(self, call: DurableCall, entry: Entry) -> None:
         if "follows" in entry.notes:
             call.extra_notes["follows"] = entry.notes["follows"]
+        if "repeats" in entry.notes:
+            call.extra_notes["repeats"] = entry.notes["repeats"]
         if "doubt" in entry.notes and entry.status == "open":
             call.extra_notes["doubt"] = entry.notes["doubt"]
+        if entry.is_reopened and call.outer is not None:
+            call.outer.extra_notes["claims_kept"] = True
+
+    def on_created(self, call: DurableCall, *, avoids_warning: bool) -> bool:
+        """Compares a new effect with the records that no call has claimed, and notes a doubt if it may repeat one.
+
+        Returns whether the call needs the warning `effect_repeated`, because it shares only its name with such a record. With
+        `avoids_warning`, such a call needs a decision instead.
+        """
+        if (kept := self._kept.repeated_by(call)) is not None:
+            _note_repetition(call, "restart", Repetition(*kept))
+            return False
+        if (found := self.repeats.may_repeat(call)) is None:
+            return False
+        can_verify = found.entry is not None or found.shared == "inputs"
+        if can_verify and self._is_restarted(call):
+            return False
+        if found.shared is not None or avoids_warning:
+            _note_repetition(call, "checkpoint" if can_verify else "unverifiable", found)
+            return False
+        if call.work is None or call.work.verify is None or self._is_restarted(call):
+            return True
+        _note_repetition(call, "checkpoint", found)
+        return not can_verify
 
     def on_ended(self, call: DurableCall) -> None:
         if call.id is None or (entry := self._history.entries.get(call.id)) is None:
             return
+        self._records[mark_of(entry)] = entry
         # Older releases did not record which call retried an unknown outcome. If such a release has recorded the next call with
         # this name and key, treat that call as the retry, and do not track this outcome.
         following = self._history.entries.get(call.id._replace(n=call.id.n + 1))
@@ -147,16 +164,22 @@ class Doubts:
         if entry is not None and entry.status == "begun":
             return None if self._stopped_at_first_wait(entry) else "lost"
         earlier = None if "follows" in call.extra_notes else self._follow_unknown_outcome(call)
+        failed = next(filter(self._has_failed, call.predecessors), None)
+        if link := call.extra_notes.get("repeats") or call.extra_notes.get("follows"):
+            call.earlier = self._records.get(link[0])
+        elif failed is not None and failed.id is not None:
+            call.earlier = self._history.entries[failed.id]
         if "doubt" in call.extra_notes:
             return call.extra_notes["doubt"]
-        is_restarted = any(_is_listed(call, one) for one in self._restarted)
-        if call.may_repeat_effect and not self.repeats.can_verify(call):
-            return "unverifiable"
+        is_restarted = self._is_restarted(call)
         if call.may_repeat_effect and not is_restarted:
             return "checkpoint"
-        if earlier is not None or any(map(self._has_failed, call.predecessors)):
+        if earlier is not None or failed is not None:
             return "lost" if call.has_own_key and not call.has_match else "repeat"
         return "restart" if is_restarted else None
+
+    def _is_restarted(self, call: DurableCall) -> bool:
+        return any(_is_listed(call, effect) for effect in self._restarted)
 
     def notes_to_keep(self) -> TaskNotes:
         """Returns the notes to store with the task, so that effects with unknown outcomes stay in doubt after `forget_steps`."""
@@ -228,9 +251,14 @@ class Doubts:
         return inner[0].status == "asked" or (inner[0].status == "completed" and inner[0].epoch > effect.epoch)
 
 
+def _note_repetition(call: DurableCall, doubt: Doubt, earlier: Repetition) -> None:
+    call.extra_notes["doubt"] = doubt
+    call.extra_notes["repeats"] = ["" if earlier.entry is None else mark_of(earlier.entry), earlier.shared]
+
+
 def _ended(id_: StepId, notes: Notes) -> _Ended:
     keys, inputs, branch = notes["effect"]
-    return _Ended(keys, inputs, branch, _digest(*id_, notes.get("start_ms")), id_)
+    return _Ended(keys, inputs, branch, digest_of(*id_, notes.get("start_ms")), id_)
 
 
 def _is_raised(entry: Entry) -> bool:
@@ -239,7 +267,3 @@ def _is_raised(entry: Entry) -> bool:
 
 def _is_listed(call: DurableCall, effect: Mapping[str, str]) -> bool:
     return effect.get("name", call.name) == call.name and effect.get("key", call.key) in (call.key, call.own_key)
-
-
-def _digest(*parts: object) -> str:
-    return short_digest(ascii(parts).encode())

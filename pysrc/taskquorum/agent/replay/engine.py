@@ -47,7 +47,6 @@ from taskquorum.agent.replay.matching import Match, Matcher
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.recording import Recording
 from taskquorum.agent.replay.records import Notes
-from taskquorum.agent.replay.repeated_effects import KINDS
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.warnings import Warnings, WarningSink
 from taskquorum.agent.replay.watching import Watching
@@ -600,8 +599,9 @@ class Replay:
         self._startable.pop(call, None)
         if call.id is None:
             self.create(call)
-            call.may_repeat_effect |= call.kind in KINDS and self.doubts.repeats.may_repeat(call)
-            if call.may_repeat_effect and call.kind == "child":
+            if call.kind == "effect" and self.doubts.on_created(call, avoids_warning=self.state.fails_on_warnings):
+                self._warn_of_repetition(call)
+            elif call.kind == "child" and (self.doubts.repeats.may_repeat(call) or call.may_repeat_effect):
                 self._note_repeated_child(call)
         if self.ledger.ending is None and call.stage is not Stage.OVER:
             if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
@@ -617,6 +617,9 @@ class Replay:
         # them. Send the flag only if the assignment has the field `effects_in_doubt`, which shows that the cluster supports it.
         if "effects_in_doubt" in self.state.assignment:
             call.request = {**call.request, "may_repeat": True}
+        self._warn_of_repetition(call)
+
+    def _warn_of_repetition(self, call: DurableCall) -> None:
         self.warnings.caution(
             "effect_repeated",
             f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen only once, "

@@ -11,14 +11,14 @@ import contextlib
 import contextvars
 import functools
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from hashlib import blake2b
 from inspect import CO_COROUTINE
 from types import FunctionType
 from typing import Any, Final, Protocol, TypeVar
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay import doubts, effect_threads, values
+from taskquorum.agent.replay import doubt_prompts, doubts, effect_threads, values
 from taskquorum.agent.replay.call import (
     Activity,
     CallCounts,
@@ -197,6 +197,8 @@ class Execution:
                 if value is doubts.NOT_DONE:
                     needs_room = work.quota is not None or work.estimate is not None
                     value = await (self._call_with_room(call, work, round_) if needs_room else self._call(call, work))
+                else:
+                    self._note_recovery(call, work)
                 result, call.returned = values.encode_result(value), value
             except (LeaseLost, Cancelled):
                 self._abandon(call, work, round_)
@@ -208,6 +210,8 @@ class Execution:
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
+                if call.kind == "effect" and work.estimate:
+                    self._note_charge(call, call.cost if pause_ms is not None else {**work.estimate, **call.cost})
                 may_repeat = not (work.is_block or call.is_unwinding or ledger.life is not Life.ACTIVE)
                 may_repeat &= is_cleanup or not self._state.is_cancelled or self._state.watches_cancel
                 may_repeat &= work.retry is None or work.retry.is_repeatable is None or work.retry.is_repeatable()
@@ -261,6 +265,21 @@ class Execution:
                 call.raised = TaskFailed("step_not_stored", str(refusal), retryable=False)
                 return await self._recording.record(call, "failed", round_, {"error": failures.lasting(call.raised)})
 
+    def _note_charge(self, call: DurableCall, charged: Mapping[str, int]) -> None:
+        """Records that a failed call of an effect was free, because a later decision may find that it has happened anyway."""
+        if call.has_started and not any(charged.values()):
+            call.extra_notes["uncharged"] = True
+            self._ledger.journal.mark(self._ledger.record_of(call, "begun"))
+
+    def _note_recovery(self, call: DurableCall, work: Work) -> None:
+        """Marks an effect whose result came from a decision, and charges its estimate if the call that made it was free."""
+        assert call.id is not None
+        call.extra_notes["recovered"] = True
+        earlier = call.earlier or self._ledger.history.entries.get(call.id)
+        was_free = call.extra_notes.pop("uncharged", False) or (earlier is not None and "uncharged" in earlier.notes)
+        if was_free and work.estimate:
+            call.cost = {**work.estimate, **call.cost}
+
     def _note_changes(self, call: DurableCall, runs: int) -> None:
         ledger = self._ledger
         if call.watched and ledger.journal.stores_notes and (row := self._watching.finish(call)) is not None:
@@ -295,6 +314,8 @@ class Execution:
 
     async def _call(self, call: DurableCall, work: Work) -> Any:
         if call.kind == "effect":
+            call.earlier = None  # From now on, any doubt is about this call itself.
+            call.extra_notes.pop("uncharged", None)
             self._ledger.opened.add(call)
             await self._ledger.journal.write(self._ledger.record_of(call, "begun"))
         if not self._hold.is_held():
@@ -350,7 +371,7 @@ class Execution:
             # instead of the old answer being reused.
             asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
             question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
-            prompt = doubts.prompt(doubt, call)
+            prompt = doubt_prompts.prompt(doubt, call)
             question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
             question.extra_notes["optional"] = True
             ledger.positions.count(question)

@@ -66,6 +66,8 @@ class Entry:
     called_after: int = 0
     cancelled_after: int | None = None
     is_reopened: bool = False
+    is_rewound: bool = False
+    """True for an effect that a retry or fork from a step has kept."""
     parent: StepId | None = None
     notes: Notes = field(default_factory=dict)  # type: ignore[assignment]  # Calling `Notes` is slower.
     result: bytes = b"null"
@@ -192,6 +194,7 @@ class History:
             entry.number, entry.status, entry.epoch = item["number"], item["status"], item["epoch"]
             entry.order = item.get("order") or 0
             entry.cancelled_after, entry.is_reopened = item.get("cancelled_after"), item.get("reopened", False)
+            entry.is_rewound = item.get("rewound", False)
             entry.error = item.get("error") if entry.status == "failed" else None
             entry.child_id, entry.until_cluster_us = item.get("child_id"), item.get("until_cluster_us", 0)
             entry.arrived_cluster_us = item.get("arrived_cluster_us", 0)

@@ -471,6 +471,7 @@ class Journal:
         if self._older_server is None:
             entry.describe(wire)
         entry.number, entry.status, entry.epoch = number, wire["status"], self.hold.key[1]
+        entry.is_rewound = False
         if entry.has_outcome:
             entry.order, entry.error, entry.is_reopened = number, wire.get("error"), False
             history.set_result(entry, write.result or b"null")

@@ -18,11 +18,13 @@ task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
-"""The reason why an effect may already have happened. `_PROMPTS` in doubts.py describes the reasons.
+"""The reason why an effect may already have happened. `_PROMPTS` in doubt_prompts.py describes the reasons.
 
 `checkpoint` means that a task has resumed from a checkpoint and reached an effect that it may have run before saving it.
 `unverifiable` is the same case with possibly different arguments in the two calls, so `verify` could miss the first call.
 """
+Shared: TypeAlias = Literal["key", "inputs", "line"]
+"""What an effect has in common with a record that it may repeat, besides its name (see resemblance.py)."""
 
 
 class Notes(TypedDict, total=False):
@@ -84,6 +86,12 @@ class Notes(TypedDict, total=False):
     effect: list[str]  # Digests of the name and keys, of the inputs, and of the branch.
     failure: Literal["known", "unknown"]  # Whether the error leaves the outcome unknown.
     doubt: Doubt
+    line: str  # A digest of the calling function's name, the line within it, and the lengths of that and the outermost function.
+    own_key: str  # A digest of `key=`, without the enclosing steps and scopes.
+    repeats: list[Any]  # The unclaimed record that this call may repeat, as its mark and `Shared`.
+    recovered: bool  # The result came from `verify` or a person.
+    uncharged: bool  # The call was charged nothing, because its error looked like a refusal.
+    claims_kept: bool  # An effect inside this step has claimed a record that a retry, a fork or a rollback had kept.
     follows: list[Any]  # The earlier call that this one may be retrying, as its `mark` and `_Likeness` (see doubts.py).
 
     # Questions and signals.
@@ -119,6 +127,8 @@ class TaskNotes(TypedDict, total=False):
     equal_inputs: list[str]  # The names of calls that may take only records with equal digests.
     ordered_after: int  # The order after which legacy entries are delivered in journal order.
     forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
+    forgotten_keys: list[str]  # Digests of the names and keys of those effects.
+    forgotten_places: dict[str, list[list[str]]]  # The `site` and `line` of those effects, by a digest of the name.
     unknown_outcomes: list[list[Any]]  # The effects with unknown outcomes whose records `forget_steps` has deleted.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.

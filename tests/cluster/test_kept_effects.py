@@ -1,0 +1,126 @@
+"""Tests on a real node that an effect which a retry or fork has kept is not repeated without a decision."""
+
+import contextlib
+import uuid
+
+import pytest
+
+from taskquorum import Retry
+from tests.support.replaying import HOUR, result_of
+
+pytestmark = pytest.mark.cluster
+
+
+class Shop:
+    """A model that makes the given tool calls in each run, with new ids, and the tools that it calls."""
+
+    def __init__(self, *plans, key=lambda order: None, verify=None):
+        self.plans = list(plans)
+        self.key = key
+        self.verify = verify
+        self.paid = []
+
+    def close(self):
+        """Makes the SDK treat this object as a client, whose attributes it does not compare."""
+
+    def plan(self):
+        return [(uuid.uuid4().hex, *call) for call in self.plans.pop(0)]
+
+    def pay(self, order, amount):
+        self.paid.append((order, amount))
+
+    async def refund(self, ctx, order, amount):
+        await ctx.effect("pay", self.pay, order, amount, key=self.key(order), verify=self.verify)
+
+    async def voucher(self, ctx, order, amount):
+        await ctx.effect("pay", self.pay, order, amount, key=self.key(order))
+
+    async def work(self, ctx, data):
+        for call_id, tool, order, amount in await ctx.step("model", self.plan):
+            await ctx.step(tool, getattr(self, tool), ctx, order, amount, key=call_id, match=None)
+            await ctx.sleep(HOUR)
+
+
+def forked(site, task, *answers):
+    left = list(answers)
+    fork = site.client.fork(task.id, from_step=site.number_of(task.id, "model"))
+    finished = site.finish(fork["id"], lambda prompt: left.pop(0))
+    result_of(finished)
+    assert not left
+    return finished
+
+
+FIRST = ("refund", 42, 30)
+
+
+@pytest.mark.parametrize(
+    ("call", "key", "shared"),
+    [
+        (("refund", 42, 25), lambda order: None, "same line"),
+        (("voucher", 42, 30), lambda order: None, "same inputs"),
+        (("voucher", 42, 25), str, "same key"),
+        (("refund", 43, 25), str, "same line"),
+    ],
+)
+def test_the_same_line_inputs_or_key_needs_a_decision(site, call, key, shared):
+    shop = Shop([FIRST], [call], key=key)
+    forked(site, site.run(shop.work), True)
+    assert shop.paid == [(42, 30)]
+    assert shared in site.asked[0] and "The earlier call has completed" in site.asked[0]
+
+
+def test_a_call_that_shares_only_the_name_runs(site):
+    shop = Shop([FIRST], [("voucher", 43, 5)], key=str)
+    forked(site, site.run(shop.work))
+    assert shop.paid == [(42, 30), (43, 5)]
+
+
+def test_a_record_counts_until_a_decision_has_identified_its_call(site):
+    shop = Shop([FIRST], [("refund", 7, 1), ("refund", 42, 25), ("refund", 8, 1)])
+    forked(site, site.run(shop.work), False, True)
+    assert shop.paid == [(42, 30), (7, 1), (8, 1)]
+
+
+def test_a_fork_of_a_fork_asks_again(site):
+    shop = Shop([FIRST], [FIRST], [("refund", 42, 25)])
+    forked(site, forked(site, site.run(shop.work), True), True)
+    assert shop.paid == [(42, 30)]
+
+
+@pytest.mark.parametrize(("amount", "answers"), [(30, []), (25, [True])])
+def test_verify_decides_alone_unless_it_may_have_missed_the_earlier_call(site, amount, answers):
+    shop = Shop([FIRST], [("refund", 42, amount)], verify=lambda *payment: payment in shop.paid)
+    forked(site, site.run(shop.work), *answers)
+    assert shop.paid == [(42, 30)]
+
+
+def test_a_claimed_record_causes_no_question_in_later_attempts(site):
+    shop = Shop()
+    plans = [[("a", *FIRST)], [("a", *FIRST), ("b", "refund", 43, 5)]]
+    shop.plan = iter(plans).__next__
+    task = site.run(shop.work)
+    site.client.retry(task.id, from_step=site.number_of(task.id, "model"))
+    assert site.finish(task.id).succeeded
+    assert shop.paid == [(42, 30), (43, 5)]
+
+
+class Overloaded(Exception):
+    status_code = 529
+
+
+@pytest.mark.parametrize("error", [Overloaded, TimeoutError], ids=["free", "charged"])
+@pytest.mark.parametrize("retried_by", ["step", "program", "task"])
+def test_a_recovered_effect_costs_its_estimate_once(site, error, retried_by):
+    def pay():
+        raise error
+
+    async def work(ctx, data):
+        options = {"estimate": {"tokens": 100}, "verify": lambda: "found"}
+        ctx.add_cost(tokens=0)
+        if retried_by == "program":
+            with contextlib.suppress(error):
+                await ctx.effect("pay", pay, **options)
+        return await ctx.effect("pay", pay, retry=Retry(backoff_s=0) if retried_by == "step" else None, **options)
+
+    assert site.run(work, **site.budget()).result == "found"
+    assert site.tokens_spent() == 100
