@@ -2,6 +2,8 @@
 
 import time
 import urllib.request
+from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -82,3 +84,18 @@ def test_an_effect_that_forget_steps_has_deleted_is_not_repeated(site):
     site.serve(work, fail_on_warnings=True)
     assert result_of(site.run(work, answers=lambda question: True)) is None
     assert charges == [1]
+
+
+def test_a_lost_time_zone_is_attached_to_the_submitted_task(site):
+    async def remind(ctx, data):
+        return "done"
+
+    site.serve(remind, fail_on_warnings=True)
+    zones = [UTC, *(ZoneInfo(f"Europe/{city}") for city in ("Berlin", "Paris", "Rome", "Oslo", "Riga", "Kyiv")), UTC]
+    tasks = [site.task(remind, {"at": datetime(2027, 3, 1, 9, tzinfo=zone)}) for zone in zones]
+    alone = site.client.submit(tasks[1], wait=True)
+    assert alone.result == "done"
+    assert_warned(alone, "value_changed", "/task_data/at", "Europe/Berlin")
+    finished = [site.finish(one.id) for one in site.client.submit_many(tasks)]
+    assert [len(task.warnings) for task in finished] == [0, 1, 1, 1, 1, 1, 1, 0]
+    assert_warned(finished[2], "value_changed", "Europe/Paris")

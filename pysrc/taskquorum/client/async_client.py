@@ -26,8 +26,9 @@ from taskquorum.client.follow import TaskEvent, follow_task
 from taskquorum.client.human_input import HumanInputCalls
 from taskquorum.client.large_graphs import whole_graph, whole_task
 from taskquorum.client.lock_calls import LockCalls
+from taskquorum.client.lost_zones import warning_headers
 from taskquorum.client.merging import Merging
-from taskquorum.client.mistakes import spec_to_wire, warn_about_lost_zone, warn_if_waiting_in_a_task
+from taskquorum.client.mistakes import spec_to_wire, warn_if_waiting_in_a_task
 from taskquorum.client.operations import OperatorCalls
 from taskquorum.client.outages import Patience
 from taskquorum.client.output import OutputChunk, follow_output
@@ -215,8 +216,8 @@ class AsyncClient(
         with self._merging:
             if may_merge and self._merging.is_on():
                 body = encode(wire, "the request")
-                warn_about_lost_zone(wire, body)
-                if (answer := await self._merging.submit(body)) is not None:
+                needs_headers = bool(warning_headers([wire], [body]))
+                if not needs_headers and (answer := await self._merging.submit(body)) is not None:
                     return answer
             return await alone()
 

@@ -12,7 +12,7 @@ from typing import Any
 from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.documents import Documents
-from taskquorum.client.mistakes import warn_about_lost_zone
+from taskquorum.client.lost_zones import warning_headers
 from taskquorum.client.outages import Patience
 from taskquorum.client.task import Page
 from taskquorum.client.transport import Answer, Link
@@ -53,19 +53,23 @@ class ClientBase:
             wire.setdefault("tenant", self.tenant)
         return wire
 
-    async def _post_tasks(self, wire: Mapping[str, Any], what: str, **options: Any) -> Answer:
+    async def _post_tasks(
+        self, wire: Mapping[str, Any], what: str, headers: Mapping[str, str] | None = None, **options: Any
+    ) -> Answer:
         """Submits one task or graph. It must have an id or an idempotency key, because the request may be retried."""
+        whole = encode(wire, what)
+        headers = {**(headers or {}), **warning_headers([wire], [whole])}
 
         async def send(fitted: Mapping[str, Any]) -> Answer:
-            body = await self._submit_body(fitted, what)
-            return await self.link.call("POST", "/tasks/distributed", body=body, safe=True, **options)
+            is_unchanged = fitted is wire and len(whole) <= BODY_BYTES_MAX
+            body = whole if is_unchanged else await self._submit_body(fitted, what)
+            return await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=True, **options)
 
         return await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
 
     async def _submit_body(self, wire: Mapping[str, Any], what: str) -> bytes:
         """Encodes a task or graph as JSON, after moving task data that is too large into blobs."""
         body = encode(wire, what)
-        warn_about_lost_zone(wire, body)
         if len(body) <= BODY_BYTES_MAX:
             return body
         return encode(await offloading.offload_tasks(self._blobs(wire.get("tenant")), wire), what)

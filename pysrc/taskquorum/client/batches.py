@@ -16,7 +16,8 @@ import orjson
 
 from taskquorum.client.base import ClientBase
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted
-from taskquorum.client.mistakes import check_specs, lowercase_ids, spec_to_wire, warn_about_lost_zone, warn_if_waiting_in_a_task
+from taskquorum.client.lost_zones import warning_headers
+from taskquorum.client.mistakes import check_specs, lowercase_ids, spec_to_wire, warn_if_waiting_in_a_task
 from taskquorum.client.outages import Patience
 from taskquorum.client.task import (
     Dag,
@@ -80,15 +81,14 @@ class BatchCalls(ClientBase):
         check_specs(specs)
         began, timeout_s = time.monotonic(), seconds(timeout_s)
         wires = self._items(specs)
-        items = encode_each(wires, "item")
-        if wires:  # Check only the first item. The items of a batch are usually alike, and checking all of them would be slow.
-            warn_about_lost_zone(wires[0], items[0])
+        whole = encode_each(wires, "item")
+        items = list(whole)
         outlast = self._outlasting_submit(timeout_s) if wait else _once
         for at in [at for at, item in enumerate(items) if len(item) > BODY_BYTES_MAX]:
             items[at] = await outlast(partial(self._submit_body, wires[at], f"item {at}"))
         replies: list[_Reply] = []
         for batch in _batches(items):
-            replies += await outlast(partial(self._submit_batch, wires[batch], items[batch]))
+            replies += await outlast(partial(self._submit_batch, wires[batch], items[batch], whole[batch]))
         if not wait:
             return [reply if isinstance(reply, ProblemError) else Submitted.from_wire(reply, 0) for reply in replies]
         taken = [(spec, reply) for spec, reply in zip(specs, replies, strict=True) if isinstance(reply, dict)]
@@ -97,11 +97,18 @@ class BatchCalls(ClientBase):
         ended = iter(await self.wait_many([reply["id"] for _, reply in taken], timeout_s=left_s))
         return [next(ended) if isinstance(reply, dict) else reply for reply in replies]
 
-    async def _submit_batch(self, wires: Sequence[Mapping[str, Any]], items: Sequence[bytes]) -> list[_Reply]:
-        """Submits the items in one request, or in two halves if a proxy rejects the request as too large."""
+    async def _submit_batch(
+        self, wires: Sequence[Mapping[str, Any]], items: Sequence[bytes], whole: Sequence[bytes]
+    ) -> list[_Reply]:
+        """Submits the items in one request, or in two halves if a proxy rejects the request as too large.
+
+        `whole` holds the JSON of each item before its large values were moved into blobs.
+        """
+        headers = warning_headers(wires, whole)
 
         async def send(batch: Sequence[bytes]) -> list[_Reply]:
-            return _replies(await self.link.call("POST", "/tasks/distributed", body=b"[%b]" % b",".join(batch), safe=True))
+            body = b"[%b]" % b",".join(batch)
+            return _replies(await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=True))
 
         async def send_alone(wire: Mapping[str, Any]) -> list[_Reply]:
             return await send(items if wire is wires[0] else [await self._submit_body(wire, "the task")])
@@ -116,7 +123,8 @@ class BatchCalls(ClientBase):
             if len(items) == 1:
                 return [error]
         half = len(items) // 2
-        return await self._submit_batch(wires[:half], items[:half]) + await self._submit_batch(wires[half:], items[half:])
+        first = await self._submit_batch(wires[:half], items[:half], whole[:half])
+        return first + await self._submit_batch(wires[half:], items[half:], whole[half:])
 
     async def _submit_lines(self, body: bytes, headers: Mapping[str, str]) -> Answer:
         """Submits NDJSON in one request, or in two halves if a proxy rejects the request as too large."""

@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from taskquorum.client.task import Dag, Submitted, Task, TaskState
-from taskquorum.common import value_losses
 from taskquorum.common.imported import imported
 
 log = logging.getLogger("taskquorum.client")
@@ -72,17 +70,6 @@ def warn_if_waiting_in_a_task() -> None:
             "the task waits for another task with a client. It keeps its slot meanwhile, so both can wait forever, and a retry "
             "can submit that task again. Use ctx.call(Task(...)) or ctx.gather instead.",
         )
-
-
-def warn_about_lost_zone(wire: Mapping[str, Any], raw: bytes) -> None:
-    """Logs a warning if encoding a submitted task as JSON (`raw`) has lost the name of a time zone."""
-    if loss := value_losses.of_json(wire, raw, "the submitted task"):
-        _warn_of_loss(re.sub(r"/\d+\b", "/N", loss))
-
-
-@functools.lru_cache(maxsize=1024)
-def _warn_of_loss(message: str) -> None:
-    log.warning("%s (%s)", message, value_losses.CODE)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -50,6 +50,8 @@ CLOSE_SIGNAL: Final = "taskquorum.close"
 """`ctx.close_signal` is recorded as a wait for this reserved signal. The wait's `name` holds the signal to close."""
 WRITER_HEADER: Final = "Taskquorum-Task"
 """Names the task that sends a transaction, so that its writes do not make its own reads stale."""
+WARNINGS_HEADER: Final = "Taskquorum-Warnings"
+"""Carries the warnings that a client attaches to the tasks that it submits."""
 SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
 """The labels that the SDK adds to every agent, most important first."""
 CONSTRAINTS_VERSION: Final = 11

@@ -36,10 +36,15 @@ def of_json(value: Any, raw: bytes, what: str) -> str | None:
 
     `raw` is the value's JSON, which does not keep the zone's name.
     """
-    if _AWARE_TIME.search(raw) is None:
+    if not has_aware_time(raw):
         return None
     losses = (_lost_zone(what, place, part) for place, part, _ in _pairs(value, value, "", 0) if _has_named_zone(part))
     return next(losses, None)
+
+
+def has_aware_time(raw: bytes) -> bool:
+    """Returns whether JSON may contain a time with a UTC offset."""
+    return _AWARE_TIME.search(raw) is not None
 
 
 def _has_named_zone(value: Any) -> bool:

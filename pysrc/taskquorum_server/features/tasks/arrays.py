@@ -15,7 +15,7 @@ from msgspec import Raw
 
 from taskquorum.errors import ProblemError
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.tasks import normalize, preview
+from taskquorum_server.features.tasks import client_warnings, normalize, preview
 from taskquorum_server.features.tasks.allowance import Allowance
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.idempotency import partly_done
@@ -39,6 +39,7 @@ class ArraySubmit:
         self._planning = planning
         self._tracing = tracing
         self._bodies = bodies
+        self._attached = client_warnings.of_request(call)
         self._allowance = Allowance()
         self._answers: list[bytes] = []
         """The response's items so far as JSON. Each piece has one or more of them, separated by commas."""
@@ -49,7 +50,7 @@ class ArraySubmit:
 
     def begin(self) -> None:
         """Submits the items and responds."""
-        plain = PlainArray.decode(self._bodies, self._call.tenant)
+        plain = None if self._attached else PlainArray.decode(self._bodies, self._call.tenant)
         pause()
         if plain and not self._planning.estimates.without_agent(plain.tenant, list(map(normalize.bare_task, plain.task_types))):
             self._submit_plain(plain)
@@ -80,6 +81,9 @@ class ArraySubmit:
         """Submits the next group of items, and responds after the last group."""
         call = self._call
         items = self._items = normalize.batch(self._bodies, self._planning, call.tenant, self._answered, self._allowance)
+        for position, item in enumerate(items if self._attached else (), self._answered):
+            if isinstance(item, Submit):
+                client_warnings.attach(self._attached, item, position)
         for position in paced(_positions_to_preview(self._planning.estimates, items)):
             try:
                 self._warnings[position] = preview.find_warnings(self._planning.estimates, cast(Submit, items[position]), None)

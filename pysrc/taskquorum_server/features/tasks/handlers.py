@@ -11,7 +11,7 @@ from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
-from taskquorum_server.features.tasks import idempotency, normalize, preview, search
+from taskquorum_server.features.tasks import client_warnings, idempotency, normalize, preview, search
 from taskquorum_server.features.tasks.arrays import ArraySubmit
 from taskquorum_server.features.tasks.idempotency import Hashed, idempotency_key
 from taskquorum_server.features.tasks.operations import EXPLAINED_AGENTS, TaskOperations
@@ -52,7 +52,7 @@ async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, disk:
     if params.get("dry_run"):
         call.object(await tasks.dry_run(call, body, key=key, strict=params.get("strict")))
         return
-    answer = await tasks.submit(call, body, key=key, strict=params.get("strict"))
+    answer = await tasks.submit(call, body, key=key, strict=params.get("strict"), attached=client_warnings.of_request(call))
     # This node has applied the submit, so its own state is current enough.
     may_wait = params.get("wait_ms") and answer["status"] != "deleted"
     if may_wait and await tasks.wait(call, answer["id"], params["wait_ms"], local=True):

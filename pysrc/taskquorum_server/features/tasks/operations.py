@@ -6,6 +6,7 @@ work on every node. Reads are linearizable unless `local` is set. `http/caller.p
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
@@ -18,7 +19,7 @@ from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS, own_tenant
 from taskquorum_server.features.demand.pool_reports import PoolReports
 from taskquorum_server.features.human_input.questions import has_open_question
-from taskquorum_server.features.tasks import causes, normalize, preview, search
+from taskquorum_server.features.tasks import causes, client_warnings, normalize, preview, search
 from taskquorum_server.features.tasks.idempotency import checked_key
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import CancelBody
@@ -71,7 +72,14 @@ class TaskOperations:
         self._pools = pools
 
     async def submit(
-        self, caller: Caller, body: bytes, *, key: str = "", strict: bool | None = None, if_repeated: dict[str, str] | None = None
+        self,
+        caller: Caller,
+        body: bytes,
+        *,
+        key: str = "",
+        strict: bool | None = None,
+        if_repeated: dict[str, str] | None = None,
+        attached: Sequence[client_warnings.ClientWarning] = (),
     ) -> dict[str, Any]:
         """Submits the task or graph in `body`, and returns its id, status and revision once a majority has stored it.
 
@@ -81,6 +89,7 @@ class TaskOperations:
         if strict or normalize.may_decompose(body):
             await caller.catch_up()
         item = self._normalized(caller, body, key)
+        client_warnings.attach(attached, item, 0)
         warnings = preview.find_warnings(self._planning.estimates, item, strict)
         [outcome] = await until(lambda then: propose_submits(caller, self._tracing, caller.propose_all, (item,), then))
         if outcome.refusal:

@@ -7,7 +7,18 @@ from typing import Any, Final
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
 from taskquorum_server.features.steps import rewind
-from taskquorum_server.features.tasks import answers, bulk, changes, deletion, handlers, schema, search, wait, wait_any
+from taskquorum_server.features.tasks import (
+    answers,
+    bulk,
+    changes,
+    client_warnings,
+    deletion,
+    handlers,
+    schema,
+    search,
+    wait,
+    wait_any,
+)
 from taskquorum_server.features.tasks.operations import CANCELS
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import DocumentDeleted
@@ -21,7 +32,8 @@ ROUTES: Final = (
             202: OneOf((answers.DagSubmitted, answers.Submitted, answers.BatchSubmitted)),
             200: OneOf((answers.Task, answers.DryRun)),
         },
-        query=queries(query.WAIT_MS, query.DRY_RUN, query.STRICT), headers=IDEMPOTENCY, ndjson=True, body_required=True,
+        query=queries(query.WAIT_MS, query.DRY_RUN, query.STRICT), headers=IDEMPOTENCY | client_warnings.HEADERS,
+        ndjson=True, body_required=True,
         body=OneOf((schema.TaskSubmit, schema.DagSubmit), array=True),
         body_bytes_max=BATCH_BODY_BYTES_MAX, permission=SUBMITS,
     ),
