@@ -7,8 +7,6 @@ from operator import index
 from typing import Any
 
 from taskquorum.common.protocol import LIST_LIMIT_MAX
-from taskquorum.common.urls import segment
-from taskquorum.errors import ServerUnreachableError
 
 _COUNT_MAX = 1 << 53
 
@@ -33,21 +31,6 @@ def item_count(count: int, name: str) -> int:
     if count < 0:
         raise ValueError(f"{name} must not be negative, got {count}")
     return min(index(count), _COUNT_MAX)
-
-
-async def session_path(name: str, get: Callable[[str, dict[str, str]], Awaitable[Mapping[str, Any]]]) -> str:
-    """Returns the request path of a session. `get` sends a GET request with a path and query parameters.
-
-    A proxy may resolve a `..` in the name, and requests would then reach another session. For such a name, this
-    function first reads the session and checks its id.
-    """
-    path = f"/sessions/{segment(name)}"
-    if ".." in path and (found := (await get(path, {})).get("id")) != name:
-        raise ServerUnreachableError(
-            f"requested the session {name!r}, got {found!r}: a proxy on the way rewrites paths. Configure it to pass paths "
-            "through unchanged"
-        )
-    return path
 
 
 async def read_items(get: Callable[[dict[str, str]], Awaitable[Mapping[str, Any]]], last: int | None, after: int) -> SessionItems:

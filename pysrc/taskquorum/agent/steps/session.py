@@ -16,7 +16,8 @@ from taskquorum.common import value_losses
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.offloading import load
 from taskquorum.common.protocol import JSON_DEPTH_MAX, OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
-from taskquorum.common.session_items import item_count, read_items, session_path
+from taskquorum.common.session_items import item_count, read_items
+from taskquorum.common.urls import segment
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -126,10 +127,7 @@ class Session:
         attempt = self._attempt
         if "session" not in attempt.assignment:
             raise TaskFailed("no_session", _FORKED, retryable=False)
-        return await self._request(await session_path(attempt.assignment["session"], self._request) + part, query)
-
-    async def _request(self, path: str, query: Mapping[str, str]) -> Mapping[str, Any]:
-        attempt = self._attempt
+        path = f"/sessions/{segment(attempt.assignment['session'])}{part}"
         query = {**query, "tenant": attempt.tenant}
 
         async def get() -> Mapping[str, Any]:
