@@ -157,6 +157,13 @@ groups:
           summary: "two processes are running as the same node, with copies of one data directory. Stop one of them."
           runbook: docs/operations/alerts.md#node_twin
 
+      - alert: log_released
+        expr: max by (job) (taskquorum_alert{name="log_released"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a node is short of disk space, and has deleted log entries that a lagging member needed. Enlarge its disk."
+          runbook: docs/operations/alerts.md#log_released
+
       - alert: fenced
         expr: max by (job) (taskquorum_alert{name="fenced"}) > 0
         labels: {severity: critical}

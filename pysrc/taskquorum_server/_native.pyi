@@ -531,6 +531,8 @@ class Node(StateReader):
         """
     def start(self) -> None:
         """Starts the threads and listens on the Raft port. Raises NativeError."""
+    def report_disk_space(self, is_low: bool) -> bool:
+        """Reports whether disk space is too low to keep a long log for lagging members. Returns whether the node got it."""
     def close(self) -> None:
         """Notifies the node that the process is shutting down and refuses new requests.
 

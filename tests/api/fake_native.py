@@ -260,6 +260,12 @@ class FakeNative:
     def troubles(self) -> bytes:
         return b"{}"
 
+    def report_disk_space(self, is_low: bool) -> bool:
+        return True
+
+    def asking_budgets(self, tenant: str, start: str, limit: int) -> list[str]:
+        return []
+
     def budget_questions(self) -> tuple[int, list[tuple[str, str, str, int]]]:
         return 0, []
 

@@ -1,5 +1,6 @@
 """Tests snapshot transfers between real nodes: rate limiting, progress reports, and resuming after either side is killed."""
 
+import os
 import signal
 from collections.abc import Iterator
 from typing import Any
@@ -117,3 +118,25 @@ def test_a_follower_catches_up_after_the_sender_is_killed(slow: Cluster) -> None
     leader.kill()
     slow.restart(leader)
     assert_caught_up(slow, behind, ids)
+
+
+@pytest.mark.parametrize("is_disk_low", [False, True])
+def test_the_log_is_kept_for_a_follower_unless_disk_space_is_low(is_disk_low: bool) -> None:
+    cluster = Cluster(3)
+    cluster.configure(f"{SETTINGS}[alerts]\ndisk_free = {int(is_disk_low)}\n")
+    with cluster:
+        leader, behind, ids = leave_behind(cluster)
+        behind.start()
+        until(lambda: shown(leader), "the transfer has begun")
+        os.kill(behind.pid, signal.SIGSTOP)
+        try:
+            snapshot_index = leader.call("GET", "/cluster/status").body["commit_index"]
+            for _ in range(16):
+                assert leader.call("PUT", "/state/traffic", {"value": "x" * 400_000}).status < 300
+            assert leader.call("POST", "/cluster/snapshot", {}, timeout_s=60).status == 200
+            if is_disk_low:
+                until(lambda: b'"log_released"' in leader.call("GET", "/cluster/status").raw, "the alert fires")
+            assert (leader.call("GET", "/cluster/status").body["base_index"] > snapshot_index) == is_disk_low
+        finally:
+            os.kill(behind.pid, signal.SIGCONT)
+        assert_caught_up(cluster, behind, ids)

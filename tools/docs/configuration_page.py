@@ -152,8 +152,9 @@ NODE_MEANINGS: Final = {
     "flush_dirty_ms": "The state is flushed to disk when it has had unflushed changes for at most this long.",
     "keep_entries": "Number of log entries kept for lagging followers. A follower that is further behind receives a snapshot.",
     "keep_bytes": (
-        "Size of the log kept for lagging followers, unless `keep_entries` is reached first. Four times as much is kept "
-        "during a snapshot transfer and for 10 minutes after an interrupted one. The node reads these entries at startup."
+        "Size of the log kept for lagging followers, unless `keep_entries` is reached first. More is kept while a follower "
+        "is [catching up](../operations/alerts.md#log_released), and for 10 minutes if it stalls after a snapshot. "
+        "The node reads these entries at startup."
     ),
     "replace_dead_ms": (
         "A voter that is unreachable for this long is replaced by a learner. 0 disables replacement. Any other value must "

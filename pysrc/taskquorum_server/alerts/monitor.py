@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from taskquorum_server.metrics.exporter import Metrics
 
 LOG = logging.getLogger("taskquorum.alerts")
+LOG_DISK_MARGIN: Final = 0.02
+"""The log that is kept for lagging members is released this fraction of the disk before the alert `disk_full` would fire."""
 
 CHECK_S: Final = 1.0
 START_S: Final = 10.0
@@ -116,6 +118,8 @@ class AlertMonitor:
         self._blobs_missing = blobs_missing
         self._schedule_failures = schedule_failures
         self._alerts = Alerts(limits or Limits())
+        self._disk_free_for_log = max((limits or Limits()).disk_free, FREE_SHARE_MIN) + LOG_DISK_MARGIN
+        self._is_disk_low = False
         self._node_alerts = NodeAlerts()
         self._checking = False
         self._files = (0, 1)
@@ -181,6 +185,7 @@ class AlertMonitor:
         self._statuses, self._tasks = Counter(member.status for member in view.nodes), view.tasks
         self._log_members(view.membership)
         self._query_unplaceable()
+        self._report_disk_space()
         wall = datetime.now(UTC)
         firing = self._alerts.observe(self._sample(view), time.monotonic(), wall)
         alerts = [*firing, *self._alerts_of_node(view, wall)]
@@ -194,6 +199,11 @@ class AlertMonitor:
             learners = f"; learners: {', '.join(sorted(members.learners))}" if members.learners else ""
             LOG.info("members: voters: %s%s", ", ".join(sorted(members.voters)), learners)
             self._members = members
+
+    def _report_disk_space(self) -> None:
+        is_low = self._disk.free_share() < self._disk_free_for_log
+        if is_low != self._is_disk_low and self._node.native.report_disk_space(is_low):
+            self._is_disk_low = is_low
 
     def _log_alerts(self, firing: Mapping[str, Alert]) -> None:
         """Logs the alerts that have started, changed severity or been resolved."""

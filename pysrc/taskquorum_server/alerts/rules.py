@@ -40,6 +40,7 @@ QUOTA_CLOSED: Final = "quota_closed"
 POLICY_FAILURES: Final = "policy_failures"
 WEBHOOK_FAILING: Final = "webhook_failing"
 NODE_TWIN: Final = "node_twin"
+LOG_RELEASED: Final = "log_released"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
@@ -47,7 +48,7 @@ NAMES: Final = (
 )  # fmt: skip
 PER_NODE: Final = frozenset({
     AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
-    WEBHOOK_FAILING,
+    WEBHOOK_FAILING, LOG_RELEASED,
 })  # fmt: skip
 """Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
 WARNINGS: Final = frozenset({
@@ -442,6 +443,7 @@ def quantile(share: float, buckets: Buckets) -> float:
 
 _NODE_ALERTS: Final = (
     (re.compile(r"clock of "), "clock_skew", "warning"),
+    (re.compile(r"log released: "), LOG_RELEASED, "warning"),
     (re.compile(r".* runs twice, with copies"), NODE_TWIN, "critical"),
     (re.compile(r".* has fenced itself"), "node_fenced", "critical"),
     (re.compile(r".*state (hash )?differs"), "state_differs", "critical"),

@@ -41,7 +41,7 @@ pub use config::{ConfigError, ConsensusConfig};
 pub use core::{Consensus, PeerProgress, Role, Start};
 pub use error::ConsensusError;
 pub use membership::{MemberChange, has_member, is_joint};
-pub use message::{begins_at_first_entry, snapshot_index};
+pub use message::{begins_at_first_entry, is_append, snapshot_index};
 pub use observe::{configuration_after, snapshot_message, snapshot_position};
 pub use round::{Outgoing, Round, SnapshotMeta};
 pub use tail::EntryReads;

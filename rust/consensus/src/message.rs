@@ -17,6 +17,12 @@ pub fn begins_at_first_entry(message: &[u8]) -> bool {
     message.get_msg_type() == MessageType::MsgAppend && message.index == 0 && !message.entries.is_empty()
 }
 
+/// Returns whether an encoded message is an append that has entries.
+pub fn is_append(message: &[u8]) -> bool {
+    let Ok(message) = Message::parse_from_bytes(message) else { return false };
+    message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty()
+}
+
 pub(crate) fn is_about_elections(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote | MessageType::MsgTimeoutNow)
 }

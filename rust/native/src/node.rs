@@ -67,6 +67,10 @@ impl Node {
         .map_err(|error: OpenError| failed(error))
     }
 
+    fn report_disk_space(&self, py: Python<'_>, is_low: bool) -> bool {
+        released(py, || self.handle.get().is_some_and(|handle| handle.report_disk_space(is_low)))
+    }
+
     fn close(&self, py: Python<'_>) {
         released(py, || self.handle.get().map(|handle| handle.close()));
     }

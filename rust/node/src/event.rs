@@ -124,6 +124,10 @@ pub enum Event {
     LogDamaged {
         reason: String,
     },
+    /// Whether free disk space is too low to keep a long log for lagging peers.
+    DiskSpace {
+        is_low: bool,
+    },
     /// The process has begun to shut down, and refuses new requests. Because heartbeats and renewals are refused too, the node
     /// stops expiring leases and locks. A leader also transfers leadership.
     Close,

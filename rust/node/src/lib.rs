@@ -35,7 +35,7 @@ mod version;
 
 pub use any::NodeDriver;
 pub use apply::{ApplyDriver, ApplyError};
-pub use compaction::RESUME_US as SNAPSHOT_RESUME_US;
+pub use compaction::holds::RESUME_US as SNAPSHOT_RESUME_US;
 pub use config::{Config, ConfigError};
 pub use driver::bootstrap::agreement as expected_names;
 pub use driver::view::{MemberView, NodeView, OBSERVER, VerifyView};

@@ -48,6 +48,9 @@ impl World {
         let Some(sending) = process.sending.take_if(|t| t.number == transfer) else { return };
         self.trace
             .say(self.now, || format!("n{}: snapshot {} for {}: installed {installed}", from + 1, sending.index, sending.to));
+        if installed {
+            self.invariants.catching_up.installed(&self.hosts, from, sending.to, self.budget.keep_entries);
+        }
         self.notify(from, Event::SnapshotSent { to: sending.to, installed });
         self.start_transfer(from);
     }

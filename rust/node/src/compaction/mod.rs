@@ -1,22 +1,23 @@
 //! Decides when to flush the state, truncate the log and create snapshots.
 
+pub(crate) mod holds;
 mod log_sizes;
 pub(crate) mod retention_pacer;
 pub(crate) mod snapshots;
 
-use std::collections::BTreeMap;
-
+use crate::compaction::holds::{Holds, Positions};
 use crate::compaction::log_sizes::LogSizes;
 use crate::config::Config;
 use crate::driver::node::Node;
 use crate::effect::Effect;
 use crate::event::Micros;
 
-/// While a snapshot is being sent or its transfer can be resumed, the log entries after it are kept, up to this multiple of
-/// `keep_bytes`. `keep_entries` does not apply during that time.
-const SENDING_KEEP_FACTOR: u64 = 4;
-/// How long an interrupted snapshot transfer can be resumed.
-pub const RESUME_US: Micros = 600_000_000;
+/// While disk space is low, the log is kept for lagging peers only up to this multiple of `keep_bytes`.
+const LOW_DISK_KEEP_FACTOR: u64 = 4;
+/// How long the alert lasts after entries that a peer needed have been deleted.
+const RELEASE_ALERT_US: Micros = 600_000_000;
+/// A follower accepts no further entries while it has this many bytes left to apply, because they all stay in memory.
+const UNAPPLIED_BYTES_MAX: u64 = 256 << 20;
 
 /// Decides when the state store is flushed, how far the log may be truncated, and when a checkpoint is created. Truncation never
 /// goes beyond the *flushed* applied index (invariants.md: truncate-below-flushed).
@@ -31,9 +32,10 @@ pub struct Compaction {
     snapshotting: bool,
     snapshot_index: u64,
     sizes: LogSizes,
-    /// For each peer that is being sent a snapshot: the snapshot's index and, if the transfer was interrupted, when that
-    /// happened.
-    sending: BTreeMap<u64, (u64, Option<Micros>)>,
+    pub holds: Holds,
+    pub is_disk_low: bool,
+    /// When a lack of disk space last caused the deletion of entries that a peer needed.
+    released_us: Option<Micros>,
 }
 
 impl Compaction {
@@ -93,47 +95,47 @@ impl Compaction {
         self.flushed_index
     }
 
-    /// Records that the snapshot at `index` is being sent to a peer. The log after it is kept so that the peer can continue from
-    /// there.
-    pub fn snapshot_sending(&mut self, to: u64, index: u64) {
-        self.sending.insert(to, (index, None));
+    /// Returns whether the entries after `applied_index` are too large to accept more.
+    pub fn is_far_ahead_of(&self, applied_index: u64) -> bool {
+        self.sizes.bytes() > UNAPPLIED_BYTES_MAX && self.sizes.index_within(UNAPPLIED_BYTES_MAX) > applied_index
     }
 
-    /// Records the end of a transfer. An interrupted transfer can be resumed for [`RESUME_US`].
-    pub fn snapshot_sent(&mut self, to: u64, installed: bool, now_us: Micros) {
-        if installed {
-            self.sending.remove(&to);
-        } else if let Some((_, broken)) = self.sending.get_mut(&to) {
-            broken.get_or_insert(now_us);
-        }
+    pub fn alert(&self, now_us: Micros) -> Option<String> {
+        let text = "log released: this node is short of disk space, and has deleted log entries that a lagging member still \
+                    needed. That member needs another snapshot, and may never catch up. Free some space or enlarge the disk";
+        self.released_us.filter(|at_us| now_us < at_us + RELEASE_ALERT_US).map(|_| text.to_owned())
     }
 
-    /// Stops keeping log entries for peers whose log has reached their snapshot's index.
-    pub fn caught_up(&mut self, matched: impl Fn(u64) -> Option<u64>) {
-        self.sending.retain(|peer, (index, _)| matched(*peer).is_none_or(|at| at < *index));
+    /// Returns the index after which `keep_entries` and `keep_bytes` keep the log.
+    fn usual_index(&self, config: &Config, last_index: u64) -> u64 {
+        last_index.saturating_sub(config.keep_entries).max(self.sizes.index_within(config.keep_bytes))
     }
 
-    /// Discards all transfers after a change of leadership, because only the leader sends snapshots.
-    pub fn stop_sending(&mut self) {
-        self.sending.clear();
-    }
-
-    /// Returns the index up to which the log should be truncated, or `None` if too little would be freed. A follower that lags by
-    /// more than `keep_entries` or `keep_bytes` then needs a snapshot.
-    pub fn truncate_to(&mut self, config: &Config, base_index: u64, last_index: u64, now_us: Micros) -> Option<u64> {
-        self.sending.retain(|_, (_, broken)| broken.is_none_or(|since| now_us < since + RESUME_US));
-        let by_count = last_index.saturating_sub(config.keep_entries);
-        let wanted = by_count.max(self.sizes.index_within(config.keep_bytes));
-        let wanted = match self.sending.values().map(|(index, _)| *index).min() {
-            None => wanted,
-            Some(sending) => {
-                let bound = self.sizes.index_within(config.keep_bytes.saturating_mul(SENDING_KEEP_FACTOR));
-                wanted.min(sending.max(bound))
-            }
+    /// Returns the index up to which the log should be truncated, or `None` if too little would be freed. A peer that is behind
+    /// that index then needs a snapshot.
+    pub fn truncate_to(
+        &mut self,
+        config: &Config,
+        (base_index, last_index): (u64, u64),
+        positions: Positions,
+        now_us: Micros,
+    ) -> Option<u64> {
+        let usual = self.usual_index(config, last_index);
+        self.holds.observe(&positions, usual, now_us);
+        let needed = self.holds.lowest(positions, base_index).unwrap_or(u64::MAX);
+        let affordable = match self.is_disk_low {
+            true => self.sizes.index_within(config.keep_bytes.saturating_mul(LOW_DISK_KEEP_FACTOR)),
+            false => 0,
         };
-        let to = self.flushed_index.min(wanted);
+        let to = self.flushed_index.min(usual).min(needed.max(affordable));
         let worth = to > base_index + config.keep_entries / 4 || self.sizes.bytes() > config.keep_bytes / 4 * 5;
-        (worth && to > base_index).then_some(to)
+        if !worth || to <= base_index {
+            return None;
+        }
+        if to > needed {
+            self.released_us = Some(now_us);
+        }
+        Some(to)
     }
 
     /// Records that the log was truncated up to `base_index`.
@@ -158,21 +160,26 @@ impl Compaction {
 
     /// Resets the controller after a snapshot was installed at `index`.
     pub fn installed(&mut self, index: u64) {
-        *self = Self::new(index, index);
+        *self = Self { is_disk_low: self.is_disk_low, ..Self::new(index, index) };
     }
 }
 
 impl Compaction {
+    /// Notes the peers' progress between truncations, so that a hold ends soon after its peer has caught up.
+    pub(super) fn observe_peers(&mut self, node: &Node, positions: &Positions) {
+        if let Some(consensus) = &node.consensus {
+            self.holds.observe(positions, self.usual_index(&node.config, consensus.last_index()), node.now_us);
+        }
+    }
+
     /// Truncates the log if enough would be freed.
-    pub(super) fn truncate(&mut self, node: &mut Node) {
+    pub(super) fn truncate(&mut self, node: &mut Node, positions: Positions) {
         let Some(consensus) = &mut node.consensus else { return };
         if mutant::active("truncate-above-flushed") {
             self.flushed_index = node.applied_index;
         }
         let (base_index, _) = consensus.base();
-        let progress = consensus.progress();
-        self.caught_up(|peer| progress.iter().find(|p| p.raft_id == peer).map(|p| p.match_index));
-        if let Some(to) = self.truncate_to(&node.config, base_index, consensus.last_index(), node.now_us) {
+        if let Some(to) = self.truncate_to(&node.config, (base_index, consensus.last_index()), positions, node.now_us) {
             consensus.truncate_prefix(to);
             self.truncated(to);
             node.effects.push(Effect::Truncate { base_index: to });
@@ -199,7 +206,8 @@ impl Compaction {
 
 #[cfg(test)]
 mod tests {
-    use super::{Compaction, RESUME_US};
+    use super::Compaction;
+    use super::holds::{Positions, RESUME_US};
     use crate::Config;
 
     /// Returns a controller with 9,990 entries of 1,000 bytes after index 10.
@@ -214,11 +222,15 @@ mod tests {
         let mut config = Config::new("n", 1);
         config.keep_entries = 100;
         let mut compaction = filled();
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, 0), None, "nothing is flushed");
+        assert_eq!(compaction.truncate_to(&config, (10, 10_000), Positions::new(), 0), None, "nothing is flushed");
         compaction.flushed(5_000);
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, 0), Some(5_000));
+        assert_eq!(compaction.truncate_to(&config, (10, 10_000), Positions::new(), 0), Some(5_000));
         compaction.flushed(9_990);
-        assert_eq!(compaction.truncate_to(&config, 5_000, 10_000, 0), Some(9_900), "some entries must be kept for followers");
+        assert_eq!(
+            compaction.truncate_to(&config, (5_000, 10_000), Positions::new(), 0),
+            Some(9_900),
+            "some entries must be kept for followers"
+        );
     }
 
     #[test]
@@ -227,33 +239,64 @@ mod tests {
         config.keep_bytes = 1 << 20;
         let mut compaction = filled();
         compaction.flushed(10_000);
-        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("10 MiB exceeds keep_bytes");
+        let to = compaction.truncate_to(&config, (10, 10_000), Positions::new(), 0).expect("10 MiB exceeds keep_bytes");
         assert!((8_900..9_100).contains(&to), "{to}");
         compaction.truncated(to);
         assert!(compaction.log_bytes() < 5 << 18, "{}", compaction.log_bytes());
-        assert_eq!(compaction.truncate_to(&config, to, 10_000, 0), None, "a few extra bytes must not cause another truncation");
+        assert_eq!(
+            compaction.truncate_to(&config, (to, 10_000), Positions::new(), 0),
+            None,
+            "a few extra bytes must not cause another truncation"
+        );
     }
 
-    /// While the snapshot at index 2,000 is being sent, the later entries are kept, up to four times `keep_bytes`. After an
-    /// interruption they are kept for ten more minutes.
-    #[test]
-    fn the_log_after_a_snapshot_is_kept_while_it_is_being_sent() {
-        let mut config = Config::new("n", 1);
-        (config.keep_entries, config.keep_bytes) = (100, 3 << 20);
-        let mut compaction = filled();
+    /// Returns where a flushed log of ten times `keep_bytes` is truncated while peer 7 is at `position`.
+    fn cut(compaction: &mut Compaction, position: Option<u64>, now_us: u64) -> Option<u64> {
+        let config = Config { keep_entries: 100, keep_bytes: 1 << 20, ..Config::new("n", 1) };
         compaction.flushed(10_000);
-        compaction.snapshot_sending(7, 2_000);
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, 0), Some(2_000));
-        config.keep_bytes = 1 << 20;
-        let to = compaction.truncate_to(&config, 10, 10_000, 0).expect("the log exceeds four times keep_bytes");
+        compaction.truncate_to(&config, (10, 10_000), position.map(|index| (7, index)).into_iter().collect(), now_us)
+    }
+
+    #[test]
+    fn the_log_after_a_snapshot_is_kept_until_the_peer_has_caught_up() {
+        let mut compaction = filled();
+        compaction.holds.snapshot_sending(7, 2_000);
+        assert_eq!(cut(&mut compaction, None, 2 * RESUME_US), Some(2_000));
+        compaction.holds.snapshot_sent(7, 2 * RESUME_US);
+        assert_eq!(cut(&mut compaction, None, 3 * RESUME_US - 1), Some(2_000));
+        assert_eq!(cut(&mut compaction, Some(3_000), 3 * RESUME_US), Some(3_000));
+        assert_eq!(cut(&mut compaction, Some(3_000), 4 * RESUME_US - 1), Some(3_000));
+        assert_eq!(cut(&mut compaction, Some(9_950), 4 * RESUME_US), Some(9_900));
+        assert_eq!(compaction.alert(4 * RESUME_US), None);
+    }
+
+    #[test]
+    fn the_log_is_not_kept_for_a_peer_that_has_stalled() {
+        let mut compaction = filled();
+        assert_eq!(cut(&mut compaction, Some(1_000), 0), Some(1_000));
+        assert_eq!(cut(&mut compaction, Some(1_500), 0), Some(1_500));
+        assert_eq!(cut(&mut compaction, Some(1_500), 0), Some(9_900));
+        compaction.holds.snapshot_sending(7, 2_000);
+        compaction.holds.snapshot_sent(7, 5);
+        assert_eq!(cut(&mut compaction, None, RESUME_US + 5), Some(9_900));
+    }
+
+    #[test]
+    fn a_lack_of_disk_space_releases_the_log_with_an_alert() {
+        let mut compaction = filled();
+        compaction.is_disk_low = true;
+        assert_eq!((cut(&mut compaction, Some(8_000), 0), compaction.alert(0)), (Some(8_000), None));
+        compaction.holds.snapshot_sending(7, 2_000);
+        let to = cut(&mut compaction, None, 0).expect("the log exceeds four times keep_bytes");
         assert!((5_900..6_200).contains(&to), "{to}");
-        config.keep_bytes = 3 << 20;
-        compaction.snapshot_sent(7, false, 5);
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, RESUME_US), Some(2_000), "the transfer can still be resumed");
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, RESUME_US + 5), Some(9_900));
-        compaction.snapshot_sending(7, 2_000);
-        compaction.snapshot_sent(7, true, 5);
-        assert_eq!(compaction.truncate_to(&config, 10, 10_000, 5), Some(9_900));
+        assert!(compaction.alert(1).is_some() && compaction.alert(super::RELEASE_ALERT_US).is_none());
+    }
+
+    #[test]
+    fn a_follower_notices_that_it_has_too_much_left_to_apply() {
+        let mut compaction = Compaction::new(0, 0);
+        (1..=300).for_each(|index| compaction.appended(index, 1 << 20));
+        assert!(compaction.is_far_ahead_of(40) && !compaction.is_far_ahead_of(50));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use codec::peer::{Beat, BeatAnswers, Beats, Forward, Lane, PeerBody, ReadIndexAn
 use consensus::ConsensusError;
 
 use super::Driver;
+use crate::compaction::holds::Positions;
 use crate::compaction::snapshots::Incoming;
 use crate::driver::bootstrap::names_this_node;
 use crate::driver::view::report;
@@ -52,7 +53,7 @@ impl Driver {
             Event::Applied(report) => self.applied(report),
             Event::Flushed { applied_index } => {
                 self.compaction.flushed(applied_index);
-                self.compaction.truncate(&mut self.node);
+                self.truncate_log();
             }
             Event::SnapshotMade { index, term, configuration } => self.snapshot_made(index, term, configuration),
             Event::SnapshotFailed { reason } => {
@@ -95,6 +96,12 @@ impl Driver {
             Event::Verified(result) => self.integrity_handler().verified(result),
             Event::StateDamaged { reason } => self.integrity_handler().state_damaged(reason),
             Event::LogDamaged { reason } => self.node.halt(reason),
+            Event::DiskSpace { is_low } => {
+                self.compaction.is_disk_low = is_low;
+                if is_low {
+                    self.truncate_log();
+                }
+            }
             Event::Close => {
                 self.is_closing = true;
                 transfer::hand_over(&mut self.node);
@@ -105,6 +112,28 @@ impl Driver {
                 self.transfers.stop(&mut self.node);
             }
         }
+    }
+
+    fn truncate_log(&mut self) {
+        let positions = self.peer_positions();
+        self.compaction.truncate(&mut self.node, positions);
+    }
+
+    /// Returns the positions of the followers and observers to which this node is sending entries.
+    fn peer_positions(&self) -> Positions {
+        let mut positions = self.observers.positions();
+        if let Some(consensus) = self.node.consensus.as_ref().filter(|_| self.node.is_leader()) {
+            let followers = consensus.progress().into_iter().filter(|peer| peer.replicating);
+            positions.extend(followers.map(|peer| (peer.raft_id, peer.match_index)));
+        }
+        positions
+    }
+
+    /// Returns whether this node must apply the committed entries that it has before it accepts more. The leader sends the
+    /// dropped entries again.
+    fn is_behind_with_applying(&self) -> bool {
+        let has_work = self.node.consensus.as_ref().is_some_and(|consensus| consensus.commit_index() > self.node.applied_index);
+        has_work && !self.integrity.is_shut() && self.compaction.is_far_ahead_of(self.node.applied_index)
     }
 
     fn peer_down(&mut self, raft_id: u64) {
@@ -119,7 +148,7 @@ impl Driver {
 
     /// Handles the end of a snapshot transfer to a Raft member or an observer.
     fn snapshot_sent(&mut self, to: u64, installed: bool) {
-        self.compaction.snapshot_sent(to, installed, self.node.now_us);
+        self.compaction.holds.snapshot_sent(to, self.node.now_us);
         if !self.observers.snapshot_sent(to, installed, self.node.now_us)
             && let Some(consensus) = &mut self.node.consensus
         {
@@ -175,6 +204,7 @@ impl Driver {
         self.integrity_handler().tick();
         if now_us >= self.next_report_us {
             self.next_report_us = now_us + REPORT_US;
+            self.compaction.observe_peers(&self.node, &self.peer_positions());
             report(&mut self.node, &self.leases, &self.compaction, &self.integrity);
         }
         if self.compaction.start_flush(&self.node.config, now_us) {
@@ -257,7 +287,7 @@ impl Driver {
     }
 
     fn step_raft(&mut self, message: &[u8]) {
-        if self.node.lacks_rows_for(message) {
+        if self.node.lacks_rows_for(message) || (self.is_behind_with_applying() && consensus::is_append(message)) {
             return;
         }
         let Some(consensus) = &mut self.node.consensus else { return };
@@ -306,7 +336,7 @@ impl Driver {
             self.compaction.applied(report.log_bytes, self.node.now_us);
         }
         if mutant::active("truncate-above-flushed") {
-            self.compaction.truncate(&mut self.node);
+            self.truncate_log();
         }
         self.clock.observe(report.cluster_us, self.node.now_us);
         self.integrity_handler().applied(report.hashes, &report.checks);
@@ -346,7 +376,7 @@ impl Driver {
             consensus.offer_snapshot(&consensus::SnapshotMeta { index, term, configuration });
         }
         self.snapshots.complete_requests(&mut self.node, true, &format!("index {index}"));
-        self.compaction.truncate(&mut self.node);
+        self.truncate_log();
     }
 
     fn snapshot_installed(&mut self, installed: InstalledReport) {

@@ -7,6 +7,7 @@ use codec::peer::{Forward, Lane, PeerBody, ReadIndexRequest};
 use consensus::{Consensus, Outgoing, Role, Round};
 
 use super::Driver;
+use crate::compaction::holds::Holds;
 use crate::driver::leader::Leader;
 use crate::effect::Effect;
 use crate::event::ApplyInput;
@@ -66,7 +67,7 @@ impl Driver {
     fn send_raft(&mut self, message: Outgoing) {
         let Outgoing { to, urgent, snapshot, bytes } = message;
         if snapshot {
-            self.compaction.snapshot_sending(to, consensus::snapshot_index(&bytes).unwrap_or_default());
+            self.compaction.holds.snapshot_sending(to, consensus::snapshot_index(&bytes).unwrap_or_default());
             self.node.effects.push(Effect::SendSnapshot { to, raft_message: bytes });
         } else {
             let lane = if urgent { Lane::Control } else { Lane::Append };
@@ -90,7 +91,7 @@ impl Driver {
         }
         self.reads.forget_peers();
         self.leases.stop_leading();
-        self.compaction.stop_sending();
+        self.compaction.holds = Holds::default();
         self.leader = Leader::default();
         self.membership.stop_leading();
         self.incoming_commands.retain(|c| c.session == 0 || leader == self.node.identity.raft_id);

@@ -177,6 +177,7 @@ impl Driver {
         };
         let own = [self.integrity.fenced(), self.integrity.stopped()].into_iter().flatten().map(str::to_owned);
         view.alerts = own.chain(self.node.alerts.iter().cloned()).chain(self.node.peers.alerts()).collect();
+        view.alerts.extend(self.compaction.alert(self.node.now_us));
         view.alerts.extend(self.wall_jump.alert(&self.node.config.node_id));
         let Some(consensus) = &self.node.consensus else {
             view.waiting = waiting_reason(&self.node.config, &self.empty_peers, &self.node.identity);

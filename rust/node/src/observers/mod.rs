@@ -21,6 +21,7 @@ use codec::tail::{ObserverRegister, ObserverReports, PlacedObserver, PlacedVoter
 use consensus::{Consensus, SnapshotMeta};
 
 use crate::compaction::Compaction;
+use crate::compaction::holds::Positions;
 use crate::driver::leader::Leader;
 use crate::driver::node::Node;
 use crate::driver::view::MemberView;
@@ -72,6 +73,10 @@ pub(super) struct Observers {
 }
 
 impl Observers {
+    pub(super) fn positions(&self) -> Positions {
+        self.tail.positions().collect()
+    }
+
     pub(super) fn down(&mut self, raft_id: u64) {
         self.links.remove(&raft_id);
         self.tail.left(raft_id, None);
@@ -209,7 +214,7 @@ impl ObserversHandler<'_> {
                 }
                 TailEffect::MakeSnapshot => self.compaction.make_snapshot(self.node),
                 TailEffect::SendSnapshot { to, index, term } => {
-                    self.compaction.snapshot_sending(to, index);
+                    self.compaction.holds.snapshot_sending(to, index);
                     let meta = SnapshotMeta { index, term, configuration: self.observers.snapshot_configuration.clone() };
                     let raft_message = consensus::snapshot_message(self.node.identity.raft_id, to, &meta);
                     self.node.effects.push(Effect::SendSnapshot { to, raft_message });

@@ -163,6 +163,12 @@ impl Tail {
         self.children.keys().copied()
     }
 
+    /// Returns each child that is receiving entries, with the last index that it has been sent.
+    pub fn positions(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let receiving = self.children.iter().filter(|(_, child)| child.feeding == Feeding::Entries);
+        receiving.map(|(id, child)| (*id, child.next.saturating_sub(1)))
+    }
+
     /// Adds committed entries to the in-memory buffer of recent entries. If a snapshot has left a gap before them, the buffer is
     /// cleared first.
     pub fn committed(&mut self, entries: &[LogEntry]) {

@@ -285,6 +285,14 @@ impl Handle {
         self.put(Event::Decided { term, body: Body::Forecast(Forecast { tasks }) })
     }
 
+    /// Reports whether free disk space is too low to keep a long log for lagging peers. Returns false if the node's queue has
+    /// not accepted the report.
+    pub fn report_disk_space(&self, is_low: bool) -> bool {
+        let is_sent = self.inside.inbox.send(Event::DiskSpace { is_low }).is_ok();
+        self.wake();
+        is_sent
+    }
+
     /// Tells the node that the process is shutting down. The node stops expiring leases and locks, and gives up any leadership.
     pub fn close(&self) {
         // The send fails only if the node has already stopped.

@@ -15,6 +15,7 @@ pub mod attempts;
 pub mod blobs;
 pub mod budgets;
 pub mod capacity;
+pub mod catching_up;
 pub mod claims;
 pub mod commit_monotone;
 pub mod configuration;
@@ -113,6 +114,7 @@ pub struct Invariants {
     pub family: family::Family,
     pub lease: lease::Lease,
     pub liveness: liveness::Liveness,
+    pub catching_up: catching_up::CatchingUp,
     pub locks: locks::Locks,
     pub losses: losses::Losses,
     pub acknowledged: acknowledged::Acknowledged,
@@ -182,6 +184,11 @@ impl Invariants {
                 Ok(())
             }
             Effect::InstallSnapshot { base, .. } => self.configuration.installs(hosts, at, base.index),
+            Effect::SendSnapshot { to, raft_message } => {
+                self.catching_up.sending(hosts, at, *to, consensus::snapshot_index(raft_message).unwrap_or_default());
+                Ok(())
+            }
+            Effect::Truncate { base_index } => self.catching_up.truncates(hosts, at, *base_index),
             Effect::Send { body, .. } => durable_acks::sent(hosts, at, body),
             _ => Ok(()),
         }
