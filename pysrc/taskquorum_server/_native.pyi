@@ -389,6 +389,8 @@ class StateReader:
         The JSON is {failing: [{tenant, name, attempts, ago_ms}], parked, parked_types: [{tenant, name}], closed_quotas: [{tenant,
         name}]}. `parked` is an exact count, and `parked_types` is a sample.
         """
+    def asking_budgets(self, tenant: str, start: str, limit: int) -> list[str]:
+        """Returns the ids of up to `limit` of a tenant's budgets that are waiting for an answer, in order from `start` on."""
     def budget_questions(self) -> tuple[int, list[tuple[str, str, str, int]]]:
         """Returns the number of budgets that are waiting for an answer, and the questions that no earlier call has returned.
 
@@ -502,8 +504,8 @@ class StateReader:
         """Returns the revision and the cost of a task and its descendants as JSON, or None for an unknown task."""
     def versions(self, tenant: str) -> tuple[int, bytes]:
         """Returns the revision and the response of `GET /versions`."""
-    def due_budgets(self, wall_us: int, limit: int) -> list[tuple[str, str, int, str, str]]:
-        """Returns (tenant, id, revision, period, time zone) for up to `limit` budgets whose period has ended."""
+    def due_budgets(self, wall_us: int, after: tuple[str, str], limit: int) -> list[tuple[str, str, int, str, str]]:
+        """Returns (tenant, id, revision, period, time zone) for up to `limit` due budgets behind the tenant and id `after`."""
     def task_budget(self, task_id: bytes) -> tuple[str, str]:
         """Returns a task's tenant and the budget that it and its children spend from. Values are "" if absent or unknown."""
     def due_schedules(self, wall_us: int, limit: int) -> tuple[bytes, int]:

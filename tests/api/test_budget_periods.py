@@ -5,6 +5,7 @@ from datetime import datetime
 
 import pytest
 
+from taskquorum_server.features.budgets import renewals
 from taskquorum_server.features.budgets.renewals import Renewals, period_end_us
 
 from .real_node import real_node
@@ -45,3 +46,15 @@ async def test_spending_returns_to_zero_once(tmp_path, is_manual):
         assert budget["previous_spent"] == {"tokens": 40}
         assert budget["units"]["tokens"] == {"limit": 50, "reserved": 7, "spent": 0, "left": 43}
         assert seconds(budget["renews_at"]) - seconds(due) == (0 if is_manual else 86_400)
+
+
+async def test_budgets_renew_in_portions(tmp_path, monkeypatch):
+    monkeypatch.setattr(renewals, "RENEWED_MAX", 2)
+    async with real_node(tmp_path) as node:
+        for name in "abcde":
+            due = (await node.ok("PUT", f"/budgets/{name}", {"limits": {"tokens": 50}, "period": "day"}))["renews_at"]
+        Renewals(node.api.node, asyncio.get_running_loop(), lambda: seconds(due)).check()
+        async with asyncio.timeout(20):
+            while "previous_spent" not in await node.ok("GET", "/budgets/e"):
+                await asyncio.sleep(0.01)
+        assert [budget["version"] for budget in (await node.ok("GET", "/budgets"))["items"]] == [2] * 5

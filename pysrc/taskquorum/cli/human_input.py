@@ -46,6 +46,7 @@ def inbox(
         while page["next_cursor"]:
             page = client.inbox(tenant=tenant, limit=1000, cursor=page["next_cursor"])
             questions += page["questions"]
+            budgets += page["budget_requests"]
     if json:
         print_json({"questions": questions, "budget_requests": budgets})
         return

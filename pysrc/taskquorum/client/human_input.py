@@ -50,7 +50,7 @@ class HumanInputCalls(ClientBase):
 
         Returns:
             A dict with `questions`, `budget_requests` and `next_cursor`. Each item of `questions` has a `task_id`, a `task_type`
-            and the `question`. `budget_requests` lists the budgets that ask for more, and is filled only on the first page.
+            and the `question`. `budget_requests` lists the budgets that ask for more, up to 1,000 on each page.
         """
         params = self._tenant_params(tenant) | {"limit": str(limit)} | ({"cursor": cursor} if cursor else {})
         body: Mapping[str, Any] = (await self.link.call("GET", "/inbox", params=params)).body

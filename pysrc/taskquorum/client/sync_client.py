@@ -340,7 +340,7 @@ class Client(SyncBase):
 
         Returns:
             A dict with `questions`, `budget_requests` and `next_cursor`. Each item of `questions` has a `task_id`, a `task_type`
-            and the `question`. `budget_requests` lists the budgets that ask for more, and is filled only on the first page.
+            and the `question`. `budget_requests` lists the budgets that ask for more, up to 1,000 on each page.
         """
         return self._run(self.aio.inbox(tenant=tenant, limit=limit, cursor=cursor))
 

@@ -96,6 +96,8 @@ def _waits_for(shared: Document, task_id: str) -> dict[str, Any]:
     elif kind == "stopping":
         attempt = "its previous attempt" if name == task_id else f"an attempt of task {name}"
         detail = f"{attempt} has a conflicting claim and is still stopping"
+    elif kind == "tenant_bytes":
+        detail = "the tenant's sessions exceed twice its max_bytes. Raise that limit, or delete a session"
     elif kind != "negotiation":
         detail = f"waits for {kind} {name}"
     elif name == task_id:

@@ -71,6 +71,17 @@ impl Default for Currency {
 }
 
 impl Settings {
+    /// Returns whether `json` is a settings document in which an operator has set `shares.budgets`. The default value does not
+    /// count beside `shares.automatic_budgets`, because settings that were read and written back contain all defaults.
+    pub fn sets_share_of_budgets(json: &[u8]) -> bool {
+        #[derive(Deserialize)]
+        struct Given {
+            shares: Shares<Option<u64>>,
+        }
+        let Ok(Given { shares }) = serde_json::from_slice(json) else { return false };
+        shares.budgets.is_some_and(|budgets| budgets != Shares::<u64>::default().budgets || shares.automatic_budgets.is_none())
+    }
+
     /// Returns whether `json` is a settings document whose size limit for ended tasks is lower than the default.
     pub fn lowers_size_bound(json: &[u8]) -> bool {
         serde_json::from_slice::<Self>(json).is_ok_and(|new| new.retention.tasks_bytes_max < Retention::default().tasks_bytes_max)
@@ -174,11 +185,12 @@ pub struct Limits {
     pub live_tasks: u64,
     /// Maximum number of agents, including those that were lost or have left until retention deletes them.
     pub agents: u64,
+    pub automatic_budgets: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { live_tasks: 2_000_000, agents: 100_000 }
+        Self { live_tasks: 2_000_000, agents: 100_000, automatic_budgets: 4_000_000 }
     }
 }
 
@@ -190,6 +202,8 @@ pub struct Shares<T> {
     pub templates: T,
     pub quotas: T,
     pub budgets: T,
+    /// Maximum number of budgets that were created on first use. It applies from machine version 13 on.
+    pub automatic_budgets: T,
     pub leases: T,
     /// Maximum number of locks held at once.
     pub locks: T,
@@ -214,6 +228,7 @@ impl Default for Shares<u64> {
             templates: 10_000,
             quotas: 10_000,
             budgets: 100_000,
+            automatic_budgets: 1_000_000,
             leases: 100_000,
             locks: 100_000,
             signals: 100_000,
@@ -233,6 +248,7 @@ impl Default for Shares<Option<u64>> {
             templates: None,
             quotas: None,
             budgets: None,
+            automatic_budgets: None,
             leases: None,
             locks: None,
             signals: None,

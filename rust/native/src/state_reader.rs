@@ -346,8 +346,14 @@ impl StateReader {
         Ok((revision, PyBytes::new(py, &json)))
     }
 
-    fn due_budgets(&self, py: Python<'_>, wall_us: u64, limit: usize) -> PyResult<Vec<query::DueBudget>> {
-        Ok(self.read(py, |rows| query::due_budgets(rows, wall_us, limit))?.1)
+    fn due_budgets(
+        &self,
+        py: Python<'_>,
+        wall_us: u64,
+        after: (String, String),
+        limit: usize,
+    ) -> PyResult<Vec<query::DueBudget>> {
+        Ok(self.read(py, |rows| query::due_budgets(rows, wall_us, (&after.0, &after.1), limit))?.1)
     }
 
     fn due_schedules<'py>(&self, py: Python<'py>, wall_us: u64, limit: usize) -> PyResult<(Bound<'py, PyBytes>, u64)> {
@@ -398,6 +404,11 @@ impl StateReader {
         let handle = self.handle()?;
         let (_, json) = self.read(py, |rows| query::troubles(rows, &handle.failing_types(), handle.view().cluster_us))?;
         Ok(bytes(py, &json))
+    }
+
+    fn asking_budgets(&self, py: Python<'_>, tenant: &str, start: &str, limit: usize) -> PyResult<Vec<String>> {
+        let handle = self.handle()?;
+        Ok(released(py, || handle.asking_budgets(tenant, start, limit)))
     }
 
     fn budget_questions(&self, py: Python<'_>) -> PyResult<(usize, Vec<BudgetQuestion>)> {

@@ -7,7 +7,7 @@ import time
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.schedules.calendars import zone_named
@@ -32,42 +32,65 @@ def period_end_us(period: str, timezone: str, now_s: float) -> int:
     return int(datetime(day.year, day.month, day.day, tzinfo=zone).timestamp()) * 1_000_000
 
 
+class _Portion(NamedTuple):
+    commands: list[cmd.ResetBudget]
+    last: tuple[str, str] | None
+    """The tenant and name after which the next portion starts, or None if this is the last portion."""
+
+
 class Renewals:
     """Looks for due budgets once in each minute, because every period ends on a full minute."""
 
     def __init__(self, node: Node, loop: AbstractEventLoop, clock: Callable[[], float] = time.time) -> None:
         self._node, self._loop, self._clock = node, loop, clock
         self._checked_minute: float | None = None
+        self._is_busy = False
+        """True during a pass over the budgets, which renews one portion after the other."""
 
     def check(self) -> None:
-        now_s = self._clock()
+        minute = self._clock() // 60
         if not self._node.is_leader:
-            self._check_again()
-        elif self._checked_minute != now_s // 60:
-            self._checked_minute = now_s // 60
-            self._loop.run_in_executor(None, self._commands, now_s).add_done_callback(self._propose)
+            self._checked_minute = None
+        elif self._checked_minute != minute and not self._is_busy:
+            self._checked_minute = minute
+            self._is_busy = True
+            self._scan(("", ""))
 
-    def _commands(self, now_s: float) -> list[cmd.ResetBudget]:
+    def _scan(self, after: tuple[str, str]) -> None:
+        self._loop.run_in_executor(None, self._portion, after, self._clock()).add_done_callback(self._propose)
+
+    def _portion(self, after: tuple[str, str], now_s: float) -> _Portion:
+        due = self._node.native.due_budgets(int(now_s * 1e6), after, RENEWED_MAX)
         commands = []
-        for tenant, name, revision, period, timezone in self._node.native.due_budgets(int(now_s * 1e6), RENEWED_MAX):
+        for tenant, name, revision, period, timezone in due:
             try:
                 next_us = period_end_us(period, timezone, now_s)
             except InvalidError:
                 LOG.error("budget %r cannot renew, because this node lacks the time zone %r. Upgrade tzdata", name, timezone)
                 continue
             commands.append(cmd.ResetBudget(tenant, name, next_wall_us=next_us, condition=cmd.KeyCondition(revision=revision)))
-        return commands
+        return _Portion(commands, due[-1][:2] if len(due) == RENEWED_MAX else None)
 
-    def _propose(self, scan: Future[list[cmd.ResetBudget]]) -> None:
-        def on_applied(outcomes: Sequence[Outcome]) -> None:
-            self._check_again()
-            if len(outcomes) == RENEWED_MAX:
-                self.check()
-
+    def _propose(self, scan: Future[_Portion]) -> None:
         if scan.cancelled() or scan.exception() is not None:
-            self._check_again()
-        elif commands := scan.result():
-            self._node.propose(commands, on_applied, lambda problem: self._check_again())
+            self._give_up()
+            return
+        portion = scan.result()
 
-    def _check_again(self) -> None:
+        def on_applied(outcomes: Sequence[Outcome]) -> None:
+            if any(outcome.refusal for outcome in outcomes):
+                self._checked_minute = None  # A budget has changed since the scan, so another pass follows this one.
+            if portion.last is not None and self._node.is_leader:
+                self._scan(portion.last)
+            else:
+                self._is_busy = False
+
+        if portion.commands:
+            self._node.propose(portion.commands, on_applied, lambda problem: self._give_up())
+        else:
+            on_applied(())
+
+    def _give_up(self) -> None:
+        """Ends the pass, so that the next check starts a new one."""
         self._checked_minute = None
+        self._is_busy = False

@@ -67,19 +67,21 @@ class Limits(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
     live_tasks: Annotated[int, Meta(ge=1, le=LIVE_TASKS_MAX)] | UnsetType = UNSET
     agents: Annotated[int, Meta(ge=1, le=AGENTS_MAX)] | UnsetType = UNSET
+    automatic_budgets: Amount | UnsetType = UNSET
 
 
 class Shares(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The maximum amount of each kind of object that one tenant may have.
 
     `locks` counts held locks, `signals` the signal names used in the last day, `agents` the agents that work only for the tenant,
-    and `label_bytes` the size of the labels of its live tasks.
+    and `label_bytes` the size of the labels of its live tasks. `budgets` includes the automatic ones only if it is set.
     """
 
     schedules: Amount | UnsetType = UNSET
     templates: Amount | UnsetType = UNSET
     quotas: Amount | UnsetType = UNSET
     budgets: Amount | UnsetType = UNSET
+    automatic_budgets: Amount | UnsetType = UNSET
     leases: Amount | UnsetType = UNSET
     locks: Amount | UnsetType = UNSET
     signals: Amount | UnsetType = UNSET

@@ -21,9 +21,9 @@ from taskquorum_server.node.protocol import Native
 PAGE_BYTES_MAX: Final = 1 << 20
 """A page ends early once its questions have this size."""
 BUDGET_REQUESTS_MAX: Final = 1_000
-BUDGET_PAGES_MAX: Final = 100
-"""Maximum number of pages of budgets that are searched for requests."""
-_CURSOR: Final = re.compile(r"(\d{1,18})\.([0-9a-f]{32})\.(\d{1,18})", re.ASCII)
+"""Maximum number of budget requests on one page."""
+_CURSOR: Final = re.compile(r"(\d{1,18})\.([0-9a-f]{32})\.(\d{1,18})(?:\.((?:[0-9a-f]{2}){1,255}))?", re.ASCII)
+_AFTER_ALL_QUESTIONS: Final = (10**18 - 1, bytes(16), 0)
 _Position = tuple[int, bytes, int]
 """The creation time and id of a task, and the id of one of its questions."""
 
@@ -39,7 +39,7 @@ class InboxQuestion(Struct):
 
 
 class Inbox(Struct):
-    """Open questions, with the oldest task first. Only the first page has `budget_requests`.
+    """Open questions, with the oldest task first. Each page also has up to 1,000 `budget_requests`, in the order of their ids.
 
     `count` is the number of questions and budget requests on this page.
     """
@@ -71,13 +71,12 @@ def get_inbox(call: Call) -> None:
     """Lists everything that waits for a person's decision."""
     tenant, limit = call.query.get("tenant", DEFAULT_TENANT), call.query.get("limit", lists.LIMIT)
     cursor, state = call.query.get("cursor"), call.state
-    start, is_count_only = _position(cursor), call.query.get("count_only", False)
+    start, first_budget = _positions(cursor)
+    is_count_only = call.query.get("count_only", False)
 
     def read() -> dict[str, Any]:
         questions, following = _questions(state, tenant, start, limit)
-        revision, requests = _budget_requests(state, tenant)
-        next_cursor = None if following is None else f"{following[0]}.{following[1].hex()}.{following[2]}"
-        requests = [] if cursor else requests
+        requests, next_budget = ([], None) if first_budget is None else _budget_requests(state, tenant, first_budget)
         count = len(questions) + len(requests)
         if is_count_only:
             questions, requests = [], []
@@ -85,19 +84,29 @@ def get_inbox(call: Call) -> None:
             "questions": questions,
             "budget_requests": requests,
             "count": count,
-            "next_cursor": next_cursor,
-            "revision": revision,
+            "next_cursor": _cursor(following, next_budget),
+            "revision": state.task_status(bytes(16))[0],
         }
 
     call.read(lambda: reads.run(call, read, lambda inbox: call.object(inbox, inbox["revision"])))
 
 
-def _position(cursor: str | None) -> _Position:
+def _cursor(question: _Position | None, budget: str | None) -> str | None:
+    if question is None and budget is None:
+        return None
+    created_us, task_id, question_id = question or _AFTER_ALL_QUESTIONS
+    cursor = f"{created_us}.{task_id.hex()}.{question_id}"
+    return cursor if budget is None else f"{cursor}.{budget.encode().hex()}"
+
+
+def _positions(cursor: str | None) -> tuple[_Position, str | None]:
+    """Returns where a page's questions and budget requests start. The second is None if earlier pages had all requests."""
     if cursor is None:
-        return 0, bytes(16), 0
+        return (0, bytes(16), 0), ""
     if (parts := _CURSOR.fullmatch(cursor)) is None:
         raise InvalidError(f"the cursor {cursor[:100]!r} is not from the inbox. Use the `next_cursor` of a page", field="cursor")
-    return int(parts[1]), bytes.fromhex(parts[2]), int(parts[3])
+    budget = None if parts[4] is None else bytes.fromhex(parts[4]).decode(errors="replace")
+    return (int(parts[1]), bytes.fromhex(parts[2]), int(parts[3])), budget
 
 
 def _questions(state: Native, tenant: str, start: _Position, limit: int) -> tuple[list[dict[str, Any]], _Position | None]:
@@ -123,15 +132,9 @@ def _questions(state: Native, tenant: str, start: _Position, limit: int) -> tupl
     return items, None
 
 
-def _budget_requests(state: Native, tenant: str) -> tuple[int, list[Raw]]:
-    """Returns the revision and the budgets that have an open request."""
-    requests: list[Raw] = []
-    cursor = None
-    for _ in range(BUDGET_PAGES_MAX):
-        page = lists.page_reader(state.budgets_or_quotas, {"kind": "budget", "tenant": tenant}, PAGE_ITEMS_MAX, cursor, False)()
-        if b'"question"' in page.items:
-            budgets = msgspec.json.decode(page.items, type=list[Raw])
-            requests += (raw for raw in budgets if len(msgspec.json.decode(raw, type=_Budget).question))
-        if (cursor := page.cursor) is None or len(requests) >= BUDGET_REQUESTS_MAX:
-            break
-    return page.revision, requests[:BUDGET_REQUESTS_MAX]
+def _budget_requests(state: Native, tenant: str, start: str) -> tuple[list[Raw], str | None]:
+    """Returns a page of the budgets that have an open request, and the id at which the next page starts."""
+    names = state.asking_budgets(tenant, start, BUDGET_REQUESTS_MAX + 1)
+    following = names.pop() if len(names) > BUDGET_REQUESTS_MAX else None
+    budgets = filter(None, (state.budget_or_quota("budget", tenant, name)[1] for name in names))
+    return [Raw(text) for text in budgets if len(msgspec.json.decode(text, type=_Budget).question)], following

@@ -358,7 +358,8 @@ class Constraint(Struct):
     when idle), `excluded`, `busy`, `failing`, `reserved`, `devices` (its free capacity is spread over several devices) and
     `too_many_names` (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`,
     `gang`, `budget`, `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes), `stopping` (a
-    revoked attempt still holds that resource) and `lock` (another task holds the lock that it is waiting for).
+    revoked attempt still holds that resource), `lock` (another task holds the lock that it is waiting for) and `tenant_bytes`
+    (the tenant's sessions are too large).
     """
 
     constraint: str

@@ -1,13 +1,17 @@
 //! Rows for budgets and quotas, which hold their limits and their current usage.
 
+use std::borrow::Cow;
+
 use prost::Message;
 
-use super::{Cf, SharedKind, ValueKind, key};
+use super::{Cf, ReadError, SharedKind, StateRead, ValueKind, decode, key};
 use crate::TaskId;
-use crate::command::Amount;
+use crate::command::{Amount, Renewal};
 
 /// The unit that counts money, in millionths of the cluster's currency.
 pub const MONEY: &str = "money";
+/// Maximum value of a budget limit, estimate or cost, chosen so that sums cannot overflow.
+pub const AMOUNT_MAX: u64 = i64::MAX as u64;
 /// The prefix of the ids of the internal budgets that enforce a task's `max_cost`. Users cannot put a control character in a
 /// budget's name, so these ids never collide with their budgets.
 const COST_LIMIT_MARK: char = '\u{1}';
@@ -40,7 +44,7 @@ pub struct BudgetRow {
     #[prost(string, tag = "9")]
     pub tenant: String,
     #[prost(message, optional, tag = "10")]
-    pub renewal: Option<crate::command::Renewal>,
+    pub renewal: Option<Renewal>,
     /// The amounts that had been spent when the budget was last reset.
     #[prost(message, repeated, tag = "11")]
     pub previous_spent: Vec<Amount>,
@@ -50,6 +54,55 @@ pub struct BudgetRow {
     /// True if the budget was created on first use. Its limits then come from its parent's `each` field, and change with it.
     #[prost(bool, tag = "13")]
     pub is_automatic: bool,
+    /// The last change to what this budget passes on to its automatic budgets. Added in machine version 13.
+    #[prost(message, optional, boxed, tag = "14")]
+    pub terms: Option<Box<ChildTerms>>,
+    /// For an automatic budget, the parent's `each` that its limits are based on. If it is empty, that is
+    /// [`ChildTerms::first_each`]. Added in machine version 13.
+    #[prost(message, repeated, tag = "15")]
+    pub based_on: Vec<Amount>,
+}
+
+/// What a budget passes on to its automatic budgets. Their rows are rewritten in portions after a change, so a reader must apply
+/// these terms to an older row (see [`BudgetRow::under`]).
+#[derive(Clone, PartialEq, Message)]
+pub struct ChildTerms {
+    /// The revision of the change.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The limit of each unit, and the revision at which a change added the unit.
+    #[prost(message, repeated, tag = "2")]
+    pub units: Vec<BudgetUnit>,
+    #[prost(bool, tag = "3")]
+    pub asks: bool,
+    #[prost(message, optional, tag = "4")]
+    pub renewal: Option<Renewal>,
+    /// The value of `each` before the first change.
+    #[prost(message, repeated, tag = "5")]
+    pub first_each: Vec<Amount>,
+}
+
+/// Returns `old` if it has the same period and time zone as `new`, and otherwise `new`. Keeping the old end time ensures that
+/// editing a budget does not skip a renewal that is due.
+pub fn with_period_of(old: Option<&Renewal>, new: Option<&Renewal>) -> Option<Renewal> {
+    let is_same = |old: &&Renewal| new.is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
+    old.filter(is_same).or(new).cloned()
+}
+
+/// Reads a budget as it applies now, or returns `None` if it has no row or has been deleted with its parent.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn current_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<BudgetRow>, ReadError> {
+    let stored = |id: &str| {
+        let (cf, row_key) = BudgetId(id).place(tenant);
+        let row = rows.get(cf, &row_key)?.map(|value| decode::<BudgetRow>(&value)).transpose();
+        row.map_err(|error| ReadError::Damaged(format!("the stored row of a budget cannot be decoded: {error}")))
+    };
+    match stored(id)? {
+        Some(row) if row.is_automatic => Ok(row.under(stored(&row.parent)?.as_ref()).map(Cow::into_owned)),
+        row => Ok(row),
+    }
 }
 
 /// The `max_cost` limits that apply to a task, and the cost of its earlier attempts.
@@ -117,7 +170,45 @@ impl BudgetRow {
     pub fn automatic_child(&self, id: &str, since_revision: u64) -> Self {
         let mut child = Self { parent: id.to_owned(), is_automatic: true, ..Self::default() };
         child.set_limits(&self.each, since_revision);
+        if self.terms.is_some() {
+            child.based_on.clone_from(&self.each);
+        }
         Self { asks: self.asks, renewal: self.renewal.clone(), ..child }
+    }
+
+    /// Returns this automatic budget as it applies under the current row of its parent, or `None` if the parent that it was
+    /// created from has been deleted.
+    pub fn under(&self, parent: Option<&Self>) -> Option<Cow<'_, Self>> {
+        let parent = parent.filter(|parent| parent.create_revision <= self.create_revision)?;
+        Some(match parent.terms.as_deref().filter(|terms| terms.revision > self.revision) {
+            Some(terms) => Cow::Owned(self.with_terms(terms)),
+            None => Cow::Borrowed(self),
+        })
+    }
+
+    /// Applies new terms to an automatic budget. It keeps any raise: if `each` goes from 10 to 20, a limit of 15 becomes 25.
+    pub fn with_terms(&self, terms: &ChildTerms) -> Self {
+        let based_on = if self.based_on.is_empty() { &terms.first_each } else { &self.based_on };
+        let unit = |new: &BudgetUnit| {
+            let is_same = |own: &&BudgetUnit| own.name == new.name && own.since_revision >= new.since_revision;
+            let Some(own) = self.units.iter().find(is_same) else {
+                return BudgetUnit { since_revision: terms.revision, ..new.clone() };
+            };
+            let usual = based_on.iter().find(|usual| usual.name == new.name);
+            let raise = usual.map_or(0, |usual| own.limit.saturating_sub(usual.amount));
+            BudgetUnit { limit: new.limit.saturating_add(raise).min(AMOUNT_MAX), ..own.clone() }
+        };
+        Self {
+            units: terms.units.iter().map(unit).collect(),
+            based_on: terms.units.iter().map(|unit| Amount { name: unit.name.clone(), amount: unit.limit }).collect(),
+            asks: terms.asks,
+            renewal: with_period_of(self.renewal.as_ref(), terms.renewal.as_ref()),
+            question: None,
+            declined: false,
+            revision: terms.revision,
+            version: self.version + 1,
+            ..self.clone()
+        }
     }
 
     /// Replaces all limits. A unit that remains keeps its reserved and spent amounts.

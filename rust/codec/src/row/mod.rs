@@ -37,7 +37,10 @@ mod task;
 pub use access::{Change, ReadError, StateRead, row_hash};
 pub use audit::{AuditOutcome, AuditRow};
 pub use blob::{BlobRow, BlobUsageRow, BlobUseRow};
-pub use budget::{BudgetId, BudgetQuestion, BudgetRow, BudgetUnit, MONEY, QuotaRow, Reservation, Spending, amount_text};
+pub use budget::{
+    AMOUNT_MAX, BudgetId, BudgetQuestion, BudgetRow, BudgetUnit, ChildTerms, MONEY, QuotaRow, Reservation, Spending, amount_text,
+    current_budget, with_period_of,
+};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use conversation::{ConversationRow, ConversationUsageRow};
 pub use document::DocumentRow;

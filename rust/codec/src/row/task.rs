@@ -534,7 +534,8 @@ pub enum HeldBack {
     Lock = 6,
     /// A revoked attempt with a conflicting claim has not stopped yet. `held_back_by` is the id of that attempt's task.
     Stopping = 7,
-    /// The tenant has no room for further steps. This appears only in the outcome of recording steps, and never in a task.
+    /// The tenant's sessions are too large for this turn to start. In the outcome of recording steps, it means that the tenant has
+    /// no room for further steps.
     TenantBytes = 8,
 }
 

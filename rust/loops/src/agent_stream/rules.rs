@@ -1,8 +1,8 @@
 //! The rules that derive an agent's assignments and commands from stored rows.
 
-use codec::row::{AgentRow, AgentStatus, BudgetId, BudgetRow, Cf, DrainState, MemberRow, StateRead, Status, TaskRow};
+use codec::row::{AgentRow, AgentStatus, BudgetId, Cf, DrainState, MemberRow, StateRead, Status, TaskRow, current_budget};
 
-use super::{CommandKind, Result, get};
+use super::{CommandKind, Result, StreamError, get};
 
 /// Returns the epoch of the attempt that the agent should run, now or as soon as it has a free slot. Returns `None` if the task
 /// is not meant for this agent.
@@ -55,8 +55,8 @@ fn last_reason(task: &TaskRow) -> Option<String> {
 /// Describes the first overdrawn budget that the attempt spends from.
 pub fn overdrawn(rows: &dyn StateRead, task: &TaskRow) -> Result<Option<String>> {
     for id in task.reservation.iter().flat_map(|reservation| &reservation.budgets) {
-        let (cf, key) = BudgetId(id).place(&task.tenant);
-        let budget = get::<BudgetRow>(rows, cf, &key)?.filter(|budget| budget.applies_to(&task.tenant)).unwrap_or_default();
+        let budget = current_budget(rows, &task.tenant, id).map_err(StreamError::Read)?;
+        let budget = budget.filter(|budget| budget.applies_to(&task.tenant)).unwrap_or_default();
         if let Some(unit) = budget.units.iter().find(|unit| unit.left() < 0) {
             return Ok(Some(format!("{} has no {} left", BudgetId(id).subject(), unit.name)));
         }

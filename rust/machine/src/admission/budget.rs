@@ -13,7 +13,7 @@
 use codec::command::{Amount, BudgetShare, DeleteBudget, PutBudget, Renewal, ResetBudget, TaskSpec};
 use codec::row::{
     BudgetId, BudgetRow, BudgetUnit, ConflictKind, ConflictParty, ConflictRow, EventKind, HeldBack, KeyRow, Reservation, Status,
-    TaskError, TaskRow, amount_text, key,
+    TaskError, TaskRow, amount_text, key, with_period_of,
 };
 use codec::{Outcome, Refusal, TaskId};
 
@@ -23,13 +23,19 @@ use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyResult, broken, refuse, refuse_for};
 use crate::core::limits::{AMOUNT_MAX, BUDGET_DEPTH_MAX, BUDGET_UNITS_MAX, NAME_BYTES_MAX};
 use crate::core::state_context::StateContext;
-use crate::state::entities::{Entity, TableEntity, entity_name};
+use crate::state::entities::{Entity, entity_name};
 use crate::state::key::{check, with_row};
 use crate::steps::cost::add_amounts;
 use crate::tasks::submit::Shape;
 use crate::tasks::task::status_of;
 
-impl Entity for BudgetRow {}
+impl Entity for BudgetRow {
+    /// A budget that was created by hand is found by its parent's id.
+    fn parties(&self) -> Vec<Vec<u8>> {
+        let is_listed = !self.is_automatic && !self.parent.is_empty();
+        is_listed.then(|| self.parent.clone().into_bytes()).into_iter().collect()
+    }
+}
 
 /// Describes a budget unit that has too little left for a reservation.
 pub(super) struct Shortage {
@@ -119,17 +125,11 @@ pub(super) fn check_limits(limits: &[Amount], field: &str) -> ApplyResult {
     Ok(())
 }
 
-/// Returns `old` if it has the same period and time zone as `new`, and otherwise `new`. Keeping the old end time ensures that
-/// editing a budget does not skip a renewal that is due.
-pub(super) fn with_period_of(old: Option<&Renewal>, new: Option<&Renewal>) -> Option<Renewal> {
-    let is_same = |old: &&Renewal| new.is_some_and(|new| new.period == old.period && new.timezone == old.timezone);
-    old.filter(is_same).or(new).cloned()
-}
-
 impl StateContext<'_> {
     pub(crate) fn put_budget(&mut self, command: &PutBudget) -> ApplyResult<Outcome> {
         let PutBudget { tenant, id, .. } = command;
-        let found = self.entity::<BudgetRow>(&entity_name(tenant, "/id", id)?);
+        entity_name(tenant, "/id", id)?;
+        let found = self.existing_budget(tenant, id);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
         if command.each.is_empty() || !command.limits.is_empty() {
             check_limits(&command.limits, "/limits")?;
@@ -140,9 +140,14 @@ impl StateContext<'_> {
                 let detail = "a budget stays a part of what it was created in: delete it, and create it anew";
                 return refuse(Refusal::Invalid, "/parent", detail);
             }
-            Some(row) => BudgetRow::clone(&row),
+            Some(row) => {
+                if row.is_automatic {
+                    self.check_one_more_own_budget(tenant)?;
+                }
+                BudgetRow { based_on: Vec::new(), ..BudgetRow::clone(&row) }
+            }
             None => {
-                self.check_one_more(Stock::Budgets, tenant)?;
+                self.check_one_more_budget(Stock::Budgets, tenant)?;
                 self.check_parent(tenant, &parent, 1)?;
                 BudgetRow { parent, create_revision: self.revision, ..BudgetRow::default() }
             }
@@ -155,7 +160,7 @@ impl StateContext<'_> {
         if !row.each.is_empty() && (&row.each, row.asks, &row.renewal) != (&before.each, before.asks, &before.renewal) {
             check_limits(&command.each, "/each")?;
             self.check_parent(tenant, &row.parent, 2)?;
-            self.update_automatic_budgets(tenant, id, &before.each, &row)?;
+            self.update_automatic_budgets(tenant, id, &before, &mut row);
         }
         self.write_limits(tenant, id, row)
     }
@@ -176,8 +181,8 @@ impl StateContext<'_> {
 
     pub(crate) fn reset_budget(&mut self, command: &ResetBudget) -> ApplyResult<Outcome> {
         let ResetBudget { tenant, id, .. } = command;
-        let name = entity_name(tenant, "/id", id)?;
-        check(command.condition.as_ref(), self.entity::<BudgetRow>(&name).as_deref().map(standing).as_ref(), "budget")?;
+        entity_name(tenant, "/id", id)?;
+        check(command.condition.as_ref(), self.existing_budget(tenant, id).as_deref().map(standing).as_ref(), "budget")?;
         let Some(found) = self.named_budget(tenant, id) else {
             return refuse(Refusal::NotFound, "", "the budget does not exist");
         };
@@ -223,13 +228,12 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn delete_budget(&mut self, command: &DeleteBudget) -> ApplyResult<Outcome> {
-        let found = self.entity::<BudgetRow>(&entity_name(&command.tenant, "/id", &command.id)?);
+        entity_name(&command.tenant, "/id", &command.id)?;
+        let found = self.existing_budget(&command.tenant, &command.id);
         check(command.condition.as_ref(), found.as_deref().map(standing).as_ref(), "budget")?;
         let Some(row) = found else { return refuse(Refusal::NotFound, "", "the budget does not exist") };
         let prefix = key::tenant_scoped(&command.tenant, "");
-        let siblings =
-            BudgetRow::table(&self.machine.entities).range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-        if let Some((part, _)) = siblings.into_iter().find(|(_, (row, _))| row.parent == command.id && !row.is_automatic) {
+        if let Some(part) = self.entities_of_party::<BudgetRow>(command.id.as_bytes(), &prefix).first() {
             let part = String::from_utf8_lossy(&part[prefix.len()..]).into_owned();
             return refuse(Refusal::WrongState, "", format!("the budget {part} is a part of it: delete that first"));
         }
@@ -238,7 +242,7 @@ impl StateContext<'_> {
     }
 
     fn remove_budget(&mut self, tenant: &str, id: &str, row: &BudgetRow) -> Outcome {
-        self.delete::<BudgetRow>(key::tenant_scoped(tenant, id));
+        self.set_named_budget(tenant, id, None);
         self.budget_event(EventKind::BudgetDeleted, tenant, id.to_owned());
         self.free(tenant, HeldBack::Budget, id);
         with_row(Outcome::accepted(self.revision), &standing(row))

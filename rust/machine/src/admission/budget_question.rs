@@ -44,8 +44,8 @@ impl StateContext<'_> {
 
     pub(crate) fn answer_budget(&mut self, command: &AnswerBudget) -> ApplyResult<Outcome> {
         let (tenant, id) = (&command.tenant, &command.id);
-        let name = entity_name(tenant, "/id", id)?;
-        let Some(row) = self.entity::<BudgetRow>(&name) else {
+        entity_name(tenant, "/id", id)?;
+        let Some(row) = self.existing_budget(tenant, id) else {
             return refuse(Refusal::NotFound, "", "the budget does not exist");
         };
         match &row.question {
@@ -58,7 +58,7 @@ impl StateContext<'_> {
         if !command.raise_by.is_empty() {
             return self.change_limits(tenant, id, "/raise_by", &command.raise_by, u64::saturating_add);
         }
-        self.upsert(name, BudgetRow { question: None, declined: true, ..BudgetRow::clone(&row) });
+        self.write_named_budget(tenant, id, BudgetRow { question: None, declined: true, ..BudgetRow::clone(&row) });
         self.budget_event(EventKind::BudgetPut, tenant, id.clone());
         self.free(tenant, HeldBack::Budget, id);
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))

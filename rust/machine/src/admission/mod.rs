@@ -20,6 +20,7 @@ mod quota;
 pub(crate) mod read_conflicts;
 mod resource_conflicts;
 mod run_order;
+mod session_room;
 pub(crate) mod start_limits;
 mod step_budget;
 mod step_quota;

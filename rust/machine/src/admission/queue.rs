@@ -15,6 +15,7 @@ use std::ops::Bound;
 use codec::TaskId;
 use codec::row::{AdmissionBacklogRow, EventKind, HeldBack, Status, TaskError, TaskRow, key};
 
+use crate::admission::automatic_budget::budgets_of_timer;
 use crate::admission::claims::ClaimEdits;
 use crate::admission::hold_deadlocks::SEARCH;
 use crate::admission::hold_index::{ClaimTenure, Tenures};
@@ -22,6 +23,7 @@ use crate::admission::holds::HoldEdits;
 use crate::admission::quota::{SEPARATOR, quotas_of};
 use crate::admission::resource_conflicts::ClaimDecision;
 use crate::admission::run_order::{RunEdits, schedule_of_timer};
+use crate::admission::session_room::stop_waiting_for_room;
 use crate::admission::start_limits::StartCounts;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::ADMITTED_MAX;
@@ -113,6 +115,8 @@ pub(crate) struct AdmissionEdits {
     /// rest. `admitted_count` is the number of tasks that it has let into the queue so far.
     backlogs: BTreeSet<Vec<u8>>,
     admitted_count: usize,
+    /// True once a timer has made the command update a portion of automatic budgets. Further portions wait for the next command.
+    has_updated_budgets: bool,
     /// The tasks that this command has kept out of the queue, grouped by the key of the resource that they are waiting for.
     pub(crate) held_back: BTreeMap<Vec<u8>, BTreeSet<QueuePosition>>,
     pub(super) claims: ClaimEdits,
@@ -151,7 +155,7 @@ impl ApplyContext<'_> {
     /// Reserves the shared resources that a newly ready task needs and adds it to the queue. If they are not available, the task
     /// waits outside the queue.
     pub(crate) fn enter_queue(&mut self, id: TaskId) -> ApplyResult {
-        if self.waits_for_lock(id)? {
+        if self.waits_for_lock(id)? || self.waits_for_room(id)? {
             return Ok(());
         }
         let row = self.task(id)?;
@@ -220,6 +224,7 @@ impl ApplyContext<'_> {
         }
         self.leave_isolation(id)?;
         let row = self.task(id)?;
+        stop_waiting_for_room(row);
         // Each attempt is charged separately, so a task that becomes ready again must release its budget and quota first.
         let has_quota = !row.quota.is_empty() || (row.steps.is_some() && !quotas_of(row).is_empty());
         let yields = row.holding.as_ref().is_some_and(|holding| holding.wanted_lock.is_some());
@@ -294,6 +299,12 @@ impl ApplyContext<'_> {
             self.expire_award(id)?;
         } else if let Some(schedule) = schedule_of_timer(name) {
             self.start_first_run(schedule)?;
+        } else if let Some((tenant, parent, from)) = budgets_of_timer(name) {
+            if std::mem::replace(&mut self.admission.has_updated_budgets, true) {
+                self.state.update_later(tenant, parent, from);
+            } else {
+                self.state.update_portion(tenant, parent, from);
+            }
         } else {
             self.admission.backlogs.insert(name.to_vec());
         }
@@ -446,11 +457,9 @@ impl StateContext<'_> {
         self.freed.insert(obstacle_key(tenant, why, name));
     }
 
-    /// Marks the budgets whose ids start with `id` and a slash as freed, so that their waiting tasks are checked again.
-    pub(super) fn free_budgets_below(&mut self, tenant: &str, id: &str) {
-        let mut prefix = obstacle_key(tenant, HeldBack::Budget, &format!("{id}/"));
-        prefix.pop();
-        let waiting = self.machine.waiting.range((prefix.clone(), FIRST)..).map(|(obstacle, _)| obstacle);
-        self.freed.extend(waiting.take_while(|obstacle| obstacle.starts_with(&prefix)).cloned());
+    /// Marks the budgets with ids from `from` up to but excluding `to` as freed, so that their waiting tasks are checked again.
+    pub(super) fn free_budgets_between(&mut self, tenant: &str, from: &str, to: &str) {
+        let [from, to] = [from, to].map(|id| (obstacle_key(tenant, HeldBack::Budget, id), FIRST));
+        self.freed.extend(self.machine.waiting.range(from..to).map(|(obstacle, _)| obstacle.clone()));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! New tasks are rejected at the limit. Running tasks may use twice the limit, so that they can finish and free their bytes. The
 //! results of steps may use a further `STEP_BYTES_MAX`, because rejecting one would waste a call that has already been paid for.
-//! A checkpoint or a turn's update is never rejected.
+//! A checkpoint or a turn's update is never rejected. Instead, `session_room` holds further turns back.
 
 use codec::Refusal;
 
@@ -77,7 +77,7 @@ impl StateContext<'_> {
         bytes.unsigned_abs()
     }
 
-    fn bytes_max(&self, tenant: &str) -> Option<u64> {
+    pub(super) fn bytes_max(&self, tenant: &str) -> Option<u64> {
         self.machine.documents.tenant(tenant).max_bytes.filter(|_| self.keeps_constraints())
     }
 }

@@ -21,6 +21,7 @@ use crate::state::key::{check, with_row};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Documents {
     settings: Settings,
+    has_share_of_budgets: bool,
     tenants: BTreeMap<String, Tenant>,
     pauses: BTreeMap<String, Pause>,
 }
@@ -33,6 +34,11 @@ impl Documents {
     /// Returns a tenant's limits and weight, or the defaults if an operator has not set any.
     pub fn tenant(&self, name: &str) -> Tenant {
         self.tenants.get(name).copied().unwrap_or_default()
+    }
+
+    /// Returns whether an operator has set `shares.budgets`, for this tenant or for all.
+    pub(crate) fn sets_share_of_budgets(&self, tenant: &str) -> bool {
+        self.has_share_of_budgets || self.tenant(tenant).shares.budgets.is_some()
     }
 
     /// Returns the first pause, in name order, that prevents the task from being assigned.
@@ -60,7 +66,10 @@ impl Documents {
             Ok(())
         }
         match kind {
-            DocumentKind::Settings => self.settings = value.map(read).transpose()?.unwrap_or_default(),
+            DocumentKind::Settings => {
+                self.settings = value.map(read).transpose()?.unwrap_or_default();
+                self.has_share_of_budgets = value.is_some_and(Settings::sets_share_of_budgets);
+            }
             DocumentKind::Tenant => place(&mut self.tenants, name, value)?,
             DocumentKind::Pause => place(&mut self.pauses, name, value)?,
             DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token => {}
@@ -176,6 +185,9 @@ impl StateContext<'_> {
         }
         if kind == DocumentKind::Pause {
             self.clear_direct_agents();
+        }
+        if kind == DocumentKind::Tenant && self.has_oversized_sessions(name) {
+            self.wake_turns(name);
         }
         self.signals.push(match kind {
             DocumentKind::Settings => Signal::Settings,

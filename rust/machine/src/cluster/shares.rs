@@ -22,6 +22,7 @@ pub(crate) enum Stock {
     Templates,
     Quotas,
     Budgets,
+    AutomaticBudgets,
     Leases,
     Locks,
     Signals,
@@ -40,6 +41,7 @@ impl Stock {
             Self::Templates => ("templates", "templates"),
             Self::Quotas => ("quotas", "quotas"),
             Self::Budgets => ("budgets", "budgets"),
+            Self::AutomaticBudgets => ("automatic_budgets", "automatic budgets"),
             Self::Leases => ("leases", "leases"),
             Self::Locks => ("locks", "held locks"),
             Self::Signals => ("signals", "signal names within a day"),
@@ -57,6 +59,7 @@ impl Stock {
             Self::Templates => shares.templates,
             Self::Quotas => shares.quotas,
             Self::Budgets => shares.budgets,
+            Self::AutomaticBudgets => shares.automatic_budgets,
             Self::Leases => shares.leases,
             Self::Locks => shares.locks,
             Self::Signals => shares.signals,
@@ -76,6 +79,7 @@ impl Stock {
             Self::Templates => DocumentKind::Template as u8,
             Self::Quotas => SharedKind::Quota as u8,
             Self::Budgets => SharedKind::Budget as u8,
+            Self::AutomaticBudgets => AUTOMATIC_BUDGET_KIND,
             Self::Leases => SharedKind::Lease as u8,
             Self::Locks => SharedKind::Lock as u8,
             Self::Signals => SharedKind::Signal as u8,
@@ -89,6 +93,8 @@ impl Stock {
 
 /// The kind byte under which agents are counted in a [`Tally`]. It does not collide with any `DocumentKind` or `SharedKind`.
 const AGENT_KIND: u8 = u8::MAX;
+/// The kind byte under which automatic budgets are counted. They are also counted among all budgets.
+const AUTOMATIC_BUDGET_KIND: u8 = u8::MAX - 1;
 /// The kinds of rows that count toward a tenant's share of the cluster's limits. The name of each such row starts with its
 /// tenant.
 const COUNTED: [SharedKind; 7] = {
@@ -112,7 +118,17 @@ impl Tally {
     /// Like [`Tally::count_row`], but takes the row's kind and the rest of its key separately.
     pub(crate) fn count_name(&mut self, kind: u8, name: &[u8], by: i64) {
         let is_counted = kind < SharedKind::Lease as u8 || COUNTED.iter().any(|counted| *counted as u8 == kind);
-        if let Some(tenant) = name.first().filter(|_| is_counted).and_then(|length| name.get(..=usize::from(*length))) {
+        if is_counted {
+            self.count(kind, name, by);
+        }
+    }
+
+    pub(crate) fn count_automatic_budget(&mut self, name: &[u8], by: i64) {
+        self.count(AUTOMATIC_BUDGET_KIND, name, by);
+    }
+
+    fn count(&mut self, kind: u8, name: &[u8], by: i64) {
+        if let Some(tenant) = name.first().and_then(|length| name.get(..=usize::from(*length))) {
             self.add(vec![kind], by);
             self.add([&[kind], tenant].concat(), by);
         }
@@ -175,6 +191,32 @@ impl StateContext<'_> {
         self.check_share(stock, tenant, self.tallied(&tenant_key(kind, tenant)) + 1, self.tallied(&[kind]) + 1)
     }
 
+    /// Works like `check_one_more` for a budget. Automatic budgets have limits of their own, and count towards `shares.budgets`
+    /// only if an operator has set it.
+    pub(crate) fn check_one_more_budget(&self, stock: Stock, tenant: &str) -> ApplyResult {
+        if !self.counts_automatic_budgets_apart() {
+            return self.check_one_more(Stock::Budgets, tenant);
+        }
+        if self.machine.documents.sets_share_of_budgets(tenant) {
+            self.check_share(Stock::Budgets, tenant, self.tallied(&tenant_key(SharedKind::Budget as u8, tenant)) + 1, 0)?;
+        }
+        match stock {
+            Stock::AutomaticBudgets => self.check_one_more(stock, tenant),
+            _ => self.check_one_more_own_budget(tenant),
+        }
+    }
+
+    /// Rejects one more budget that is not automatic, if there are too many of those.
+    pub(crate) fn check_one_more_own_budget(&self, tenant: &str) -> ApplyResult {
+        if !self.counts_automatic_budgets_apart() {
+            return Ok(());
+        }
+        let all = SharedKind::Budget as u8;
+        let own = self.tallied(&tenant_key(all, tenant)) - self.tallied(&tenant_key(AUTOMATIC_BUDGET_KIND, tenant));
+        let total = self.tallied(&[all]) - self.tallied(&[AUTOMATIC_BUDGET_KIND]);
+        self.check_share(Stock::Budgets, tenant, own + 1, total + 1)
+    }
+
     /// Rejects a command that would exceed a limit by raising the tenant's usage to `own` and the cluster's to `total`.
     pub(crate) fn check_share(&self, stock: Stock, tenant: &str, own: u64, total: u64) -> ApplyResult {
         if !self.knows_shares() {
@@ -186,7 +228,7 @@ impl StateContext<'_> {
         let may_use_reserve = own <= if is_operator { most } else { (most / SMALL_TENANT_DIVISOR).max(1) };
         if total > most.saturating_add(if may_use_reserve { most / RESERVE_DIVISOR } else { 0 }) {
             let refusal = if stock == Stock::LiveTasks { Refusal::LimitExceeded } else { Refusal::TooMany };
-            let is_setting = matches!(stock, Stock::LiveTasks | Stock::Agents);
+            let is_setting = matches!(stock, Stock::LiveTasks | Stock::Agents | Stock::AutomaticBudgets);
             let source = if is_setting { format!(" (the setting limits.{setting})") } else { String::new() };
             return refuse(refusal, "", format!("the cluster has no room for more than {most} {things}{source}"));
         }
@@ -210,6 +252,7 @@ impl StateContext<'_> {
         match stock {
             Stock::LiveTasks => settings.live_tasks.min(limits::LIVE_TASKS_MAX as u64),
             Stock::Agents => settings.agents.min(limits::AGENTS_MAX as u64),
+            Stock::AutomaticBudgets => settings.automatic_budgets,
             Stock::Blobs => limits::BLOBS_MAX,
             Stock::LabelBytes => u64::MAX,
             _ => limits::SHARES_IN_CLUSTER * stock.within(&Shares::<u64>::default()),

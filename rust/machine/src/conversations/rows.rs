@@ -82,8 +82,12 @@ impl StateContext<'_> {
             }
             let [had, has] = [&before, &after].map(|row| row.as_ref().map_or(0, |row| row.bytes));
             if let Some((tenant, _)) = key::conversation_name(&row_key).filter(|_| had != has) {
+                let were_oversized = self.has_oversized_sessions(tenant);
                 let bytes = self.conversation_bytes(tenant) + has - had;
                 self.set_entity(key::tenant_scoped(tenant, ""), (bytes > 0).then_some(ConversationUsageRow { bytes }));
+                if were_oversized && !self.has_oversized_sessions(tenant) {
+                    self.wake_turns(tenant);
+                }
             }
             self.write(Cf::Key, row_key, after.as_ref().map(row::encode), hash);
         }

@@ -157,8 +157,9 @@ pub const BUDGET_UNITS_MAX: usize = 16;
 pub const BUDGET_DEPTH_MAX: usize = 8;
 /// Maximum number of cost limits that apply to one task, counting its own `max_cost` and those of its ancestors.
 pub const COST_LIMITS_MAX: usize = 16;
-/// Maximum value of a budget limit, estimate or cost, chosen so that sums cannot overflow.
-pub const AMOUNT_MAX: u64 = i64::MAX as u64;
+pub use codec::row::AMOUNT_MAX;
+/// Maximum number of automatic budgets that one command rewrites or deletes after their parent has changed.
+pub const BUDGETS_PORTION: usize = 500;
 /// Maximum number of alternative quotas that a task can name.
 pub const TASK_QUOTAS_MAX: usize = 8;
 /// Maximum rate of a quota, in requests or tokens per minute.

@@ -45,6 +45,7 @@ pub const CONSTRAINTS_VERSION: u32 = 11;
 /// agent. Checkpoints and queued signals count toward the tenant's `max_bytes`.
 const DOUBTS_VERSION: u32 = 12;
 /// First machine version that marks the effects which a retry or fork from a step keeps, and accepts warnings with a submit.
+/// It gives automatic budgets a limit of their own and updates them in portions, and holds turns back while sessions are too large.
 const CUSTOMERS_VERSION: u32 = 13;
 
 impl Machine {
@@ -97,6 +98,18 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn marks_rewound_effects(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn updates_budgets_in_portions(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn counts_automatic_budgets_apart(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn bounds_sessions(&self) -> bool {
         self.machine.meta().machine_version >= CUSTOMERS_VERSION
     }
 

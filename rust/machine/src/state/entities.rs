@@ -119,6 +119,9 @@ macro_rules! entity_tables {
                 let mut shared = Self::default();
                 $(merge(&mut shared.$field, &mut shared.index, SharedKind::$kind, stored(rows, SharedKind::$kind)?);)*
                 $(shared.$field.keys().for_each(|name| tally.count_name(SharedKind::$kind as u8, name, 1));)*
+                for (name, _) in shared.budgets.iter().filter(|(_, (row, _))| row.is_automatic) {
+                    tally.count_automatic_budget(name, 1);
+                }
                 Ok(shared)
             }
         }

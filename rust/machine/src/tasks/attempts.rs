@@ -126,7 +126,7 @@ impl ApplyContext<'_> {
             return Ok(None);
         }
         let (row, state) = self.task_and_state(id)?;
-        if state.has_closed_quota(row) || state.lacks_cover(row)? {
+        if state.has_closed_quota(row) || state.lacks_cover(row)? || state.lacks_room_for_turn(row) {
             self.readmit(id)?;
             return Ok(None);
         }

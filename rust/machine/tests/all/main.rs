@@ -12,6 +12,7 @@ mod audit;
 mod blobs;
 mod conversations;
 mod cost_limits;
+mod customers;
 mod effort;
 mod groups;
 mod journal_limits;

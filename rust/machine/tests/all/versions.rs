@@ -257,3 +257,29 @@ fn an_old_log_does_not_mark_the_effects_that_a_retry_keeps() {
     assert!(last_output(12, lines).ends_with("pay begun reopened\n"));
     assert!(last_output(13, lines).ends_with("pay begun reopened rewound\n"));
 }
+
+#[test]
+fn an_old_log_starts_turns_however_large_the_sessions_are() {
+    let lines = r#"agent a | submit t session=s | submit u session=other | assign t a | complete t append=11111111
+                   | document tenant default {"max_bytes":1} | assign u a | show u"#;
+    assert!(last_output(12, lines).starts_with("> assigned"));
+    assert!(last_output(13, lines).starts_with("> ready"));
+}
+
+#[test]
+fn an_old_log_has_no_limit_of_its_own_for_automatic_budgets() {
+    let lines =
+        r#"document tenant default {"shares":{"automatic_budgets":0}} | budget p tokens:9 each=tokens:1 | submit t budget=p/1"#;
+    assert!(last_output(12, lines).starts_with("> ok"));
+    assert!(last_output(13, lines).starts_with("> TenantLimit"));
+}
+
+#[test]
+fn an_old_log_updates_automatic_budgets_with_the_same_results() {
+    let script = include_str!("../scenarios/automatic_budget.txt");
+    let mut scenarios =
+        [12, 13].map(|version| Scenario { cluster: of_version(version).expect("the rows load"), ..Scenario::new() });
+    for line in script.lines().filter(|line| line.starts_with(char::is_alphabetic)) {
+        assert_eq!(scenarios[0].step(line), scenarios[1].step(line), "{line}");
+    }
+}

@@ -106,6 +106,11 @@ impl Handle {
         self.inside.metrics.budget_questions.read()
     }
 
+    /// Returns the ids of up to `limit` of a tenant's budgets that are waiting for an answer, in order from the id `start` on.
+    pub fn asking_budgets(&self, tenant: &str, start: &str, limit: usize) -> Vec<String> {
+        self.inside.metrics.budget_questions.of_tenant(tenant, start, limit)
+    }
+
     /// Returns the current state store. Do not hold it for long, because installing a snapshot replaces it.
     pub fn state(&self) -> Arc<RocksState> {
         self.inside.state.get()

@@ -21,8 +21,7 @@ fn kind_of(name: &str) -> Result<SharedKind> {
 
 /// Returns a named budget or a task's cost limit. If it has been deleted, returns an empty budget that limits nothing.
 pub(super) fn find_budget(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<BudgetRow> {
-    let (cf, key) = BudgetId(id).place(tenant);
-    match get::<BudgetRow>(rows, cf, &key)? {
+    match row::current_budget(rows, tenant, id)? {
         Some(budget) => Ok(Some(budget).filter(|budget| budget.applies_to(tenant)).unwrap_or_default()),
         None => Ok(unused_budget(rows, tenant, id)?.unwrap_or_default()),
     }
@@ -83,14 +82,20 @@ pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str)
         return Ok(None);
     }
     let key = row::key::shared(kind, &row::key::tenant_scoped(tenant, id));
-    let value = match rows.get(Cf::Key, &key)? {
-        None if kind == SharedKind::Budget => unused_budget(rows, tenant, id)?.as_ref().map(row::encode),
-        stored => stored,
-    };
+    let stored = rows.get(Cf::Key, &key)?;
+    let value = if kind == SharedKind::Budget { as_it_applies(rows, tenant, id, stored.is_some())? } else { stored };
     let Some(value) = value else { return Ok(None) };
     let mut json = Vec::new();
     let revision = write(&mut json, rows, kind, (tenant, id), &value)?;
     Ok(Some(KeyAnswer { json, revision }))
+}
+
+/// Returns the encoded row of a named budget with its parent's newest terms, or the row that its first use would create.
+fn as_it_applies(rows: &dyn StateRead, tenant: &str, id: &str, is_stored: bool) -> Result<Option<Vec<u8>>> {
+    if is_stored && let Some(budget) = row::current_budget(rows, tenant, id)? {
+        return Ok(Some(row::encode(&budget)));
+    }
+    Ok(unused_budget(rows, tenant, id)?.as_ref().map(row::encode))
 }
 
 /// Returns one page of budgets or quotas, ordered by name.
@@ -101,18 +106,22 @@ pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page
     let kind = kind_of(&query.kind)?;
     query.check_tenant()?;
     let prefix = row::key::shared(kind, &row::key::tenant_scoped(&query.tenant, ""));
-    by_name(rows, query, &prefix, |out, id, value| write(out, rows, kind, (&query.tenant, id), value).map(|_| ()))
+    by_name(rows, query, &prefix, |out, id, value| {
+        let current = if kind == SharedKind::Budget { as_it_applies(rows, &query.tenant, id, true)? } else { None };
+        write(out, rows, kind, (&query.tenant, id), current.as_deref().unwrap_or(value)).map(|_| ())
+    })
 }
 
 /// A budget whose period has ended: (tenant, id, revision, period, time zone).
 pub type DueBudget = (String, String, u64, String, String);
 
 /// Returns up to `limit` budgets whose period has ended at `wall_us`. A period also counts as ended if its end is more than a
-/// month away, which happens when the clock was ahead.
-pub fn due_budgets(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result<Vec<DueBudget>> {
+/// month away, which happens when the clock was ahead. The search starts behind the tenant and id in `after`.
+pub fn due_budgets(rows: &dyn StateRead, wall_us: u64, after: (&str, &str), limit: usize) -> Result<Vec<DueBudget>> {
     const PERIOD_US_MAX: u64 = 33 * 86_400_000_000;
     let (prefix, mut due) = (row::key::all_shared(SharedKind::Budget), Vec::new());
-    rows.scan(Cf::Key, &prefix, &prefix, &mut |key, value| {
+    let from = [&prefix[..], &row::key::tenant_scoped(after.0, after.1), &[0]].concat();
+    rows.scan(Cf::Key, &prefix, &from, &mut |key, value| {
         let budget = row::decode::<BudgetRow>(value).unwrap_or_default();
         let ended = budget.renewal.filter(|renewal| !(wall_us + 1..wall_us + PERIOD_US_MAX).contains(&renewal.due_wall_us));
         if let Some((renewal, (tenant, id))) = ended.zip(row::key::tenant_and_name(&key[prefix.len()..])) {

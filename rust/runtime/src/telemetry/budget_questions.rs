@@ -1,4 +1,4 @@
-//! Tracks the budgets of all tenants that are waiting for an answer, for the `budget_questions` alert.
+//! Tracks the budgets of all tenants that are waiting for an answer, for the inbox and the `budget_questions` alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +51,12 @@ impl BudgetQuestions {
                 self.0.lock().update((tenant.clone(), id.clone()), machine.budget_question(tenant, id));
             }
         }
+    }
+
+    pub fn of_tenant(&self, tenant: &str, start: &str, limit: usize) -> Vec<String> {
+        let questions = self.0.lock();
+        let names = questions.open.range((tenant.to_owned(), start.to_owned())..).map(|(name, _)| name);
+        names.take_while(|(owner, _)| owner == tenant).take(limit).map(|(_, id)| id.clone()).collect()
     }
 
     /// Returns the number of open questions, and those among them that no earlier call has returned, as (tenant, budget,
