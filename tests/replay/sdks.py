@@ -18,6 +18,7 @@ from unittest import mock
 from taskquorum.agent.replay import execution
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.runtime.callers import spawn
+from taskquorum.client.long_polls import LongPolls
 from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
@@ -36,6 +37,7 @@ class Connection(Protocol):
 def _lock_link(call: Callable[..., Any], loop: asyncio.AbstractEventLoop) -> tuple[Any, Callable[..., Any]]:
     """Returns the two dependencies of a lock: a fake `Link`, and a function that runs a coroutine from another thread."""
     link = SimpleNamespace(call=call, timeout_s=30.0, clean_up=loop.create_task, closings=0, wait_ms_max=60_000)
+    link.long_polls = LongPolls(asyncio.sleep)
     return link, lambda work: asyncio.run_coroutine_threadsafe(work, loop).result()
 
 

@@ -6,14 +6,10 @@ import { type TaskId, type TaskType, typeOf } from "./definitions.ts";
 import type { TaskEvent } from "./events.ts";
 import { decode, encode, type StoredBlob } from "./json.ts";
 import { type Abortable, type Call, type Connection, Link, type Query, type Request } from "./link.ts";
+import { LongPolls } from "./polls.ts";
 import { readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
 import type * as wire from "./wire.ts";
 
-/**
- * How long a node may hold one request of `wait`. It is short because many proxies close a request that is idle for 30 or 60
- * seconds.
- */
-const WAIT_MS = 20_000;
 const KEEP_ALIVE_MS = 15_000;
 const SETTLED: readonly string[] = ["completed", "failed", "cancelled", "skipped", "parked"];
 
@@ -36,9 +32,11 @@ export type SubmitOptions = Omit<wire.TaskSubmit, "task_type" | "task_data" | "p
  */
 export class Client {
   readonly #link: Link;
+  readonly #longPolls: LongPolls;
 
   constructor(connection: Connection | string = {}) {
     this.#link = new Link(typeof connection === "string" ? { servers: connection } : connection);
+    this.#longPolls = new LongPolls(this.#link);
   }
 
   /** Submits a task. When this returns, the task has been written to disk on a majority of the nodes. */
@@ -86,13 +84,17 @@ export class Client {
     { until, signal }: { until?: Task["status"] } & Abortable = {},
   ): Promise<Task<Result, Data>> {
     const call = { ...describe("wait", id, signal), isPatient: true };
-    const request = { method: "GET", path: path`/tasks/distributed/${id}`, query: { wait_ms: WAIT_MS, until }, waitMs: WAIT_MS };
-    for (;;) {
+    const read = async (waitMs: number) => {
+      const request = { method: "GET", path: path`/tasks/distributed/${id}`, query: { wait_ms: waitMs, until }, waitMs };
       const sentAt = performance.now();
       const task = await this.#send<Task<Result, Data>>(call, request);
-      // The node responds before `WAIT_MS` has passed if the task reaches `until`. The status may have changed again since then,
+      // The node responds before `waitMs` has passed if the task reaches `until`. The status may have changed again since then,
       // so an early response also counts as reaching `until`.
-      const hasReached = until !== undefined && (task.status === until || performance.now() - sentAt < WAIT_MS - 50);
+      const hasReached = until !== undefined && (task.status === until || performance.now() - sentAt < waitMs - 50);
+      return { task, hasReached };
+    };
+    for (let isFirst = true; ; isFirst = false) {
+      const { task, hasReached } = await this.#longPolls.turn({ id, until, signal, isFirst }, read);
       if (!hasReached && !SETTLED.includes(task.status)) continue;
       return task.status === "completed" && !("result" in task)
         ? { ...task, result: await this.#result<Result>(call, id) }

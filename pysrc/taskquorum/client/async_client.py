@@ -294,18 +294,24 @@ class AsyncClient(
         timeout_s = seconds(timeout_s)
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         path, patience = f"/tasks/distributed/{segment(task_id)}", Patience(self.link, timeout_s)
+        long_polls = self.link.long_polls
 
-        async def request() -> Answer:
+        async def request(is_first: bool) -> Answer:
             with self._merging:
-                may_merge = until is None and time.monotonic() < deadline and self._merging.is_on()
+                may_merge = (
+                    until is None and time.monotonic() < deadline and self._merging.is_on(even_if_traced=long_polls.is_full)
+                )
                 if may_merge and (merged := await self._merging.wait(task_id, deadline - time.monotonic())) is not None:
                     return merged
                 wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
-                params = {"wait_ms": str(wait_ms)} | ({} if until is None else {"until": until})
-                return await self.link.call("GET", path, params=params, wait_ms=wait_ms)
+                async with long_polls.turn(wait_ms, is_first=is_first) as held_ms:
+                    params = {"wait_ms": str(held_ms)} | ({} if until is None else {"until": until})
+                    return await self.link.call("GET", path, params=params, wait_ms=held_ms)
 
+        is_first = True
         while True:
-            answer = await patience.outlast(request)
+            answer = await patience.outlast(partial(request, is_first))
+            is_first = False
             state = TaskState(answer.body)
             # If the server responded before the wait was over, the task did reach the status `until`, even if it has a different
             # status by now.

@@ -174,10 +174,12 @@ class BatchCalls(ClientBase):
         wanted = lowercase_ids(task_ids)
         for first in range(0, len(wanted), BATCH_ITEMS_MAX):
             open_ids = list(dict.fromkeys(wanted[first : first + BATCH_ITEMS_MAX]))
+            is_first = True
             while open_ids:
                 left_s = deadline - time.monotonic()
-                for state in await patience.outlast(partial(self._settled, open_ids, deadline)):
+                for state in await patience.outlast(partial(self._settled, open_ids, deadline, is_first)):
                     found[state.raw["id"]] = state
+                is_first = False
                 open_ids = [task_id for task_id in open_ids if task_id not in found]
                 if open_ids and left_s <= 0:
                     raise TimeoutError(
@@ -186,12 +188,13 @@ class BatchCalls(ClientBase):
                     )
         return [found[task_id] for task_id in wanted]
 
-    async def _settled(self, task_ids: list[str], deadline: float) -> list[TaskState]:
+    async def _settled(self, task_ids: list[str], deadline: float, is_first: bool) -> list[TaskState]:
         """Makes one wait request, and returns the tasks that have finished or are parked."""
         wait_ms = round(max(0, min(self.link.wait_ms_max, (deadline - time.monotonic()) * 1000)))
         try:
-            body = {"ids": task_ids, "wait_ms": wait_ms}
-            answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=wait_ms)
+            async with self.link.long_polls.turn(wait_ms, is_first=is_first) as held_ms:
+                body = {"ids": task_ids, "wait_ms": held_ms}
+                answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=held_ms)
         except ProblemError as problem:
             if problem.status not in (404, 405) or (problem.status == 404 and self.link.is_outage(problem)):
                 raise

@@ -72,14 +72,18 @@ class LockCalls(ClientBase):
             The fencing `token`, and `expires_in_ms`.
         """
         deadline = time.monotonic() + wait_ms / 1000
+        is_first = True
         while True:
-            body = {"owner": owner, "ttl_ms": round(seconds(ttl) * 1000), "wait_ms": wait_ms, **more}
             try:
-                return await self._on_lock(name, "acquire", body, wait_ms)
+                async with self.link.long_polls.turn(wait_ms, is_first=is_first) as held_ms:
+                    body = {"owner": owner, "ttl_ms": round(seconds(ttl) * 1000), "wait_ms": held_ms, **more}
+                    return await self._on_lock(name, "acquire", body, held_ms)
             except ConflictError as error:
-                # The request may have waited for less than `wait_ms`, to stay below a proxy's idle timeout. If so, send another
-                # request for the remaining time.
-                was_shortened, wait_ms = wait_ms > self.link.wait_ms_max, int((deadline - time.monotonic()) * 1000)
+                # The request may have waited for less than `wait_ms`, to stay below a proxy's idle timeout or to save a
+                # connection. If so, send another request for the remaining time.
+                was_shortened = wait_ms > min(held_ms, self.link.wait_ms_max)
+                is_first = False
+                wait_ms = int((deadline - time.monotonic()) * 1000)
                 if error.code != "lock_held" or not was_shortened or wait_ms <= 0:
                     raise
 

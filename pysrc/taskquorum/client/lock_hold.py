@@ -126,7 +126,9 @@ class Hold:
             while not patience.is_closed:
                 sent, wait_ms_max = lease_clock(), self.link.wait_ms_max
                 wait_ms = int(min(wait_ms_max, max(0, (deadline - sent) * 1000)))
-                request = asyncio.create_task(self._acquire(wait_ms, None if self.timeout_s is None else ANSWER_S))
+                request = asyncio.create_task(
+                    self._acquire(wait_ms, None if self.timeout_s is None else ANSWER_S, is_first=not requests)
+                )
                 request.add_done_callback(lambda done: done.cancelled() or done.exception())
                 # Keep the previous request open. It holds the owner's place in the lock's queue until the new request arrives.
                 requests.append(request)
@@ -163,10 +165,15 @@ class Hold:
             for request in requests:
                 request.cancel()
 
-    async def _acquire(self, wait_ms: int, answer_s: float | None) -> Answer:
-        body = {**self._body, "wait_ms": wait_ms}
+    async def _acquire(self, wait_ms: int, answer_s: float | None, *, is_first: bool) -> Answer:
         path = f"{self._path}/acquire"
-        return await self.link.call("POST", path, json=body, params=self._params, safe=True, wait_ms=wait_ms, timeout_s=answer_s)
+        # The response must arrive before `_wait` replaces this request.
+        pause_max_s = self.link.wait_ms_max / 1000 * OVERLAP_AT / 2
+        async with self.link.long_polls.turn(wait_ms, is_first=is_first, pause_max_s=pause_max_s) as held_ms:
+            body = {**self._body, "wait_ms": held_ms}
+            return await self.link.call(
+                "POST", path, json=body, params=self._params, safe=True, wait_ms=held_ms, timeout_s=answer_s
+            )
 
     async def _abandon(self, request: asyncio.Task[Answer]) -> None:
         """Cancels a request that is waiting for the lock, and releases the lock if it was granted in the meantime.

@@ -29,7 +29,12 @@ SUBMITS_MAX: Final = 100
 SUBMIT_BYTES_MAX: Final = 8 << 10
 """The largest task that is merged with others. A larger task is submitted in its own request."""
 WAITS_MAX: Final = 32
-"""The most tasks in one merged wait request. It is small because the node rechecks all of them whenever one finishes."""
+"""The usual limit on tasks in one merged wait request. It is small because the node rechecks all whenever one finishes."""
+CROWDED_REQUESTS: Final = 128
+CROWDED_WAITS_MAX: Final = 100
+"""Replaces `WAITS_MAX` when the waits would need more than `CROWDED_REQUESTS` requests. A node accepts no more."""
+SPARSE_REQUESTS_MAX: Final = 64
+"""Number of wait requests that may be less than half full before they are replaced by full ones."""
 LINGER_S: Final = 0.02
 """The longest time for which new submits are collected while an earlier merged request is still in progress."""
 REST_S: Final = 10.0
@@ -45,7 +50,7 @@ class _Queue:
         self._link, self._send, self._calls_max, self._linger_s = link, send, calls_max, linger_s
         self._calls: list[_Call] = []
         self._flush: asyncio.Handle | None = None
-        self._requests: set[asyncio.Task[None]] = set()
+        self._requests: dict[asyncio.Task[None], list[_Call]] = {}
         self._closings = link.closings
         self.resting_until = 0.0
 
@@ -66,7 +71,8 @@ class _Queue:
         calls, self._calls, self._flush = [call for call in self._calls if not call[1].done()], [], None
         for first in range(0, len(calls), self._calls_max):
             group = calls[first : first + self._calls_max]
-            self._requests.add(request := asyncio.Task(self._request(group), loop=group[0][1].get_loop()))
+            request = asyncio.Task(self._request(group), loop=group[0][1].get_loop())
+            self._requests[request] = group
             request.add_done_callback(lambda done, group=group: self._on_ended(done, group))  # type: ignore[misc]
 
     async def _request(self, calls: list[_Call]) -> None:
@@ -84,7 +90,7 @@ class _Queue:
             self.resting_until = time.monotonic() + REST_S
 
     def _on_ended(self, request: asyncio.Task[None], calls: list[_Call]) -> None:
-        self._requests.discard(request)
+        self._requests.pop(request, None)
         if not request.cancelled() and request.exception() is not None:
             self.resting_until = time.monotonic() + REST_S
         for _, result in calls:
@@ -92,6 +98,22 @@ class _Queue:
                 result.set_result(None)
         if self._linger_s and self._calls:
             self._start()
+
+
+class _WaitQueue(_Queue):
+    """Also combines waits that began at different times, which would otherwise hold one connection each."""
+
+    def _start(self) -> None:
+        waits = len(self._calls) + sum(map(len, self._requests.values()))
+        self._calls_max = CROWDED_WAITS_MAX if waits > CROWDED_REQUESTS * WAITS_MAX else WAITS_MAX
+        sparse = [request for request, group in self._requests.items() if 0 < len(group) < self._calls_max // 2]
+        if len(sparse) > SPARSE_REQUESTS_MAX:
+            for request in sparse:
+                if request.cancel():
+                    group = self._requests.pop(request)
+                    self._calls += group
+                    group.clear()
+        super()._start()
 
 
 class Merging:
@@ -111,19 +133,19 @@ class Merging:
     def __exit__(self, *error: object) -> None:
         self._calls -= 1
 
-    def is_on(self) -> bool:
+    def is_on(self, *, even_if_traced: bool = False) -> bool:
         """Returns whether the current call should be merged with others.
 
-        A traced call is never merged, because it needs a request of its own to carry its trace headers.
+        A traced call is normally not merged, because it needs a request of its own to carry its trace headers.
         """
-        if self._calls < CALLS_MIN or trace_headers():
+        if self._calls < CALLS_MIN or (not even_if_traced and trace_headers()):
             return False
         # Create new queues for a new HTTP session. The session changes when the client was closed or has moved to another event
         # loop.
         if (session := self._link.session()) is not self._session:
             self._session = session
             self._submits = _Queue(self._link, self._send_submits, SUBMITS_MAX, LINGER_S)
-            self._waits = _Queue(self._link, self._send_waits, WAITS_MAX, 0)
+            self._waits = _WaitQueue(self._link, self._send_waits, WAITS_MAX, 0)
         return True
 
     async def submit(self, body: bytes) -> Answer | None:
@@ -170,13 +192,14 @@ class Merging:
             if request is not None and all(result.done() for _, result in calls):
                 request.cancel()
 
-        for _, result in calls:
+        results = [result for _, result in calls]  # The queue empties `calls` when it moves them to another request.
+        for result in results:
             result.add_done_callback(cancel_if_abandoned)
         try:
             body = {"ids": [task_id for task_id, _ in calls], "wait_ms": wait_ms}
             answer = await self._link.call("POST", "/tasks/wait-any", json=body, safe=True, wait_ms=wait_ms)
         finally:
-            for _, result in calls:
+            for result in results:
                 result.remove_done_callback(cancel_if_abandoned)
         found = {task["id"]: task for task in answer.body["items"]}
         left, given = [], set()

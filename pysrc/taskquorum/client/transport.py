@@ -27,6 +27,7 @@ from yarl import URL
 
 from taskquorum.client.connections import Connections, Unanswered, is_unconnected
 from taskquorum.client.liveness import Liveness, expire
+from taskquorum.client.long_polls import LongPolls
 from taskquorum.client.trace_context import trace_headers
 from taskquorum.common import path_probes
 from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
@@ -67,6 +68,8 @@ STREAM_BYTES = 1 << 20
 """Read buffer size of a stream. About twice this amount is buffered before backpressure reaches the server."""
 CONNECTIONS_MAX = 256
 """Maximum number of connections for calls. Further calls wait for a free one."""
+POLL_CONNECTIONS_MAX = 512
+"""Maximum number of connections for long polls, including shared ones. Both pools together fit into 1,024 open files."""
 CLEANUP_S = 2.0
 """How long `close` waits for the cleanup of cancelled calls."""
 LONG_WAIT_MS = 50_000
@@ -209,6 +212,8 @@ class Link:
         self._refusals_quiet_until = 0.0
         self._current = 0
         self._connections = Connections(lambda: self._open(CONNECTIONS_MAX))
+        self._polls = Connections(lambda: self._open(POLL_CONNECTIONS_MAX))
+        self.long_polls = LongPolls(self._sleep)
         self._streams = Connections(lambda: self._open(0))
         """A separate, unlimited connection pool for streams. Streams stay open indefinitely and would exhaust the ordinary pool.
         """
@@ -397,7 +402,17 @@ class Link:
         expire(self._waits)  # Closing a connection does not wake a task that is reading from it.
         self._liveness.clear()
         await self._connections.close()
+        await self._polls.close()
         await self._streams.close()
+
+    async def _sleep(self, seconds: float) -> None:
+        """Sleeps, and raises ServerUnreachableError as soon as the link is closed."""
+        closings = self.closings
+        with contextlib.suppress(TimeoutError):
+            async with _Wait(self._waits, None):
+                await asyncio.sleep(seconds)
+        if self.closings != closings:
+            raise ServerUnreachableError("the client was closed. Keep it open until all of its calls have returned")
 
     async def once(
         self,
@@ -410,6 +425,7 @@ class Link:
         timeout_s: float = ATTEMPT_S,
         raw: bool = False,
         is_watched: bool = False,
+        pool: Connections | None = None,
     ) -> Answer:
         """Sends one request to the current server, without retrying.
 
@@ -424,7 +440,7 @@ class Link:
         sent = {"Content-Type": "application/json"} if body is not None else {}
         sent.update(headers or {})
         wait = _Wait(self._waits, timeout_s, self._watch(server) if is_watched else None)
-        async with wait, self.request(server, method, path, params, sent, data=body) as response:
+        async with wait, self.request(server, method, path, params, sent, pool=pool, data=body) as response:
             text = await response.content.read(-1)
             self._note_response(server)
             if len(text) > BODY_BYTES_MAX:
@@ -515,6 +531,7 @@ class Link:
                     timeout_s=limit_s,
                     raw=raw,
                     is_watched=safe and wait_ms > 0,
+                    pool=self._polls if wait_ms > 0 else None,
                 )
             except ProblemError as error:
                 if isinstance(error, StorageFullError):

@@ -1,0 +1,56 @@
+"""A client's waits use a limited number of connections, and block neither each other nor other calls."""
+
+import asyncio
+import uuid
+
+import pytest
+
+from taskquorum import AsyncClient, ServerUnreachableError, Task
+from taskquorum.client import long_polls, merging, transport
+from taskquorum.errors import ConflictError
+
+pytestmark = pytest.mark.cluster
+SHARED_NODES = 1
+
+
+@pytest.fixture(autouse=True)
+def few_connections(monkeypatch):
+    monkeypatch.setattr(transport, "CONNECTIONS_MAX", 4)
+    monkeypatch.setattr(transport, "POLL_CONNECTIONS_MAX", 40)
+    monkeypatch.setattr(long_polls, "HELD_MAX", 16)
+    monkeypatch.setattr(merging, "SPARSE_REQUESTS_MAX", 4)
+
+
+@pytest.mark.parametrize("kind", ["plain", "traced", "until", "many"])
+async def test_waits_that_begin_one_by_one_block_nothing(shared, monkeypatch, kind):
+    if kind == "traced":
+        monkeypatch.setattr(merging, "trace_headers", lambda: {"traceparent": "any"})
+
+    async def wait(task_id):
+        if kind == "many":
+            return (await client.wait_many([task_id]))[0]
+        return await client.wait(task_id, until="running" if kind == "until" else None)
+
+    async with asyncio.timeout(40):
+        async with AsyncClient(shared.servers) as client:
+            waits = {}
+            for _ in range(100):
+                task = await client.submit(Task("nobody"))
+                waits[task.id] = asyncio.create_task(wait(task.id))
+            for task_id in list(waits)[::33]:
+                await client.cancel(task_id)
+                assert (await waits.pop(task_id)).id == task_id
+            assert not any(waiting.done() for waiting in waits.values())
+        errors = await asyncio.gather(*waits.values(), return_exceptions=True)
+    assert {type(error) for error in errors} == {ServerUnreachableError}
+
+
+async def test_locks_are_acquired_when_no_request_can_stay_open(shared, monkeypatch):
+    monkeypatch.setattr(long_polls, "HELD_MAX", 0)
+    name = str(uuid.uuid4())
+    async with AsyncClient(shared.servers) as client, asyncio.timeout(40):
+        await client.acquire_lock(name, "first", ttl=1, wait_ms=30_000)
+        await client.acquire_lock(name, "second", ttl=1, wait_ms=30_000)
+        async with client.lock(name):
+            with pytest.raises(ConflictError):
+                await client.acquire_lock(name, "third", wait_ms=100)
