@@ -29,6 +29,7 @@ COMMANDS: Final[dict[str, tuple[float, str]]] = {
     "first_start": (0.5, "python -m bench.first_start"),
     "shared": (1, "python -m bench.shared"),
     "output": (1, "python -m bench.output"),
+    "streams": (1.5, "python -m bench.streams"),
     "waits": (1, "python -m bench.waits"),
     "steps": (2, "python -m bench.steps latency rate supervisor calls"),
     "steps_kills": (5, "python -m bench.steps kills"),

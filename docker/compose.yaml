@@ -13,7 +13,7 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits: {nofile: 16384} # Each of up to 10,000 connections needs a file descriptor. Docker's default may be 1,024.
+  ulimits: {nofile: 65536} # Each connection and each relayed stream needs a file descriptor. Docker's default may be 1,024.
 
 x-cluster: &cluster
   CLUSTER_NODES: node-1,node-2,node-3

@@ -48,6 +48,7 @@ from taskquorum_server.http.routing import Router
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import ANY_AGENT, Node
+from taskquorum_server.process.client_limits import StreamLimits
 from taskquorum_server.routes import ROUTES
 from taskquorum_server.scheduling.policy_queries import PolicyQueries
 
@@ -68,6 +69,7 @@ class Assembly:
         tracing: Tracing,
         alert_limits: Limits | None = None,
         allow_skip_time: bool = False,
+        stream_limits: StreamLimits | None = None,
     ) -> None:
         state, lifetime, peers = node.native, Lifetime(loop), Peers(access.peers_tls)
         router = Router(skip_time.allowed(ROUTES) if allow_skip_time else ROUTES)
@@ -78,7 +80,7 @@ class Assembly:
         planning = NodeContext(state, estimates)
         schedules = ScheduleRunner(node, loop, context=planning)
         quota_waits = QuotaWaits(node)
-        output = OutputService(node, loop)
+        output = OutputService(node, loop, stream_limits or StreamLimits())
         metrics.output = output.counters
 
         demand, pool_reports = DemandMeter(node, policy), PoolReports()

@@ -41,7 +41,8 @@ from taskquorum_server.http.problems import refuse
 from taskquorum_server.http.tracing import Tracing, provider
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import Node
-from taskquorum_server.process import file_limits
+from taskquorum_server.process import client_limits, file_limits
+from taskquorum_server.process.client_limits import REQUEST_CONNECTIONS, StreamLimits
 from taskquorum_server.scheduling.policy_thread import PolicyThread
 from taskquorum_server.settings import reload, startup
 from taskquorum_server.settings.config import Address, Config
@@ -50,10 +51,8 @@ LOG = logging.getLogger("taskquorum.server")
 CONSOLE = logging.getLogger("taskquorum.say")
 """Logger for messages to the operator who started the process. They are written regardless of the log level."""
 
-CLIENTS: Final = {"connections_max": 10_000, "connections_per_address_max": 2_500, "idle_connection_s": 75}
-"""Default limits for client connections, which the `[node]` table can override. The idle timeout is longer than the 60 seconds
-that load balancers typically use.
-"""
+IDLE_CONNECTION_S: Final = 75
+"""Default timeout for idle connections. It is longer than the 60 seconds that load balancers typically use."""
 HANDSHAKE_S: Final = 10.0
 """Timeout for the TLS handshake. The other connection limits only apply after the handshake."""
 SWEEP_S: Final = 0.5
@@ -83,7 +82,7 @@ def serve(config: Config) -> int:
     certificate = None
     if config.tls_cert is not None and config.tls_key is not None:
         certificate = Certificate(config.tls_cert, config.tls_key)
-    config, limits = _fit_file_limit(config, file_limits.raise_limit())
+    config, limits, streams = _fit_file_limit(config, file_limits.raise_limit())
     tracing = Tracing()
     if config.otlp_endpoint:
         tracing.start(provider(config.otlp_endpoint, config.node_id))
@@ -95,7 +94,7 @@ def serve(config: Config) -> int:
         listener.close()
         raise ConfigError(f"{error}{_port_advice(config.raft, str(error))}") from error
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_Process(config, native, listener, http, certificate, certificates, tracing, limits).run())
+        return runner.run(_Process(config, native, listener, http, certificate, certificates, tracing, limits, streams).run())
 
 
 def _port_advice(raft: Address, error: str) -> str:
@@ -108,24 +107,49 @@ def _port_advice(raft: Address, error: str) -> str:
     return advice
 
 
-def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits]:
+def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits, StreamLimits]:
     """Limits the database's open files and the client connections so that they stay within `files_max` file descriptors.
 
-    Returns the adjusted configuration and connection limits. Settings of the wrong type are left alone here, because opening the
-    node rejects them with a better message.
+    Returns the adjusted configuration, and the limits on connections and streams. Settings of the wrong type are left alone here,
+    because opening the node rejects them with a better message.
     """
-    connections_wanted, per_address, idle_s = (config.node.get(name, usual) for name, usual in CLIENTS.items())
-    if not all(isinstance(number, int) for number in (connections_wanted, per_address, idle_s)):
-        return config, Limits()
-    connections, tables = file_limits.allocate(files_max, connections_wanted)
-    if connections < connections_wanted:
+    names = ("connections_max", "connections_per_address_max", "idle_connection_s")
+    if not all(isinstance(config.node.get(name, 0), int) for name in names):
+        return config, Limits(), StreamLimits()
+    connections_wanted = config.node.get("connections_max", config.streams_max + REQUEST_CONNECTIONS)
+    descriptors, tables = file_limits.allocate(files_max, files_max)
+    connections = client_limits.fit_connections(connections_wanted, descriptors, config.streams_max)
+    if "connections_max" in config.node:  # The operator's number takes precedence over the reserve for relays.
+        connections = min(connections_wanted, descriptors)
+    if connections < config.node.get("connections_max", REQUEST_CONNECTIONS):
         CONSOLE.warning(
             "%s: client connections limited to %d instead of %d, because the process may open only %d files. Raise the "
                 "limit with ulimit -n or LimitNOFILE.",
             config.node_id, connections, connections_wanted, files_max,
         )  # fmt: skip
+    streams = client_limits.fit_streams(config.streams_max, config.tenant_streams_max, connections, descriptors)
+    per_address = config.node.get("connections_per_address_max", client_limits.default_per_address(connections, streams.node))
+    _warn_about_streams(config, streams, per_address)
+    idle_s = config.node.get("idle_connection_s", IDLE_CONNECTION_S)
     fitted = replace(config, node={"open_files_max": tables, **config.node})
-    return fitted, Limits(connections_max=connections, connections_per_address_max=per_address, idle_s=idle_s)
+    return fitted, Limits(connections_max=connections, connections_per_address_max=per_address, idle_s=idle_s), streams
+
+
+def _warn_about_streams(config: Config, streams: StreamLimits, per_address: int) -> None:
+    if streams.tenant < config.tenant_streams_max:
+        LOG.warning(
+            "a tenant can open %d output streams instead of %d. To allow more, raise streams_max, connections_max or the "
+            "limit on open files.",
+            streams.tenant,
+            config.tenant_streams_max,
+        )
+    if per_address <= streams.node:
+        LOG.warning(
+            "output streams can use all %d connections of a proxy or of another node, and block its other requests. Raise "
+            "connections_per_address_max above %d, or lower streams_max.",
+            per_address,
+            streams.node,
+        )
 
 
 def _bind(address: Address) -> socket.socket:
@@ -178,6 +202,7 @@ class _Process:
         certificates: Ends,
         tracing: Tracing,
         limits: Limits,
+        stream_limits: StreamLimits,
     ) -> None:
         self._config = config
         self._tracing = tracing
@@ -187,6 +212,7 @@ class _Process:
         self._certificate = certificate
         self._certificates = certificates
         self._limits = limits
+        self._stream_limits = stream_limits
         self._stop = asyncio.Event()
         self._announced = False
         self._start_s: float | None = None
@@ -202,7 +228,17 @@ class _Process:
         metrics = Metrics(self._native)
         config = self._config
         access = configure_access(config, self._native.document)
-        parts = Assembly(node, loop, metrics, access, Disk(config.data_dir), self._tracing, config.alerts, config.allow_skip_time)
+        parts = Assembly(
+            node,
+            loop,
+            metrics,
+            access,
+            Disk(config.data_dir),
+            self._tracing,
+            config.alerts,
+            config.allow_skip_time,
+            self._stream_limits,
+        )
         app, alerts = parts.app, parts.alerts
         alerts.certificates, alerts.expected = self._certificates, tuple(config.cluster)
         alerts.export(app.router.routes)

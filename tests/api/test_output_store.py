@@ -11,6 +11,7 @@ from taskquorum.errors import BusyError
 from taskquorum_server.features.output import service
 from taskquorum_server.features.output.cursor import Cursor
 from taskquorum_server.features.output.store import AttemptOutput, Limits, OutputStore, TaskOutput
+from taskquorum_server.process.client_limits import StreamLimits
 
 
 def put(store: OutputStore, task_id: str, text: str, attempt: int = 1, now: float = 0.0, revision: int = 1) -> TaskOutput:
@@ -100,10 +101,9 @@ def test_watchers_of_any_speed_get_each_byte_once_or_a_gap_for_it(seed: int) -> 
         assert offset == len(emitted[name])
 
 
-def test_watchers_beyond_a_tenants_or_the_nodes_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "TENANT_WATCHERS_MAX", 2)
-    monkeypatch.setattr(service, "NODE_WATCHERS_MAX", 3)
-    output, first = service.OutputService(Mock(), Mock()), Mock()
+def test_watchers_beyond_a_tenants_or_the_nodes_limit_are_refused() -> None:
+    output = service.OutputService(Mock(), Mock(), StreamLimits(node=3, tenant=2))
+    first = Mock()
     output.add_stream(first, "a")
     output.add_stream(Mock(), "a")
     with pytest.raises(BusyError):
@@ -115,3 +115,10 @@ def test_watchers_beyond_a_tenants_or_the_nodes_limit_are_refused(monkeypatch: p
     output.remove_stream(first)
     output.add_stream(Mock(), "a")
     assert output.counters()["output_watchers"] == 3
+
+
+def test_a_follower_relays_only_the_streams_for_which_it_has_files() -> None:
+    output = service.OutputService(Mock(is_leader=False), Mock(), StreamLimits(relayed=1))
+    output.add_stream(Mock(), "a")
+    with pytest.raises(BusyError, match="open files"):
+        output.add_stream(Mock(), "b")

@@ -6,6 +6,7 @@ import re
 import resource
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
@@ -283,10 +284,36 @@ async def test_a_thousand_followers_do_not_block_calls(single: Cluster) -> None:
         task = await client.submit(Task("nobody-runs-this"))
         followers = [asyncio.create_task(up_to(client.follow(task.id), "end")) for _ in range(1_000)]
         await asyncio.to_thread(until, lambda: counter(node, "output_watchers") == 1_000, "all followers are connected", 60)
-        refused = await asyncio.to_thread(node.call, "GET", f"/tasks/{task.id}/follow")
         await client.cancel(task.id)
         assert {events[-1]["status"] for events in await asyncio.gather(*followers)} == {"cancelled"}
+
+
+async def test_a_stream_beyond_the_tenants_setting_is_refused() -> None:
+    with Cluster(1, settings="small = true\ntenant_streams_max = 1\n") as cluster:
+        node = cluster.leader()
+        async with AsyncClient(node.url) as client:
+            task = await client.submit(Task("nobody-runs-this"))
+            async with aclosing(client.follow(task.id)) as events:
+                await anext(events)
+                refused = await asyncio.to_thread(node.call, "GET", f"/tasks/{task.id}/follow")
     assert refused.status == 429
+    assert "tenant_streams_max" in refused.body["detail"]
+
+
+async def test_a_stream_gets_the_question_of_a_child_that_is_created_later(single: Cluster) -> None:
+    async def child(ctx: Context, data: None) -> None:
+        await ctx.ask("Publish?")
+
+    async def parent(ctx: Context, data: None) -> None:
+        await ctx.ask("Start?")
+        await ctx.call(fleet.task("child"))
+
+    async with fleet_of(single, parent, child) as fleet:
+        task = await fleet.client.submit(fleet.task("parent"))
+        async with aclosing(fleet.client.follow(task.id, descendants=True)) as events:
+            await up_to(events, "question")
+            await fleet.client.give_input(task.id, True)
+            assert (await up_to(events, "question"))[-1]["prompt"] == "Publish?"
 
 
 def test_only_readers_of_the_tasks_tenant_can_follow() -> None:

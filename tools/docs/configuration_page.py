@@ -15,6 +15,7 @@ from taskquorum.errors import ConfigError
 from taskquorum_server import _native
 from taskquorum_server.alerts.rules import Limits, limits_from
 from taskquorum_server.auth.sign_in_settings import SignInSettings
+from taskquorum_server.process.client_limits import ADDRESS_REQUEST_CONNECTIONS, REQUEST_CONNECTIONS, STREAMS_MAX
 from taskquorum_server.settings import setting_ranges
 from taskquorum_server.settings.config import LOG_FORMATS, NODES_MAX, SETTINGS, VARIABLES, load_config
 from tools.docs import REFERENCE, ROOT
@@ -56,6 +57,14 @@ MEANINGS: Final = {
     "config": ("path", "The TOML configuration file."),
     "check": ("no value", "Validate the settings and the files that they refer to, print the effective configuration, and exit."),
     "snapshot_rate_mib": ("", "Maximum rate at which the node sends snapshots, in MiB per second."),
+    "streams_max": (
+        "2 to 1,000,000",
+        "Maximum number of [open output streams](../operations/capacity.md#open-streams). The leader counts those of all nodes.",
+    ),
+    "tenant_streams_max": (
+        "1 to 1,000,000",
+        "Maximum number of open output streams of one tenant. A tenant never gets more than 90 % of a node's streams.",
+    ),
     "admin_token": (
         "at least 32 characters",
         "The administrator's token. Prefer `admin_token_file`, which can be changed while the node is running.",
@@ -164,9 +173,13 @@ NODE_MEANINGS: Final = {
     "state_write_buffers_bytes": "Memory used to buffer rows that have not been flushed. A larger value means fewer compactions.",
     "cache_bytes": "Size of the block cache of each of the node's two databases (the log and the state).",
     "open_files_max": "Maximum number of table files that each database keeps open. The process's open-file limit may lower it.",
-    "connections_max": "Maximum number of client connections. The process's open-file limit may lower it.",
+    "connections_max": (
+        "Maximum number of client connections. The default is `streams_max` plus 10,000. The process's open-file limit may "
+        "lower it."
+    ),
     "connections_per_address_max": (
-        "Maximum number of client connections from one IP address. Behind a proxy, all clients share the proxy's address."
+        "Maximum number of client connections from one IP address. Behind a proxy, all clients share the proxy's address. "
+        "The default is the node's limit on streams plus up to 2,500."
     ),
     "idle_connection_s": "An idle connection is closed after this time. Set it higher than your load balancer's idle timeout.",
     "verify_bytes_per_s": "Maximum rate at which `taskquorum cluster verify` reads the state.",
@@ -239,6 +252,9 @@ def _node_defaults() -> dict[str, int]:
     known |= {f"node.consensus.{name}": value for name, value in consensus.items()}
     known |= {f"rocks.{name}": value for name, value in rocks.items()}
     defaults = _rust_values(_block("runtime", "impl Default for Config {"), known)
+    # Rust only validates these two settings. The HTTP server applies them, with defaults of its own.
+    defaults["connections_max"] = STREAMS_MAX + REQUEST_CONNECTIONS
+    defaults["connections_per_address_max"] = STREAMS_MAX + ADDRESS_REQUEST_CONNECTIONS
     return defaults | {"self_fence_ms": defaults["lease_ms"] * 3 // 4}
 
 

@@ -21,6 +21,8 @@ OPTIONS: Final = (
     Option("--raft", str, "HOST:PORT on which to listen for the other nodes."),
     Option("--cluster", str, "All nodes of the cluster as NODE=HOST:PORT, separated by commas. Used at the first start."),
     Option("--snapshot-rate-mib", int, "Rate limit for sending snapshots, in MiB per second. Default: 32."),
+    Option("--streams-max", int, "Maximum number of open output streams. Default: 20000."),
+    Option("--tenant-streams-max", int, "Maximum number of open output streams of one tenant. Default: 10000."),
     Option("--log-format", str, "Log format: text, or json for one object per line."),
     Option("--alert-webhook", str, "URL that receives alerts when they start and stop firing."),
     Option("--alert-secret", str, "Key for signing the alert webhook's requests. Prefer setting it in the environment."),

@@ -23,6 +23,7 @@ from taskquorum_server.alerts.rules import Limits, limits_from
 from taskquorum_server.auth import sign_in_settings
 from taskquorum_server.auth.access import SECRET_MIN
 from taskquorum_server.auth.browsers import allowed_entry
+from taskquorum_server.process.client_limits import STREAMS_MAX, TENANT_STREAMS_MAX
 from taskquorum_server.settings import setting_ranges
 from taskquorum_server.settings.config_file import ConfigFile, member_at, read_text
 from taskquorum_server.settings.node_ids import NODE_ID, tls_problem
@@ -31,6 +32,7 @@ DEFAULT_HTTP: Final = "127.0.0.1:8080"
 DEFAULT_RAFT_PORT: Final = 5000
 NODES_MAX: Final = 101
 SNAPSHOT_RATE_MIB: Final = 32
+STREAMS_SETTING_MAX: Final = 1_000_000
 _SECRET = re.compile(r"[!-~]+")
 _STATEFUL = re.compile(r"(.*)-(\d+)")
 _BUCKET = re.compile(r"s3://[A-Za-z0-9._-]{3,255}(/[!-~]*)?")
@@ -39,7 +41,7 @@ SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
     "admin_token", "admin_token_file", "jwt_key", "jwt_issuer", "tls_cert", "tls_key", "tls_ca", "allowed_hosts",
     "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time", "blob_bucket",
-    *sign_in_settings.SETTINGS,
+    "streams_max", "tenant_streams_max", *sign_in_settings.SETTINGS,
 )  # fmt: skip
 _TABLES: Final = ("node", "alerts")
 """Settings that can only be given in the configuration file."""
@@ -47,6 +49,7 @@ VARIABLES: Final = tuple(name for name in SETTINGS if name not in (*_TABLES, "js
 """Settings that can be given as environment variables."""
 _CONTAINERS: Final = {"cluster": dict, "oidc_roles": dict, "allowed_hosts": list, "jwt_issuer": list, "oidc_scopes": list}
 """The settings that the file may give as a table or an array instead of a string."""
+_NUMBERS: Final = ("snapshot_rate_mib", "streams_max", "tenant_streams_max")
 LOG_FORMATS: Final = ("text", "json")
 LOG_LEVELS: Final = ("DEBUG", "INFO", "WARNING", "WARN", "ERROR", "CRITICAL", "FATAL", "NOTSET")
 _ROLES: Final = ("voter", "observer")
@@ -112,6 +115,10 @@ class Config:
     ready_as_json: bool = False
     snapshot_rate_mib: int = SNAPSHOT_RATE_MIB
     """Maximum rate at which this node sends snapshots, in MiB per second."""
+    streams_max: int = STREAMS_MAX
+    """Maximum number of open output streams. On the leader, this includes the streams that other nodes relay."""
+    tenant_streams_max: int = TENANT_STREAMS_MAX
+    """Maximum number of open output streams of one tenant."""
     log_format: str = "text"
     """`text` or `json`. With `json`, every line that the process writes is a JSON object."""
     alert_webhook: str = field(default="", repr=False)
@@ -279,10 +286,10 @@ def _check_file(config_file: ConfigFile) -> None:
         if name in _TABLES:
             continue
         containers = _CONTAINERS.get(name, str)
-        is_number = isinstance(value, int) and not isinstance(value, bool) and name in ("node_id", "snapshot_rate_mib")
+        is_number = isinstance(value, int) and not isinstance(value, bool) and name in ("node_id", *_NUMBERS)
         is_switch = name in ("insecure", "json", "small", "allow_skip_time")
         if not (isinstance(value, str | containers) or is_number or is_switch):
-            wanted = {"cluster": "a table [cluster] with one line per node", "snapshot_rate_mib": "a whole number"}
+            wanted = {"cluster": "a table [cluster] with one line per node", **dict.fromkeys(_NUMBERS, "a whole number")}
             problem = f"{name} must be {wanted.get(name, 'a string in quotes')}, got a value of type {type(value).__name__}"
             raise config_file.error_at("", name, problem)
     for table in (*_TABLES, "cluster", "oidc_roles"):
@@ -315,6 +322,10 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         insecure=_boolean(settings.get("insecure", False), "--insecure"),
         ready_as_json=_boolean(settings.get("json", False), "--json") or settings.get("log_format") == "json",
         snapshot_rate_mib=_number(settings.get("snapshot_rate_mib", SNAPSHOT_RATE_MIB), "--snapshot-rate-mib", 1, 100_000),
+        streams_max=_number(settings.get("streams_max", STREAMS_MAX), "--streams-max", 2, STREAMS_SETTING_MAX),
+        tenant_streams_max=_number(
+            settings.get("tenant_streams_max", TENANT_STREAMS_MAX), "--tenant-streams-max", 1, STREAMS_SETTING_MAX
+        ),
         log_format=str(settings.get("log_format") or "text"),
         alert_webhook=str(settings.get("alert_webhook") or ""),
         alert_secret=str(settings.get("alert_secret") or ""),

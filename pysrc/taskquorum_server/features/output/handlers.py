@@ -246,7 +246,10 @@ class _Follower(_Watcher):
     def _subscribe(self, wake: Callable[[int], None]) -> Callable[[], None]:
         ends = [super()._subscribe(wake), self._output.states.subscribe(self._task_id, wake)]
         if root_id := self._cursor.root_id:
-            self._below = QuestionsBelow(self._node.native, asyncio.get_running_loop(), self._facts.tenant, root_id, wake)
+            self._below = QuestionsBelow(
+                self._node.native, asyncio.get_running_loop(), self._facts.tenant, root_id, wake, self._output.repeating_searches
+            )
+            ends.append(self._output.states.subscribe_to_children(self._task_id, self._below.on_child_event))
             ends.append(self._below.close)
 
         def unsubscribe() -> None:

@@ -16,6 +16,8 @@ from taskquorum_server.features.output.follow_cursor import BELOW_FROM, QUESTION
 from taskquorum_server.node.protocol import Native
 
 LOOK_S: Final = 0.5
+SEARCHES_PER_S_MAX: Final = 500
+"""Maximum rate of repeated searches for all streams together. With many streams, each one searches less often than LOOK_S."""
 Questions = dict[int, Mapping[str, Any]]
 
 
@@ -28,30 +30,72 @@ _schemas: Final[WeakValueDictionary[tuple[str, int], _Schema]] = WeakValueDictio
 
 
 class QuestionsBelow:
-    """Searches on another thread, and calls `wake` when `questions` has changed. It is None until the first search has ended."""
+    """Searches on another thread, and calls `wake` when `questions` has changed. It is None until the first search has ended.
 
-    def __init__(self, native: Native, loop: AbstractEventLoop, tenant: str, task_id: str, wake: Callable[[int], None]) -> None:
+    The search is repeated only if the task has children. `repeating` holds all such searches of the node.
+    """
+
+    def __init__(
+        self,
+        native: Native,
+        loop: AbstractEventLoop,
+        tenant: str,
+        task_id: str,
+        wake: Callable[[int], None],
+        repeating: set[QuestionsBelow],
+    ) -> None:
         self.questions: Questions | None = None
         self._native, self._loop, self._tenant, self._task_id, self._wake = native, loop, tenant, task_id, wake
         self._is_closed = False
+        self._repeating = repeating
+        self._has_children = False
+        self._is_dormant = False
+        self._may_be_outdated = False
         self._timer: Handle = loop.call_soon(self._look)
 
     def close(self) -> None:
         self._is_closed = True
+        self._repeating.discard(self)
         self._timer.cancel()
 
+    def on_child_event(self) -> None:
+        """Schedules another search, because the task may have got its first child."""
+        self._may_be_outdated = True
+        if self._is_dormant:
+            self._look_later()
+
+    def _look_later(self) -> None:
+        self._is_dormant = False
+        self._repeating.add(self)
+        delay_s = max(LOOK_S, len(self._repeating) / SEARCHES_PER_S_MAX)
+        self._timer = self._loop.call_later(delay_s, self._look)
+
     def _look(self) -> None:
+        self._may_be_outdated = False
         self._loop.run_in_executor(None, self._read).add_done_callback(self._take)
 
     def _take(self, search: Future[Questions]) -> None:
-        found = self.questions if search.cancelled() or search.exception() else search.result()
-        if not self._is_closed:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
-            if found != self.questions:
-                self.questions = found
-                self._wake(0)
+        has_failed = search.cancelled() or search.exception() is not None
+        if self._is_closed:
+            return
+        if has_failed or self._has_children or self._may_be_outdated:
+            self._look_later()
+        else:
+            self._is_dormant = True
+            self._repeating.discard(self)
+        if not has_failed and search.result() != self.questions:
+            self.questions = search.result()
+            self._wake(0)
+
+    def _finds_child(self) -> bool:
+        query = {"tenant": self._tenant, "parent": self._task_id, "limit": 1}
+        _, items, cursor, _ = self._native.tasks(msgspec.json.encode(query))
+        return items != b"[]" or cursor is not None
 
     def _read(self) -> Questions:
+        self._has_children = self._has_children or self._finds_child()
+        if not self._has_children:
+            return {}
         # A task that runs again can still have its question open, so the known tasks are read as well.
         known = [one["task_id"] for one in (self.questions or {}).values()]
         found: Questions = {}

@@ -20,20 +20,17 @@ from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.output import NO_STEP, REPLAYED, Event, Run
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import BusyError
+from taskquorum_server.features.output.questions_below import QuestionsBelow
 from taskquorum_server.features.output.schema import OutputWrite, OutputWritten
 from taskquorum_server.features.output.store import AttemptOutput, OutputStore, TaskOutput
 from taskquorum_server.features.output.task_states import HELD_STATUSES, TaskStates
 from taskquorum_server.http.lifetime import Endable
 from taskquorum_server.node.node import Node
+from taskquorum_server.process.client_limits import StreamLimits
 
 HELD: Final = frozenset(map(STATUSES.index, HELD_STATUSES))
 EARLY_MS: Final = 20
 """Retry delay for a write that arrives before this node has applied the attempt's assignment, as happens with prefetched tasks.
-"""
-TENANT_WATCHERS_MAX: Final = 1_000
-NODE_WATCHERS_MAX: Final = 4_000
-"""Maximum number of output streams per node. On the leader this includes streams relayed by other nodes. Further watchers get a
-429.
 """
 TERM_CHECK_S: Final = 0.5
 STALE: Final = OutputWritten("stale_epoch")
@@ -72,16 +69,20 @@ def _run(step: str, start: int) -> Run:
 class OutputService:
     """The output store and streams of one node. Only the leader's store receives writes, but every node limits its streams."""
 
-    def __init__(self, node: Node, loop: AbstractEventLoop) -> None:
+    def __init__(self, node: Node, loop: AbstractEventLoop, limits: StreamLimits) -> None:
+        self._limits = limits
         self.store = OutputStore()
         self._node = node
         self._loop = loop
         self.states = TaskStates(node, loop)
+        self.repeating_searches: set[QuestionsBelow] = set()
         self._wakers: dict[bytes, set[Callable[[int], None]]] = {}
         self._written: set[bytes] = set()
         """Tasks with new output. Their watchers are woken once, at the end of the current event loop iteration."""
         self._streams: dict[Endable, tuple[str, tuple[str | None, int]]] = {}
         """The open streams, each with its tenant and with the leader and term under which it started."""
+        self._leaderships: set[tuple[str | None, int]] = set()
+        """The leaders and terms under which the open streams may have started."""
         self._tenant_streams: Counter[str] = Counter()
         self._timer: TimerHandle | None = None
         self.writes_refused = self._deferred = 0
@@ -205,15 +206,23 @@ class OutputService:
 
     def add_stream(self, stream: Endable, tenant: str) -> None:
         """Registers a stream. Raises BusyError if the node or the tenant has too many."""
-        if len(self._streams) >= NODE_WATCHERS_MAX or self._tenant_streams[tenant] >= TENANT_WATCHERS_MAX:
-            raise BusyError(
-                f"too many output streams are open (at most {TENANT_WATCHERS_MAX} per tenant and {NODE_WATCHERS_MAX} per "
-                "node). Close some streams, or retry later",
-                retry_after_s=1,
-            )
-        self._streams[stream] = (tenant, (self._node.leader, self._node.term))
+        if refusal := self._refusal(tenant):
+            raise BusyError(f"too many output streams are open: {refusal}", retry_after_s=1)
+        leadership = (self._node.leader, self._node.term)
+        self._leaderships.add(leadership)
+        self._streams[stream] = (tenant, leadership)
         self._tenant_streams[tenant] += 1
         self._timer = self._timer or self._loop.call_later(TERM_CHECK_S, self._check_term)
+
+    def _refusal(self, tenant: str) -> str | None:
+        limits = self._limits
+        if self._tenant_streams[tenant] >= limits.tenant:
+            return f"a tenant can have {limits.tenant}. Close some streams, or raise the nodes' tenant_streams_max"
+        if len(self._streams) >= limits.node:
+            return f"a node can have {limits.node}. Retry later, or raise the nodes' streams_max"
+        if not self._node.is_leader and len(self._streams) >= limits.relayed:
+            return f"this node can relay {limits.relayed}. Connect to another node, or raise this node's limit on open files"
+        return None
 
     def remove_stream(self, stream: Endable) -> None:
         if (known := self._streams.pop(stream, None)) is not None:
@@ -226,7 +235,10 @@ class OutputService:
 
         A former leader that is hung or partitioned would not close them itself.
         """
-        for stream, (_, began) in list(self._streams.items()):
-            if began != (self._node.leader, self._node.term):
-                stream.end()
+        current = (self._node.leader, self._node.term)
+        if self._leaderships != {current}:
+            self._leaderships = {current}
+            for stream, (_, began) in list(self._streams.items()):
+                if began != current:
+                    stream.end()
         self._timer = self._loop.call_later(TERM_CHECK_S, self._check_term) if self._streams else None

@@ -27,14 +27,15 @@ from taskquorum_server.node.node import Node
 HELD_STATUSES: Final = ("assigned", "running", "cancelling")
 SCAN_S: Final = 0.1
 SCAN_REVISIONS_MAX: Final = 1_000
-"""Maximum number of revisions whose events are scanned at once. If there are more, it is cheaper to read every followed task
-again.
+"""Number of revisions in a page of events. A scan reads one page, plus one for each thousand followed tasks. If there are more
+events, it is cheaper to read every followed task again.
 """
 QUESTION_DELAY_S: Final = 0.25
 """A running task's question is sent to clients only after this delay, so that the text that the task emitted before it arrives
 first.
 """
 _ID: Final = re.compile(rb'"id":"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
+_PARENT_ID: Final = re.compile(rb'"parent_task_id":"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
 _NULL: Final = Raw(b"null")
 
 
@@ -90,6 +91,7 @@ _decode_cost: Final = msgspec.json.Decoder(_Cost).decode
 @dataclass(slots=True)
 class _Followed:
     wakers: set[Callable[[int], None]] = field(default_factory=set)
+    child_wakers: set[Callable[[], None]] = field(default_factory=set)
     state: TaskState | None = None
     first_seen: dict[int, float] = field(default_factory=dict)
     """The time at which each open question was first read."""
@@ -129,6 +131,12 @@ class TaskStates:
 
         return unsubscribe
 
+    def subscribe_to_children(self, task_id: bytes, wake: Callable[[], None]) -> Callable[[], None]:
+        """Calls `wake` soon after each event of a followed task's children, until the returned function is called."""
+        wakers = self._followed[task_id].child_wakers
+        wakers.add(wake)
+        return lambda: wakers.discard(wake)
+
     def get(self, task_id: bytes) -> TaskState | None:
         """Returns the state of a followed task, or None if the task has been deleted."""
         followed = self._followed[task_id]
@@ -164,16 +172,35 @@ class TaskStates:
     def _scan(self) -> None:
         self._timer = self._loop.call_later(SCAN_S, self._scan) if self._followed else None
         changed, self._has_held_back = self._has_held_back, set()
-        newest, oldest, rows = self._node.native.events(self._scanned + 1, SCAN_REVISIONS_MAX)
-        if oldest > self._scanned + 1 or (rows and rows[-1][0] < newest and self._node.native.events(rows[-1][0] + 1, 1)[2]):
+        if (rows := self._new_events()) is None:
             changed.update(self._followed)
+            parents = set(self._followed)
         else:
-            changed.update(uuid_bytes(found.decode()) for _, events in rows for found in _ID.findall(events))
-        self._scanned = newest
+            changed.update(uuid_bytes(found.decode()) for events in rows for found in _ID.findall(events))
+            parents = {uuid_bytes(found.decode()) for events in rows for found in _PARENT_ID.findall(events)}
+        for task_id in parents & self._followed.keys():
+            for wake in self._followed[task_id].child_wakers:
+                wake()
         for task_id in changed:
             if (followed := self._followed.get(task_id)) is not None:
                 followed.state = None
                 followed.wake()
+
+    def _new_events(self) -> list[bytes] | None:
+        """Returns the events of each revision since the last scan, or None if there are too many or some were compacted."""
+        found: list[bytes] = []
+        for _ in range(1 + len(self._followed) // SCAN_REVISIONS_MAX):
+            newest, oldest, rows = self._node.native.events(self._scanned + 1, SCAN_REVISIONS_MAX)
+            if oldest > self._scanned + 1:
+                break
+            found += [events for _, events in rows]
+            self._scanned = rows[-1][0] if rows else newest
+            has_more = self._scanned < newest and self._node.native.events(self._scanned + 1, 1)[2]
+            if not has_more:
+                self._scanned = newest
+                return found
+        self._scanned = newest
+        return None
 
     def _read(self, task_id: bytes, followed: _Followed) -> TaskState | None:
         _, text = self._node.native.task(task_id, False, False)
