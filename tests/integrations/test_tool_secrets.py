@@ -6,6 +6,7 @@ import contextvars
 import copy
 import dataclasses
 
+import httpx
 import pytest
 
 from taskquorum.testing import TaskEnvironment
@@ -60,6 +61,14 @@ def test_only_the_other_changes_are_stored(run):
         "headers": {"Accept": "json"},
         "raw": [(b"x-api-key", None)],
     }
+
+
+def test_headers_with_a_new_secret_are_not_stored():
+    async def sign_in() -> str:
+        login.get()["Authorization"] = SECRET
+        return "done"
+
+    assert replayed(with_runner, sign_in, login, httpx.Headers({"Accept": "json"})) == {"Accept": "json"}
 
 
 async def assign() -> str:

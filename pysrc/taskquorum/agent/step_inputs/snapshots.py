@@ -119,6 +119,8 @@ class Snapshot:
 
     def _storable_parts(self, value: Any) -> dict[Any, Any]:
         """Returns the parts of a new value. A secret is left out of a dictionary, and is None in any other object."""
+        if self._omits_secrets and _is_header_entry(value) and is_secret_name(value[1]):
+            raise PatchError("its headers hold a secret")  # They would be unusable without the entry's value.
         parts = parts_of(value) or {}
         for key, name in self._secret_keys(value, parts).items():
             self.omitted.append(name)
@@ -151,6 +153,12 @@ class Snapshot:
             raise PatchError(f"the new {kind.__name__} cannot be stored")
         self._new[id(value)] = len(self._new)
         return ["new", name_of(kind), *(self._dump(one) for pair in self._storable_parts(value).items() for one in pair)]
+
+
+def _is_header_entry(value: Any) -> bool:
+    """Returns whether the value is a name, that name in lower case and a value, which is how httpx keeps a header."""
+    is_triple = type(value) is tuple and len(value) == 3 and all(type(part) is bytes for part in value)
+    return is_triple and value[0].lower() == value[1]
 
 
 def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool, omits_secrets: bool = False) -> None:
