@@ -83,6 +83,9 @@ UNKNOWN = [
     caused_by(TaskFailed("no_payment", retryable=False), with_status(504)),
     TaskFailed("timeout"),
     TaskFailed("cancelled"),
+    *map(TaskFailed, ("bank_unavailable", "deadline_expired")),
+    TaskFailed("temporarily_unavailable", retryable=False),
+    *map(named, ("ErrorConnecting", "BankTemporarilyUnavailable")),
     *(TaskFailed(code, retryable=False) for code in ("timed_out", "connection_lost", "503", "http_502", "service_unavailable")),
     *map(named, ("ServiceUnavailable", "GatewayUnavailableError", "Unavailable", "Cancelled", "QueryCanceled", "ConnectError")),
     *map(named, ("ClientConnectorError", "ServerDisconnectedError", "BrokenResourceError", "BrokenProcessPool")),
@@ -99,7 +102,7 @@ KNOWN = [
         for code in ("declined", "already_cancelled", "cancelled", "deadline_passed", "over_500")
     ),
     TaskFailed("offer_expired", "the offer has timed out", retryable=False),
-    TaskFailed("seat_unavailable"),
+    *(TaskFailed(code, retryable=False) for code in ("seat_unavailable", "error_512")),
     *map(named, ("SeatUnavailable", "AlreadyCancelled", "CannotCancel", "AccountNotConnected", "BrokenItem")),
     KeyError(512),
     KeyError("timeout"),

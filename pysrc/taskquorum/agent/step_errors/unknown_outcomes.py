@@ -21,10 +21,10 @@ _SERVICES: Final = (
 )
 _NAMES: Final = re.compile(
     r"Time[dD]?[oO]ut|DeadlineExceeded|TransportError|NetworkError|ProtocolError"
-    r"|Connect(?!ed|ing)|(^|Socket|Client|Server)NotConnected|(?<!Already)Disconnect"
+    r"|Connect(?!ed|ing)|ErrorConnecting|(^|Socket|Client|Server)NotConnected|(?<!Already)Disconnect"
     r"|Broken(Pipe|Resource|Executor|ProcessPool|ThreadPool|Worker|Stream|Socket)"
     r"|(^|Operation|Request|Call|Query|Task|Future|Stream|Upload|Rpc)Cancel(l?ed|lation)(Error|Exception)?$"
-    rf"|(?i:{_SERVICES})(Temporarily)?Unavailable|^(Temporarily)?Unavailable(Error|Exception)?$"
+    rf"|(?i:{_SERVICES}|temporarily)Unavailable|^Unavailable(Error|Exception)?$"
     r"|ServerError|BadGateway|Incomplete(Read|Body)|ChunkedEncoding|PayloadError|BadStatusLine|HTTPClientError|EOFError|SSLError"
     r"|JSONDecodeError"
     r"|^(OperationalError|InterfaceError|gaierror)$"
@@ -36,10 +36,12 @@ database drivers and DNS lookups.
 """
 _CODES: Final = re.compile(
     r"time[d_ -]*out|deadline.?exceeded|connection|bad.?gateway|server.?error|^(internal|unknown|unavailable|deadline)$"
-    rf"|({_SERVICES}).?unavailable|(^|(http|status|error|{_SERVICES}).?)5(\d\d|xx)$",
+    rf"|({_SERVICES}|temporarily).?unavailable|(^|(http|status|{_SERVICES}).?)5(\d\d|xx)$|error.?5(0[0-4]|xx)$",
     re.IGNORECASE,
 )
 """Matches the `TaskFailed` codes and gRPC status names that name a timeout, a connection or a 5xx status."""
+_RETRYABLE_CODES: Final = re.compile(r"unavailable|deadline", re.IGNORECASE)
+"""Matches the further codes that mean an outage if the program considers the error worth a retry."""
 _CANCELLED: Final = re.compile(r"((operation|request|call|query|task|parent).?)?cancell?ed", re.IGNORECASE)
 """Matches the codes that mean that the call itself was cancelled."""
 _MESSAGES: Final = re.compile(
@@ -82,7 +84,8 @@ def _is_unknown_itself(error: BaseException) -> bool:
     if has_message and _MESSAGES.search(text_of(error)[:1_000]):
         return True
     if isinstance(error, TaskFailed):
-        return _is_unknown_code(str(error.code))
+        is_outage = error.attempt_retryable and _RETRYABLE_CODES.search(str(error.code)) is not None
+        return is_outage or _is_unknown_code(str(error.code))
     if isinstance(error, asyncio.CancelledError) or any(_NAMES.search(kind.__name__) for kind in type(error).__mro__):
         return True
     if isinstance(error, OSError) and error.errno in _NETWORK_ERRNOS:
