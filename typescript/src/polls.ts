@@ -10,7 +10,7 @@ import { SharedWaits } from "./sharing.ts";
 const WAIT_MS = 20_000;
 /** Number of held requests from which further waits share requests, if they can. */
 const SHARING_FROM = 64;
-/** Maximum number of waits that hold a request of their own open. Further waits check at intervals. */
+/** Number of held requests from which further waits check at intervals, if the node cannot share them. */
 const HELD_MAX = 512;
 const CHECKS_AT_ONCE = 32;
 const CHECKS_PER_S = 200;
@@ -36,7 +36,9 @@ export class LongPolls {
 
   /** Runs one round of a wait. `read` gets the time that its request may wait on the node, which can be 0. */
   async turn<T>({ id, until, signal, isFirst }: Wait, read: (waitMs: number) => Promise<T>): Promise<T> {
-    const canShare = until === undefined && this.#shared.accepts(id);
+    // A status can pass between two checks, so only a held request is sure to see it.
+    if (until !== undefined) return this.#hold(() => read(WAIT_MS));
+    const canShare = this.#shared.accepts(id);
     if (this.#held < (canShare ? SHARING_FROM : HELD_MAX)) return this.#hold(() => read(WAIT_MS));
     if (canShare) await this.#shared.wait(id, signal);
     else if (!isFirst) await this.#pause(signal);

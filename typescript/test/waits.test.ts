@@ -29,10 +29,9 @@ function fakeNode(canShare: boolean) {
   return { finished, requests, client: new Client({ servers: "http://127.0.0.1:8001", fetch: send }) };
 }
 
-for (const [name, canShare, until, peakMax] of [
-  ["plain waits", true, undefined, 110],
-  ["waits for a status", true, "running", 550],
-  ["waits on an older node", false, undefined, 550],
+for (const [name, canShare, peakMax] of [
+  ["plain waits", true, 110],
+  ["waits on an older node", false, 550],
 ] as const) {
   test(`700 ${name} use a limited number of connections, and end separately`, { timeout: 60_000 }, async (t) => {
     const { finished, requests, client } = fakeNode(canShare);
@@ -41,8 +40,8 @@ for (const [name, canShare, until, peakMax] of [
       for (const id of ids) finished.add(id);
     };
     t.after(finishAll);
-    const waits = ids.map((id) => client.wait(id, { until }));
-    await assert.rejects(client.wait(crypto.randomUUID(), { until, signal: AbortSignal.timeout(200) }), { name: "TimeoutError" });
+    const waits = ids.map((id) => client.wait(id));
+    await assert.rejects(client.wait(crypto.randomUUID(), { signal: AbortSignal.timeout(200) }), { name: "TimeoutError" });
     finished.add(String(ids.at(-1)));
     assert.equal((await Promise.race(waits)).id, ids.at(-1));
     finishAll();
@@ -53,3 +52,12 @@ for (const [name, canShare, until, peakMax] of [
     assert.ok(requests.peak <= peakMax, `${requests.peak} requests were open at once`);
   });
 }
+
+test("every wait for a status holds a request, so that it cannot miss a brief one", async () => {
+  const { finished, requests, client } = fakeNode(true);
+  const ids = Array.from({ length: 700 }, () => crypto.randomUUID());
+  const waits = ids.map((id) => client.wait(id, { until: "running" }));
+  for (const id of ids) finished.add(id);
+  await Promise.all(waits);
+  assert.equal(requests.peak, 700);
+});
