@@ -3,11 +3,13 @@
 import { newId, path } from "./addresses.ts";
 import { download, exchange, fit, INLINE_BYTES_MAX, upload } from "./blobs.ts";
 import { type TaskId, type TaskType, typeOf } from "./definitions.ts";
+import { Budgets, Documents, Schedules } from "./documents.ts";
 import type { TaskEvent } from "./events.ts";
 import { decode, encode, type StoredBlob } from "./json.ts";
 import { type Abortable, type Call, type Connection, Link, type Query, type Request } from "./link.ts";
 import { LongPolls } from "./polls.ts";
 import { readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
+import { traceHeaders } from "./telemetry.ts";
 import type * as wire from "./wire.ts";
 
 const KEEP_ALIVE_MS = 15_000;
@@ -31,12 +33,21 @@ export type SubmitOptions = Omit<wire.TaskSubmit, "task_type" | "task_data" | "p
  * Every method can throw `ProblemError` if the cluster rejects the request, and `UnreachableError` if no node responds in time.
  */
 export class Client {
+  /** Creates, reads and deletes budgets. */
+  readonly budgets: Budgets;
+  /** Creates, reads and deletes quotas. */
+  readonly quotas: Documents<wire.QuotaPut, wire.QuotaShown>;
+  /** Creates, reads and deletes schedules. */
+  readonly schedules: Schedules;
   readonly #link: Link;
   readonly #longPolls: LongPolls;
 
   constructor(connection: Connection | string = {}) {
     this.#link = new Link(typeof connection === "string" ? { servers: connection } : connection);
     this.#longPolls = new LongPolls(this.#link);
+    this.budgets = new Budgets(this.#link, "budgets");
+    this.quotas = new Documents(this.#link, "quotas");
+    this.schedules = new Schedules(this.#link, "schedules");
   }
 
   /** Submits a task. When this returns, the task has been written to disk on a majority of the nodes. */
@@ -50,7 +61,7 @@ export class Client {
     const id = fields.id ?? (fields.idempotency_key === undefined ? newId() : undefined);
     const task_data = data === undefined ? data : await fit(this.#link, call, encode(data, `${call.name}: the data`, this.#link));
     const task = { ...fields, id, tenant, task_type: type, task_data };
-    return this.#send(call, { method: "POST", path: "/tasks/distributed", isSafe: true }, task);
+    return this.#send(call, { method: "POST", path: "/tasks/distributed", headers: traceHeaders(), isSafe: true }, task);
   }
 
   /** Returns the current state of a task. */
@@ -180,6 +191,11 @@ export class Client {
     if (json !== undefined && json.length * 3 > INLINE_BYTES_MAX) call.tenant = (await this.get(id, { signal })).tenant;
     const task_data = json && (await fit(this.#link, call, json));
     return this.#send(call, { method: "POST", path: path`/tasks/${id}/retry` }, { ...fields, task_data });
+  }
+
+  /** Returns what a task has cost so far: `own` for itself, and `total` with its children. Money is in millionths. */
+  async cost(id: string, { signal }: Abortable = {}): Promise<wire.TaskCost> {
+    return this.#send(describe("cost", id, signal), { method: "GET", path: path`/tasks/${id}/cost` });
   }
 
   /** Returns a session with its state and its `current_turn`, or `undefined` if it has had no turn or has been deleted. */

@@ -1,5 +1,6 @@
 export { Client, type SubmitOptions, type Submitted, type Task } from "./client.ts";
 export { defineTask, type Schema, type TaskDefinition, type TaskId } from "./definitions.ts";
+export type { BudgetOptions, Budgets, Documents, Limits, Schedules } from "./documents.ts";
 export { NotJsonError, ProblemError, TaskquorumError, UnreachableError } from "./errors.ts";
 export type { TaskEvent } from "./events.ts";
 export { StoredBlob } from "./json.ts";

@@ -132,6 +132,87 @@ export interface components {
             received: number;
         };
         /**
+         * BudgetPut
+         * @description A budget's spending limits.
+         *
+         *         `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as `"5.00
+         *         USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides whether
+         *         tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+         *
+         *         With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
+         *
+         *         `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
+         *         `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
+         */
+        BudgetPut: {
+            limits?: {
+                [key: string]: number | (number | string);
+            };
+            parent?: string;
+            /**
+             * @default fail
+             * @enum {string}
+             */
+            when_exhausted?: "ask" | "fail";
+            /** @enum {string} */
+            period?: "day" | "month" | "week";
+            timezone?: string;
+            each?: {
+                [key: string]: number | (number | string);
+            };
+        };
+        /**
+         * BudgetQuestion
+         * @description An exhausted budget's request for more. The first waiting task needs `missing` more of `unit`.
+         */
+        BudgetQuestion: {
+            id: number;
+            unit: string;
+            missing: number;
+            /** Format: date-time */
+            asked_at: string;
+        };
+        /** BudgetShown */
+        BudgetShown: {
+            id: string;
+            tenant: string;
+            parent: string | null;
+            units: {
+                [key: string]: components["schemas"]["BudgetUnit"];
+            };
+            each?: {
+                [key: string]: number;
+            };
+            /** @description True if the budget's limits come from the `each` field of its parent budget. Such a budget has `version` 0 until a task uses it. */
+            automatic?: boolean;
+            /** @description The cluster's currency. Present only if the budget limits money. */
+            currency?: string;
+            /** @enum {string} */
+            when_exhausted: "ask" | "fail";
+            /** @enum {string} */
+            period?: "day" | "month" | "week";
+            timezone?: string;
+            /** Format: date-time */
+            renews_at?: string;
+            /** @description The amounts that had been spent when the budget was last renewed or reset. */
+            previous_spent?: {
+                [key: string]: number;
+            };
+            question?: components["schemas"]["BudgetQuestion"];
+            version: number;
+            revision: number;
+        };
+        /**
+         * BudgetUnit
+         * @description A budget's usage of one unit. `left` is negative if the budget was overspent.
+         */
+        BudgetUnit: {
+            limit: number;
+            reserved: number;
+            spent: number;
+            left: number;
+        };
+        /**
          * Call
          * @description A call for bids on a task that the agent could run. `task_data` is null if it is larger than 64 KiB.
          */
@@ -417,6 +498,17 @@ export interface components {
             create_revision: number;
             version: number;
         };
+        /** LogLine */
+        LogLine: {
+            text: string;
+            /**
+             * Format: date-time
+             * @description An RFC 3339 time with a time zone.
+             */
+            t?: string;
+            /** @default info */
+            level?: string;
+        };
         /**
          * Negotiate
          * @description Makes agents bid for the task before it is assigned (docs/guides/negotiation.md).
@@ -593,6 +685,48 @@ export interface components {
             signal?: string;
         };
         /**
+         * QuotaPut
+         * @description A provider's rate limits, shared by all agents. 0 means no limit.
+         */
+        QuotaPut: {
+            /** @default 0 */
+            requests_per_minute?: number;
+            /** @default 0 */
+            tokens_per_minute?: number;
+            /** @default 0 */
+            concurrency?: number;
+        };
+        /**
+         * QuotaShown
+         * @description A quota and its usage.
+         *
+         *         `running` is the number of tasks and steps that currently hold the quota. The provider accepts no requests before
+         *         `closed_until`.
+         */
+        QuotaShown: {
+            /** @default 0 */
+            requests_per_minute?: number;
+            /** @default 0 */
+            tokens_per_minute?: number;
+            /** @default 0 */
+            concurrency?: number;
+            id: string;
+            tenant: string;
+            running: number;
+            this_minute: components["schemas"]["QuotaUse"];
+            closed_until: string | null;
+            version: number;
+            revision: number;
+        };
+        /**
+         * QuotaUse
+         * @description Usage by the model calls that finished in the current minute.
+         */
+        QuotaUse: {
+            requests: number;
+            tokens: number;
+        };
+        /**
          * RateLimit
          * @description A rate limit. Tasks with the same `key` start at most `per_minute` times a minute, evenly spaced.
          */
@@ -723,6 +857,79 @@ export interface components {
             max_backoff_ms?: number;
             /** @default [] */
             non_retryable?: string[];
+        };
+        /**
+         * Schedule
+         * @description Submits a task at recurring times.
+         *
+         *         Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
+         *         sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+         *         A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
+         */
+        Schedule: {
+            task: unknown;
+            /** @default null */
+            cron?: string | null;
+            /** @default null */
+            every_ms?: number | null;
+            /** @default UTC */
+            timezone?: string;
+            /**
+             * @default skip
+             * @enum {string}
+             */
+            overlap?: "cancel" | "queue" | "skip";
+            /** @default 60000 */
+            catch_up_ms?: number;
+            paused?: boolean;
+        };
+        /**
+         * ScheduleRun
+         * @description A task that a schedule submitted.
+         */
+        ScheduleRun: {
+            id: string;
+            status: string;
+            /** Format: date-time */
+            created_at: string;
+            /** @default null */
+            completed_at?: string | null;
+            /** @default null */
+            error?: Record<string, unknown> | null;
+        };
+        /**
+         * ScheduleRuns
+         * @description The tasks of a schedule's last 20 due times, newest first. Skipped runs and deleted tasks are left out.
+         */
+        ScheduleRuns: {
+            items: components["schemas"]["ScheduleRun"][];
+        };
+        /** ScheduleShown */
+        ScheduleShown: {
+            task: unknown;
+            /** @default null */
+            cron?: string | null;
+            /** @default null */
+            every_ms?: number | null;
+            /** @default UTC */
+            timezone?: string;
+            /**
+             * @default skip
+             * @enum {string}
+             */
+            overlap?: "cancel" | "queue" | "skip";
+            /** @default 60000 */
+            catch_up_ms?: number;
+            paused?: boolean;
+            id: string;
+            tenant: string;
+            next_at: string | null;
+            last_at: string | null;
+            last_task_id: string | null;
+            /** @description The reason why no task was submitted at `last_at`, or null. */
+            last_error: string | null;
+            version: number;
+            revision: number;
         };
         /**
          * SessionItems
@@ -1098,6 +1305,29 @@ export interface components {
             children_next_cursor?: string;
             events?: components["schemas"]["TimelineEvent"][];
         };
+        /**
+         * TaskCost
+         * @description The cost of a task by unit, including all of its attempts and steps. Money is in millionths of `currency`.
+         *
+         *         `own` is the cost of the task alone, and `total` includes the descendants that retention has not deleted. `tasks` is the
+         *         number of tasks that were added up. If there are more than 20,000, `complete` is false and `total` covers only a part of them.
+         *         `max_cost` is the state of the task's limit, if it has one.
+         */
+        TaskCost: {
+            task_id: string;
+            currency: string;
+            total: {
+                [key: string]: number;
+            };
+            own: {
+                [key: string]: number;
+            };
+            tasks: number;
+            complete: boolean;
+            max_cost?: {
+                [key: string]: components["schemas"]["BudgetUnit"];
+            };
+        };
         /** TaskError */
         TaskError: {
             code: string;
@@ -1323,6 +1553,10 @@ export type Assignment = components['schemas']['Assignment'];
 export type AwaitBody = components['schemas']['AwaitBody'];
 export type BlobCopy = components['schemas']['BlobCopy'];
 export type BlobUpload = components['schemas']['BlobUpload'];
+export type BudgetPut = components['schemas']['BudgetPut'];
+export type BudgetQuestion = components['schemas']['BudgetQuestion'];
+export type BudgetShown = components['schemas']['BudgetShown'];
+export type BudgetUnit = components['schemas']['BudgetUnit'];
 export type Call = components['schemas']['Call'];
 export type CancelBody = components['schemas']['CancelBody'];
 export type CapabilityNeed = components['schemas']['CapabilityNeed'];
@@ -1342,6 +1576,7 @@ export type Holder = components['schemas']['Holder'];
 export type JoinState = components['schemas']['JoinState'];
 export type KeptEffect = components['schemas']['KeptEffect'];
 export type KeyVersion = components['schemas']['KeyVersion'];
+export type LogLine = components['schemas']['LogLine'];
 export type Negotiate = components['schemas']['Negotiate'];
 export type OutputAnswer = components['schemas']['OutputAnswer'];
 export type OutputEvent = components['schemas']['OutputEvent'];
@@ -1351,6 +1586,9 @@ export type OutputWritten = components['schemas']['OutputWritten'];
 export type Problem = components['schemas']['Problem'];
 export type Question = components['schemas']['Question'];
 export type QuestionBody = components['schemas']['QuestionBody'];
+export type QuotaPut = components['schemas']['QuotaPut'];
+export type QuotaShown = components['schemas']['QuotaShown'];
+export type QuotaUse = components['schemas']['QuotaUse'];
 export type RateLimit = components['schemas']['RateLimit'];
 export type RecordsChanged = components['schemas']['RecordsChanged'];
 export type Registered = components['schemas']['Registered'];
@@ -1361,6 +1599,10 @@ export type Requirements = components['schemas']['Requirements'];
 export type Retried = components['schemas']['Retried'];
 export type RetryBody = components['schemas']['RetryBody'];
 export type RetryPolicy = components['schemas']['RetryPolicy'];
+export type Schedule = components['schemas']['Schedule'];
+export type ScheduleRun = components['schemas']['ScheduleRun'];
+export type ScheduleRuns = components['schemas']['ScheduleRuns'];
+export type ScheduleShown = components['schemas']['ScheduleShown'];
 export type SessionItems = components['schemas']['SessionItems'];
 export type SessionShown = components['schemas']['SessionShown'];
 export type SessionUpdate = components['schemas']['SessionUpdate'];
@@ -1375,6 +1617,7 @@ export type StepsNotice = components['schemas']['StepsNotice'];
 export type StreamLine = components['schemas']['StreamLine'];
 export type Submitted = components['schemas']['Submitted'];
 export type Task = components['schemas']['Task'];
+export type TaskCost = components['schemas']['TaskCost'];
 export type TaskError = components['schemas']['TaskError'];
 export type TaskFinished = components['schemas']['TaskFinished'];
 export type TaskList = components['schemas']['TaskList'];
