@@ -92,3 +92,6 @@ TYPESCRIPT_TOO_SLOW = (
     "a node with TLS and tokens",
 )
 """Patterns for the names of TypeScript tests that are left out, because they wait long for a timeout or for nodes to start."""
+
+TYPESCRIPT_NO_LONGER_REFUSED = ('not_json: .*"date"',)
+"""Patterns for the names of TypeScript tests that are left out, because they expect the refusal of something that works now."""

@@ -496,6 +496,10 @@ WARNINGS: Final = {
     "answer_without_id": "The task has asked several questions, and an answer did not name one. Send the question's id.",
     "order_changed": "A semaphore has changed the order of outcomes in a replay. If that matters, acquire it inside the step.",
     "signals_unread": "The task completed with signals in its queue. Call `ctx.close_signal` before it returns.",
+    "tool_not_called": (
+        "A TypeScript task completed with a tool call that neither ran nor was put to a person. Pass `toolApproval` to "
+        "`durableTools`, unless the next turn handles the approval."
+    ),
     "cost_not_bounded": (
         "A model call has cost more than it reserved, or runs in the background. Its true cost is charged, and can overdraw the "
         "budget. The guide to budgets lists these cases."

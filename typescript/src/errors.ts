@@ -1,5 +1,6 @@
 // The errors that the SDK throws. Each message starts with the call that has failed.
 
+import { recognizeCopies } from "./copies.ts";
 import type { Problem } from "./wire.ts";
 
 /** The base class of the SDK's errors. */
@@ -41,3 +42,8 @@ export class UnreachableError extends TaskquorumError {
 export class NotJsonError extends TaskquorumError {
   override name = "NotJsonError";
 }
+
+recognizeCopies(TaskquorumError, "TaskquorumError");
+recognizeCopies(ProblemError, "ProblemError");
+recognizeCopies(UnreachableError, "UnreachableError");
+recognizeCopies(NotJsonError, "NotJsonError");

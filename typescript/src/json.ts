@@ -1,8 +1,9 @@
 // Converts values to JSON and back. Unlike `JSON.stringify` and `JSON.parse`, it never rounds or drops a value.
 
+import { recognizeCopies } from "./copies.ts";
 import { NotJsonError } from "./errors.ts";
 
-const DEPTH_MAX = 64;
+export const DEPTH_MAX = 64;
 const BIGINT_MIN = -(2n ** 63n);
 const BIGINT_MAX = 2n ** 64n - 1n;
 
@@ -61,7 +62,7 @@ export function encode(value: unknown, what: string, { blobField, repairs, isPla
     }
     if (item instanceof Date && Number.isNaN(item.getTime())) throw new Refusal("is an invalid Date. Pass a valid one, or null");
     if (item instanceof ArrayBuffer || ArrayBuffer.isView(item)) throw new Refusal("is binary data. Store it with uploadBlob()");
-    if (isPlain && !Array.isArray(item) && Object.getPrototypeOf(Object.getPrototypeOf(item) ?? item) !== null) {
+    if (isPlain && !Array.isArray(item) && !isPlainObject(item)) {
       throw new Refusal(`is an instance of ${item.constructor?.name}, which a replay cannot restore. Convert it to plain data`);
     }
     if ("toJSON" in item && typeof item.toJSON === "function") return write(item.toJSON(), depth + 1);
@@ -122,3 +123,9 @@ function exactly(_key: string, value: unknown, context?: { source?: string }): u
 export function isRecord(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
+
+export function isPlainObject(value: unknown): value is Record<string, unknown> {
+  return isRecord(value) && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) === null;
+}
+
+recognizeCopies(StoredBlob, "StoredBlob");

@@ -67,7 +67,7 @@ for (const [code, work] of [
   ["not_durable", (ctx) => ctx.step("slow", hang, { signal: AbortSignal.timeout(20), timeoutMs: 200 })],
   ["not_durable", (ctx) => ctx.addCost({ tokens: 1 })],
   ["needs_key", (ctx) => Promise.all([1, 2].map((value) => ctx.step("same", () => value))).catch(() => "caught")],
-  ["not_json", (ctx) => ctx.step("date", () => ({ at: new Date() }))],
+  ["not_json", (ctx) => ctx.step("map", () => ({ at: new Date(), by: new Map() }))],
   ["not_json", () => Number.NaN],
   [
     "needs_key",
@@ -443,3 +443,25 @@ test("a task with the id of a deleted one runs at once on the same agent", async
     await client.request("DELETE", `/tasks/distributed/${id}`);
   }
 });
+
+for (const changed of [
+  ["a2", "b", "c"],
+  ["b", "a", "c"],
+]) {
+  test(`a fork with the plan ${changed} pays only for what is new`, async (t) => {
+    const plans = [["a", "b", "c"], changed];
+    const paid: string[] = [];
+    const { run } = serve(t, async (ctx) => {
+      const receipts = [];
+      for (const order of await ctx.step("plan", () => plans.shift() ?? [])) {
+        receipts.push(await ctx.effect("pay", () => paid.push(order) && order, { match: order }));
+      }
+      return ctx.call("echo", receipts);
+    });
+    const first = await run();
+    const { id } = await client.request<{ id: string }>("POST", `/tasks/${first.id}/fork`, { body: { from_step: 1 } });
+    if (changed.includes("a2")) await answer(id, false);
+    assert.deepEqual(outcome(await client.wait(id, { until: "input_required" })), changed);
+    assert.deepEqual(paid, [...new Set(["a", "b", "c", ...changed])]);
+  });
+}

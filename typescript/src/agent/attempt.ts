@@ -9,8 +9,11 @@ import { type Amounts, addTo } from "../replay/call.ts";
 import type * as wire from "../wire.ts";
 import { persist } from "./batches.ts";
 import type { Channel } from "./channel.ts";
+import { type Clock, REAL_CLOCK } from "./clock.ts";
 import type { Held, Lease } from "./lease.ts";
+import { Log } from "./log.ts";
 import { Output } from "./output.ts";
+import type { AttemptSpans } from "./spans.ts";
 
 const LEASE_POLL_MS = 20;
 /** The maximum size of step records that are batched with other tasks' records. Larger ones get their own request. */
@@ -20,6 +23,8 @@ export class Attempt {
   readonly held: Held;
   assignment: wire.Assignment;
   readonly channel: Channel;
+  readonly clock: Clock;
+  spans: AttemptSpans | undefined;
   /** Aborts when the attempt has ended or is lost. */
   readonly signal: AbortSignal;
   /** The options that are passed to `link` with each request of this attempt. */
@@ -31,20 +36,22 @@ export class Attempt {
   isEnding = false;
   /** A callback for the cluster's notification that the journal has changed, for example because a child has finished. */
   onNotice: ((lastNumber: number) => void) | undefined;
-  readonly #lease: Lease;
+  readonly #lease: Pick<Lease, "isValid">;
   readonly #controller = new AbortController();
   readonly #followers = new Set<(reason: unknown) => void>();
   readonly #running = new Set<Promise<unknown>>();
   #output: Output | undefined;
+  #log: Log | undefined;
   #started: Promise<void> | undefined;
   #isWoken = false;
   #wake: (() => void) | undefined;
 
-  constructor(assignment: wire.Assignment, channel: Channel, lease: Lease) {
+  constructor(assignment: wire.Assignment, channel: Channel, lease: Pick<Lease, "isValid">, clock: Clock = REAL_CLOCK) {
     const { task_id, epoch, tenant } = assignment;
     this.held = { task_id, epoch };
     this.assignment = assignment;
     this.channel = channel;
+    this.clock = clock;
     this.signal = this.#controller.signal;
     setMaxListeners(0, this.signal);
     this.call = { name: `task ${task_id}`, signal: this.signal, tenant };
@@ -65,7 +72,13 @@ export class Attempt {
     return this.#output;
   }
 
+  get log(): Log {
+    this.#log ??= new Log((log, sequence) => this.channel.report({ ...this.held, log, sequence }, JSON.stringify(log).length));
+    return this.#log;
+  }
+
   async closeOutput(): Promise<void> {
+    await this.#log?.flush();
     await this.#output?.close();
   }
 

@@ -10,8 +10,8 @@ import type { Held } from "./lease.ts";
 
 const DEFERRED_MS = 200;
 
-/** Reports that an attempt has started or, if `status` is set, that it has ended. `log` is a line for the task's log. */
-export type Report = Held & Partial<wire.TaskFinished> & { log?: string };
+/** Reports that an attempt has started or, with `status`, that it has ended. With `log`, it adds lines to the task's log. */
+export type Report = Held & Partial<wire.TaskFinished> & { log?: wire.LogLine[]; sequence?: number };
 
 export class Channel {
   readonly link: Link;
@@ -31,17 +31,9 @@ export class Channel {
     this.records = new Batches(async (items) => (await this.post<wire.RecordsChanged>("/steps", { items })).items);
     this.output = new Batches(async (writes) => (await this.post<wire.OutputAnswer>("/output", { writes })).items);
     this.#reports = new Batches(async (items) => {
-      const begun = items.filter(({ status }) => status === undefined);
-      const results = items.filter(({ status }) => status !== undefined).map((item) => ({ ...item, log: undefined }));
-      const logged = items.filter(({ log }) => log !== undefined);
-      const progress = logged.map(({ task_id, epoch, log }) => ({
-        task_id,
-        epoch,
-        sequence: 1,
-        log: [{ level: "error", text: log }],
-      }));
+      const { begun = [], results = [], progress = [] } = Object.groupBy(items, listOf);
       const answer = await this.post<wire.ReportAnswer>("/report", { agent_epoch, begun, results, progress });
-      return items.map(({ status }) => (status === undefined ? answer.begun : answer.results).shift() as wire.ReportedItem);
+      return items.map((item) => answer[listOf(item)].shift() as wire.ReportedItem);
     });
   }
 
@@ -60,4 +52,9 @@ export class Channel {
       await sleep(DEFERRED_MS, this.signal);
     }
   }
+}
+
+function listOf({ status, log }: Report): "begun" | "results" | "progress" {
+  if (status !== undefined) return "results";
+  return log === undefined ? "begun" : "progress";
 }

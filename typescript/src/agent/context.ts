@@ -3,15 +3,28 @@
 import { download, upload } from "../blobs.ts";
 import type { SubmitOptions } from "../client.ts";
 import { type TaskType, typeOf } from "../definitions.ts";
-import { encode, Raw, type StoredBlob } from "../json.ts";
-import { type Amounts, addTo, asRefusal, type CallOptions, orRefusal, scope } from "../replay/call.ts";
+import { encode, isRecord, Raw, type StoredBlob } from "../json.ts";
+import {
+  type Amounts,
+  addTo,
+  asRefusal,
+  type CallOptions,
+  HINTS,
+  type HintedOptions,
+  inCallersContext,
+  orRefusal,
+  scope,
+} from "../replay/call.ts";
 import { refusal } from "../replay/failures.ts";
 import type { Entry, Write } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
+import type { LogLevel } from "./log.ts";
 import { type SessionChanges, TurnSession } from "./session.ts";
+import { withSpan } from "./spans.ts";
 
 const EVENT_BYTES_MAX = 64 << 10;
+const LOG_LEVELS = ["debug", "info", "warning", "error"];
 const CALL = ["key", "match", "signal"];
 const WORK = [...CALL, "timeoutMs", "quota", "estimate"];
 
@@ -23,7 +36,7 @@ export interface ChildOptions extends CallOptions {
 export interface AskOptions extends CallOptions {
   /** Identifies the question. A chat page sees only those whose name starts with `ui:`. */
   name?: string;
-  /** The JSON Schema that the answer must match. */
+  /** The schema that the answer must match: a JSON Schema, or a schema that converts to one, such as Zod's. */
   schema?: object;
 }
 
@@ -62,6 +75,12 @@ export class Context {
     return this.#run.attempt.assignment.attempt;
   }
 
+  /** The time at which the schedule was due, if a schedule has submitted the task or one of its ancestors. */
+  get dueAt(): Date | undefined {
+    const { due_at } = this.#run.attempt.assignment;
+    return due_at === undefined ? undefined : new Date(due_at);
+  }
+
   /** The results of the task's dependencies, by name. */
   get inputs(): Record<string, unknown> {
     return this.#run.attempt.assignment.inputs;
@@ -87,7 +106,8 @@ export class Context {
     check("step", work, options, [...WORK, "attempts", "backoffMs"]);
     const [run, outer] = [this.#run, scope.getStore()?.step];
     if (outer !== undefined) return runNested(run, outer, work, options);
-    return run.call("step", name, options, (call) => void startWork(run, call, work, options));
+    const bound = inCallersContext(withSpan(work));
+    return run.call("step", name, options, (call) => void startWork(run, call, bound, options));
   }
 
   /**
@@ -99,7 +119,9 @@ export class Context {
   effect<T>(name: string, work: StepFunction<T>, options: EffectOptions<NoInfer<T>> = {}): Promise<T | true> {
     check("effect", work, options, [...WORK, "verify"]);
     const run = this.#run;
-    return run.call("effect", name, options, (call) => void startWork(run, call, work, options));
+    const bound = inCallersContext(withSpan(work));
+    const verify = options.verify && inCallersContext(options.verify);
+    return run.call("effect", name, options, (call) => void startWork(run, call, bound, { ...options, verify }));
   }
 
   /** Sleeps durably. A sleep of more than a second frees the agent's slot for other tasks. */
@@ -139,14 +161,9 @@ export class Context {
   /** Asks a person, and returns the answer. While the task waits, the agent can use its slot for other tasks. */
   ask<Answer = unknown>(prompt: string, options: AskOptions = {}): Promise<Answer> {
     checkNames("ask", options, [...CALL, "name", "schema"]);
-    const { name = "question", schema } = options;
-    if (schema !== undefined && "~standard" in schema) {
-      throw refusal(
-        "invalid_option",
-        'ctx.ask needs a JSON Schema, such as { type: "boolean" }, because the cluster checks the answer',
-      );
-    }
-    const question = JSON.parse(this.#json({ name, prompt, schema }, "the question"));
+    const { name = "question" } = options;
+    const shownName = (options as HintedOptions)[HINTS]?.shownName ?? name;
+    const question = JSON.parse(this.#json({ name: shownName, prompt, schema: jsonSchemaOf(options.schema) }, "the question"));
     const match = "match" in options ? [prompt, options.match ?? null] : prompt;
     return this.#wait("question", name, { ...options, match }, { status: "asked", question });
   }
@@ -159,7 +176,7 @@ export class Context {
 
   /** Returns the current time in milliseconds since 1970, and the same time in every replay. */
   now(): Promise<number> {
-    return this.step("now", Date.now, { match: null });
+    return this.step("now", () => this.#run.attempt.clock.wallMs(), { match: null });
   }
 
   /** Returns a random UUID, and the same one in every replay. */
@@ -224,6 +241,12 @@ export class Context {
       );
   }
 
+  /** Adds a line to the task's log, which `taskquorum logs` and the dashboard show. A replay does not repeat it. */
+  log(text: string, level: LogLevel = "info"): void {
+    if (!LOG_LEVELS.includes(level)) throw refusal("invalid_option", `ctx.log needs one of the levels ${LOG_LEVELS.join(", ")}`);
+    if (!this.isReplaying) this.#run.attempt.log.add(String(text), level);
+  }
+
   /** Stores bytes, and returns a reference for a result or a child's data. Call it inside the step that makes the bytes. */
   uploadBlob(bytes: Uint8Array): Promise<StoredBlob> {
     if (!(bytes instanceof Uint8Array)) throw refusal("invalid_option", "ctx.uploadBlob needs a Uint8Array or a Buffer");
@@ -247,6 +270,22 @@ export class Context {
 
   #json(value: unknown, what: string, isPlain = false): string {
     return orRefusal(() => encode(value, what, { blobField: this.#run.attempt.link.blobField, repairs: true, isPlain }));
+  }
+}
+
+/** Converts a schema of a library through Standard JSON Schema, because the cluster checks the answer. */
+function jsonSchemaOf(schema: object | undefined): unknown {
+  // Zod also marks the JSON Schemas that it generates with `~standard`.
+  if (schema === undefined || !("~standard" in schema) || "$schema" in schema) return schema;
+  const converter = isRecord(schema["~standard"]) ? schema["~standard"].jsonSchema : undefined;
+  const remedy = 'Pass a JSON Schema, such as { type: "boolean" }';
+  if (!isRecord(converter) || typeof converter.input !== "function") {
+    throw refusal("invalid_option", `ctx.ask cannot convert the schemas of this library. ${remedy}`);
+  }
+  try {
+    return converter.input({ target: "draft-2020-12" });
+  } catch (error) {
+    throw refusal("invalid_option", `ctx.ask cannot convert the schema (${error}). ${remedy}`);
   }
 }
 

@@ -1,12 +1,13 @@
 // The agent, which runs task functions durably. Unlike the client, it needs Node.js.
 
+import { shared } from "../copies.ts";
 import type { TaskDefinition } from "../definitions.ts";
 import { Link } from "../link.ts";
 import { scope } from "../replay/call.ts";
 import { StepError, TaskCancelled } from "../replay/failures.ts";
 import type * as wire from "../wire.ts";
 import type { Context } from "./context.ts";
-import type { Handler } from "./runner.ts";
+import { type Handler, handlersByAgent } from "./runner.ts";
 import { type AgentOptions, type Settings, settle } from "./settings.ts";
 import { Worker } from "./worker.ts";
 
@@ -14,6 +15,7 @@ export type { Amounts, CallOptions } from "../replay/call.ts";
 export { StepError, TaskCancelled, TaskFailed } from "../replay/failures.ts";
 export type { EffectOptions, Step, StepOptions, WorkOptions } from "../replay/steps.ts";
 export type { AskOptions, ChildOptions, Context } from "./context.ts";
+export type { LogLevel } from "./log.ts";
 export type { TurnSession } from "./session.ts";
 export type { AgentOptions };
 
@@ -31,6 +33,7 @@ export class Agent {
     const [connection, settings] = settle(options);
     this.#link = new Link({ ...connection, timeoutMs: ROUND_MS });
     this.#settings = settings;
+    handlersByAgent.set(this, this.#handlers);
   }
 
   /** The id under which the agent registers. */
@@ -70,8 +73,10 @@ export class Agent {
     if (this.#handlers.size === 0) throw new TypeError("the agent has no task. Add one with agent.task()");
     if (this.#isServing) throw new TypeError("the agent is already running");
     this.#isServing = true;
-    if (!process.listeners("uncaughtException").includes(onStrayError)) {
-      process.on("uncaughtException", onStrayError).on("unhandledRejection", onStrayRejection);
+    // A second copy's listeners would look like the program's own, and no error would end the process any more.
+    const listeners = shared("listeners", () => ({ onStrayError, onStrayRejection }));
+    if (!process.listeners("uncaughtException").includes(listeners.onStrayError)) {
+      process.on("uncaughtException", listeners.onStrayError).on("unhandledRejection", listeners.onStrayRejection);
     }
     try {
       await new Worker(this.#link, this.#settings, this.#handlers).serve(stop);

@@ -1,6 +1,7 @@
 // Runs the task function of one attempt, and reports how it has ended.
 
 import { exchange, load } from "../blobs.ts";
+import { shared } from "../copies.ts";
 import { parse, type TaskDefinition } from "../definitions.ts";
 import { ProblemError } from "../errors.ts";
 import { encode, isRecord, type Raw } from "../json.ts";
@@ -12,10 +13,12 @@ import type { Attempt } from "./attempt.ts";
 import { Context } from "./context.ts";
 import { SessionChanges } from "./session.ts";
 import type { Settings } from "./settings.ts";
+import { AttemptSpans, inTrace } from "./spans.ts";
 
 /** The delay before an attempt's start is reported. A task that finishes sooner reports only its result. */
 const REPORT_START_MS = 50;
 const CHILD_POLL_MS = 200;
+const WARNINGS_MAX = 16;
 /** The maximum number of effects with unknown outcomes that are remembered across `ctx.restart`. */
 const UNKNOWN_EFFECTS_MAX = 400;
 
@@ -25,6 +28,11 @@ export interface Handler {
   defaults: wire.TypeDefaults;
 }
 
+/** The handlers of each `Agent`, which a test environment takes over. */
+export const handlersByAgent = shared("handlers", () => new WeakMap<object, ReadonlyMap<string, Handler>>());
+
+type RunnerSettings = Pick<Settings, "version" | "versionWaitMs" | "keptMax">;
+
 /** A task function that has been called. `lost` aborts if its attempt is taken away. */
 interface Invocation {
   run: Run;
@@ -33,12 +41,12 @@ interface Invocation {
 }
 
 export class Runner {
-  readonly #settings: Settings;
+  readonly #settings: RunnerSettings;
   readonly #handlers: ReadonlyMap<string, Handler>;
   /** Suspended functions. Their promises are still pending, so they can continue if their task comes back to this agent. */
   readonly #kept = new Map<string, Invocation>();
 
-  constructor(settings: Settings, handlers: ReadonlyMap<string, Handler>) {
+  constructor(settings: RunnerSettings, handlers: ReadonlyMap<string, Handler>) {
     this.#settings = settings;
     this.#handlers = handlers;
   }
@@ -47,6 +55,7 @@ export class Runner {
   async run(attempt: Attempt, line: string): Promise<void> {
     const timer = setTimeout(() => void attempt.reportStart(), REPORT_START_MS);
     try {
+      attempt.spans = AttemptSpans.start(attempt.assignment);
       const handler = this.#handlers.get(attempt.assignment.task_type);
       if (handler === undefined) throw new TaskFailed("unknown_task_type", "the agent has no function for this type");
       if (attempt.assignment.confirm_start) await attempt.mayWork(attempt.signal);
@@ -71,6 +80,7 @@ export class Runner {
       await fail(attempt, failure).catch(() => {});
     } finally {
       clearTimeout(timer);
+      attempt.spans?.end();
     }
   }
 
@@ -111,6 +121,8 @@ export class Runner {
       const result = await attempt.fit(
         encode(value ?? null, "the task's result", { blobField: attempt.link.blobField, repairs: true }),
       );
+      attempt.spans?.complete();
+      await warn(invocation.run);
       const isChanged = invocation.changes.isChanged && assignment.session !== undefined;
       const session = isChanged ? await invocation.changes.toWire((json, bytesMax) => attempt.fit(json, bytesMax)) : undefined;
       await attempt.channel.report(
@@ -155,7 +167,7 @@ async function invoke(attempt: Attempt, { definition, work }: Handler): Promise<
   const { task_data, has_steps } = attempt.assignment;
   const data = await parse(definition.data, copyOf(task_data), invalid);
   const [changes, lost] = [new SessionChanges(), new AbortController()];
-  const run = new Run(attempt, (own) => work(new Context(own, changes, lost.signal), data));
+  const run = new Run(attempt, (own) => inTrace(own, () => work(new Context(own, changes, lost.signal), data)));
   run.cancellation.signal.addEventListener("abort", () => lost.abort(run.cancellation.signal.reason));
   if (has_steps) await run.journal.read();
   return { run, changes, lost };
@@ -190,10 +202,20 @@ async function forget({ attempt, journal, unknownEffects }: Run, json: Raw): Pro
     await journal.read();
   }
   const { generation, notes } = journal.page;
-  const kept = { restarts: Number(notes.restarts ?? 0) + 1, unknown_effects: [...unknownEffects].slice(-UNKNOWN_EFFECTS_MAX) };
+  const kept = {
+    restarts: Number(notes.restarts ?? 0) + 1,
+    unknown_effects: [...unknownEffects.keys()].slice(-UNKNOWN_EFFECTS_MAX),
+  };
   const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept };
   await attempt.request("POST", "/steps/forget", body);
   attempt.assignment = { ...attempt.assignment, has_steps: true, checkpoint: await load(attempt.link, attempt.call, json.text) };
+}
+
+async function warn({ attempt, journal, warningsAtEnd }: Run): Promise<void> {
+  if (warningsAtEnd.size === 0) return;
+  const warnings = [...warningsAtEnd.values()].slice(0, WARNINGS_MAX);
+  // A rejected warning must not cost the task its result.
+  await attempt.request("POST", "/steps", { steps: [], generation: journal.page.generation, warnings }).catch(() => {});
 }
 
 async function fail(attempt: Attempt, thrown: unknown, isFinal = false): Promise<void> {
@@ -202,5 +224,8 @@ async function fail(attempt: Attempt, thrown: unknown, isFinal = false): Promise
   const { task_type, task_id } = attempt.assignment;
   if (!attempt.isCancelled) console.error(`taskquorum: ${task_type} ${task_id} has failed with ${code}: ${traceback ?? message}`);
   const error = { code, message, retryable: retryable && !isFinal, retry_after_ms };
-  await attempt.channel.report({ ...attempt.held, status: "failed", error, cost: attempt.cost, log: traceback }, 8_000);
+  attempt.spans?.fail(message);
+  if (traceback !== undefined) attempt.log.add(traceback, "error");
+  await attempt.log.flush();
+  await attempt.channel.report({ ...attempt.held, status: "failed", error, cost: attempt.cost }, 4_000);
 }

@@ -1,4 +1,7 @@
 // Makes the model calls and the tools of the AI SDK, version 7, durable. It needs the package `ai`.
 
-export { durableModel, type ModelOptions, type Price } from "./model.ts";
-export { durableTools, type ToolOptions } from "./tools.ts";
+export type { ApprovalOptions } from "./approvals.ts";
+export type { Price, PriceList, RequestOptions } from "./costs.ts";
+export { durableEmbeddingModel, type EmbeddingOptions } from "./embeddings.ts";
+export { durableModel, type ModelOptions } from "./model.ts";
+export { durableTools, type ToolEffect, type ToolOptions } from "./tools.ts";

@@ -1,101 +1,90 @@
 // Makes each call of a tool a step, and each approval a question.
 
-import type { Tool, ToolSet } from "ai";
+import type { InferToolInput, InferToolOutput, Tool, ToolSet } from "ai";
 import type { Context } from "../agent/context.ts";
-import { FOR_PAGE } from "../chat/reply.ts";
 import { isRecord } from "../json.ts";
-import { expose, scope } from "../replay/call.ts";
+import { expose, fingerprint, HINTS, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
-import { pack, unpack } from "./values.ts";
+import type { Step } from "../replay/steps.ts";
+import { pack, unpack } from "../replay/values.ts";
+import { type ApprovalOptions, type ExecuteOptions, refusalOf, shown, type ToolCall } from "./approvals.ts";
+import { callsOf, noteHandled } from "./calls.ts";
 
 const SHOWN_CHARACTERS_MAX = 10_000;
-const PROMPT_CHARACTERS_MAX = 1_000;
 
 /** The model cannot work around these errors, so they fail the task. */
 const FATAL =
   /^(budget_exhausted|price_unknown|cost_not_bounded|not_durable|not_json|unknown_quota|invalid_(option|name|cost|event))$/;
 
-type Options = Parameters<NonNullable<Tool["execute"]>>[1];
+/** The options of a tool that must not run twice. */
+export interface ToolEffect<Input = unknown, Output = unknown> {
+  /** Returns what the call is about, such as the order. An unknown outcome then concerns only calls with the same key. */
+  key?(input: Input): string | number;
+  /** Returns the output of an earlier call that has done this work, `false` if there is none, or `undefined` to ask a person. */
+  verify?(input: Input, step: Step): Output | false | null | undefined | PromiseLike<Output | false | null | undefined>;
+}
 
-/**
- * For each task, the promise of its latest call to a tool listed in `effects`. The next such call waits for it, because effects
- * with the same name need different keys to run concurrently, and these have no key. The tool call's id cannot be the key: a
- * model retries with a new id, so the retry would not be recognized as the same effect.
- */
-const lastEffects = new WeakMap<Context, Promise<unknown>>();
-
-export interface ToolOptions<Name extends string = string> {
-  /** The tools that must not run twice. If the outcome of a call is unknown, a person decides before the tool runs again. */
-  effects?: readonly Name[];
-  /** Whether the user of a chat page can approve tool calls there. By default, approval requests appear only in the inbox. */
-  asksPage?: boolean;
+export interface ToolOptions<Name extends string = string, Tools extends ToolSet = ToolSet, Runtime = unknown>
+  extends ApprovalOptions<Tools, Runtime> {
+  /**
+   * The tools that must not run twice, as a list of names or with options for each. If the outcome of a call is unknown, `verify`
+   * or a person decides before the tool runs again.
+   */
+  effects?: readonly Name[] | { [One in Name]?: ToolEffect<InferToolInput<Tools[One]>, InferToolOutput<Tools[One]>> };
 }
 
 /**
- * Wraps tools so that each call is a durable step. A tool with `needsApproval` first asks a person. Call it inside the task
+ * Wraps tools so that each call is a durable step. A call that needs an approval first asks a person. Call it inside the task
  * function.
  */
-export function durableTools<Tools extends ToolSet>(
+export function durableTools<Tools extends ToolSet, Runtime = unknown>(
   ctx: Context,
   tools: Tools,
-  { effects = [], asksPage = false }: ToolOptions<keyof Tools & string> = {},
+  options: ToolOptions<NoInfer<keyof Tools & string>, NoInfer<Tools>, Runtime> = {},
 ): Tools {
-  const unknown = effects.find((name) => !tools[name]?.execute);
+  const { effects: given = [], ...approvals } = options as ToolOptions;
+  const effects = new Map<string, ToolEffect | undefined>(
+    Array.isArray(given) ? given.map((name) => [name, {}]) : Object.entries(given),
+  );
+  const unknown = [...effects.keys()].find((name) => !tools[name]?.execute);
   if (unknown !== undefined)
     throw refusal("invalid_option", `effects names ${unknown}, but no such tool has an execute function`);
 
   function wrap(name: string, tool: Tool): Tool {
-    const { execute, needsApproval } = tool;
+    const { execute } = tool;
     if (execute === undefined) return tool;
+    callsOf(ctx).tools.add(name);
 
-    async function isDeclined(input: unknown, options: Options): Promise<boolean> {
-      const key = options.toolCallId;
-      const check = typeof needsApproval === "function" && (async () => Boolean(await needsApproval(input, options)));
-      if (!(check ? await ctx.step(`${name} needs approval`, check, { key }) : needsApproval)) return false;
-      const shown = JSON.stringify(input) ?? "";
-      const prompt = `Call ${name} with ${shown.length > PROMPT_CHARACTERS_MAX ? `${shown.slice(0, PROMPT_CHARACTERS_MAX)}… (cut)` : shown}?`;
-      const question = { name: asksPage ? FOR_PAGE + key : name, key, match: pack(input), schema: { type: "boolean" } };
-      return !(await ctx.ask(prompt, question));
-    }
-
-    async function run(input: unknown, options: Options): Promise<unknown> {
-      const work = async ({ signal }: { signal: AbortSignal }): Promise<unknown> =>
-        pack(await lastOf(execute?.call(tool, input, { ...options, abortSignal: signal })));
+    async function run(call: ToolCall): Promise<unknown> {
+      const work = async ({ signal }: Step): Promise<unknown> =>
+        pack(await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })), { isOutput: true });
+      const effect = effects.get(name);
+      if (effect !== undefined) return unpack(await runEffect(ctx, call, effect, work));
       // Identify the step by the tool call's id and not by its input, because a schema's defaults can differ in a replay.
-      const { toolCallId, abortSignal } = options;
-      const signal = scope.getStore()?.step ? undefined : abortSignal;
-      if (!effects.includes(name)) return unpack(await ctx.step(name, work, { key: toolCallId, signal }));
-      const call = Promise.resolve(lastEffects.get(ctx)).then(() => {
-        ctx.signal.throwIfAborted();
-        return ctx.effect(name, work, { match: toolCallId, signal });
-      });
-      lastEffects.set(
-        ctx,
-        call.catch(() => {}),
-      );
-      return unpack(await call);
+      const identity = { key: call.options.toolCallId, signal: call.signal, [HINTS]: { isOrdered: true } };
+      return unpack(await ctx.step(name, work, identity));
     }
 
-    async function showAndRun(input: unknown, options: Options): Promise<unknown> {
+    async function showAndRun(input: unknown, options: ExecuteOptions): Promise<unknown> {
+      const call = begin(ctx, name, input, options);
       const show = (state: string, fields: object = {}): void =>
-        ctx.emit(
-          { type: `tool-${name}`, toolCallId: options.toolCallId, input: shortened(input), state, ...fields },
-          { kind: "ui" },
-        );
-      show("input-available");
-      if (await isDeclined(input, options)) {
-        show("output-denied");
-        throw new TaskFailed("declined", "The user has declined this call.", { retryable: false });
-      }
-      const output = await run(input, options).catch((error: unknown) => {
+        ctx.emit({ type: `tool-${name}`, toolCallId: call.shownId, input: shortened(input), state, ...fields }, { kind: "ui" });
+      const showError = (error: unknown): never => {
         show("output-error");
         throw error;
-      });
+      };
+      show("input-available");
+      const reason = await refusalOf(ctx, tools, call, approvals).catch(showError);
+      if (reason !== undefined) {
+        show("output-denied");
+        throw new TaskFailed("declined", reason, { retryable: false });
+      }
+      const output = await run(call).catch(showError);
       show("output-available", { output: shortened(output) });
       return output;
     }
 
-    const exposing = (input: unknown, options: Options): Promise<unknown> =>
+    const exposing = (input: unknown, options: ExecuteOptions): Promise<unknown> =>
       showAndRun(input, options).catch((error: unknown) => {
         if (error instanceof TaskFailed && !error.retryable && FATAL.test(error.code)) expose(error);
         throw error;
@@ -104,6 +93,39 @@ export function durableTools<Tools extends ToolSet>(
   }
 
   return Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, wrap(name, tool as Tool)])) as Tools;
+}
+
+function begin(ctx: Context, name: string, input: unknown, options: ExecuteOptions): ToolCall {
+  const { toolCallId, abortSignal } = options;
+  const { started, written } = callsOf(ctx);
+  const earlier = started.get(toolCallId) ?? 0;
+  started.set(toolCallId, earlier + 1);
+  noteHandled(toolCallId);
+  const shownId = earlier === 0 ? toolCallId : `${toolCallId}-${earlier + 1}`;
+  const signal = scope.getStore()?.step ? undefined : abortSignal;
+  return { name, input, options, shownId, written: written.get(toolCallId)?.[earlier], signal };
+}
+
+function runEffect(ctx: Context, call: ToolCall, effect: ToolEffect, work: (step: Step) => Promise<unknown>): Promise<unknown> {
+  const { name, input, written, signal } = call;
+  const verify = async (step: Step): Promise<unknown> => pack(await effect.verify?.(input, step), { isOutput: true });
+  const inputs = { shown: shown(input), digest: fingerprint(parsed(written) ?? pack(input), `the tool ${name}`) };
+  const options = { key: effect.key?.(input), match: call.options.toolCallId, signal, verify, [HINTS]: { inputs } };
+  const calls = callsOf(ctx);
+  const result = calls.lastEffect.then(() => {
+    ctx.signal.throwIfAborted();
+    return ctx.effect(name, work, options);
+  });
+  calls.lastEffect = result.catch(() => {});
+  return result;
+}
+
+function parsed(json = ""): unknown {
+  try {
+    return JSON.parse(json);
+  } catch {
+    return undefined;
+  }
 }
 
 /** Returns a tool's final output. If the tool yields preliminary outputs as an async iterable, this is the last value. */

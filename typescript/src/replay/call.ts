@@ -1,7 +1,8 @@
 // One durable call, and the scope that tells which run and which step the current code belongs to.
 
-import { AsyncLocalStorage } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import { hash } from "node:crypto";
+import { shared } from "../copies.ts";
 import { NotJsonError } from "../errors.ts";
 import { encode } from "../json.ts";
 import { refusal } from "./failures.ts";
@@ -23,7 +24,28 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
+/** The key of the options that only the SDK's adapters pass. */
+export const HINTS: unique symbol = Symbol.for("taskquorum.hints");
+
+export interface Hints {
+  /** A value that identifies the call even if its `key` or `match` differs in a replay. */
+  gist?: unknown;
+  /** True if calls with the same name and key always start in the same order, so that they need no keys of their own. */
+  isOrdered?: boolean;
+  /** The name under which people see a question, if that is not the name of its record. */
+  shownName?: string;
+  /** An effect's inputs, as a question shows them and as they are compared with those of an earlier call. */
+  inputs?: { shown: string; digest: string };
+  /** Returns whether the error that has failed the attempt shows that the step's result is useless. A retry then runs it again. */
+  isRejectedBy?(error: unknown): boolean;
+}
+
+export type HintedOptions = CallOptions & { [HINTS]?: Hints };
+
 export interface Call {
+  hints: Hints;
+  /** True if an earlier attempt has rejected this call's result. A new result does not give the task further attempts. */
+  isSecondTry: boolean;
   id: string;
   /** The `key` option that the task function passed for this call. */
   key: string;
@@ -58,7 +80,16 @@ export interface Execution {
   hidden?: { error: unknown };
 }
 
-export const scope = new AsyncLocalStorage<{ run: Run; step?: Execution }>();
+export const scope = shared("scope", () => new AsyncLocalStorage<{ run: Run; step?: Execution }>());
+
+/** Returns a function that runs `work` with the caller's other `AsyncLocalStorage` stores, whenever the engine calls it. */
+export function inCallersContext<Argument, Result>(work: (argument: Argument) => Result): (argument: Argument) => Result {
+  const caller = new AsyncResource("taskquorum");
+  return (argument) => {
+    const own = scope.getStore();
+    return caller.runInAsyncScope(() => (own === undefined ? work(argument) : scope.run(own, work, argument)));
+  };
+}
 
 /**
  * Fails the current step with `error`, or the whole run if called outside a step. Use it where a library would swallow the error
@@ -73,6 +104,12 @@ export function expose(error: unknown): void {
 /** Returns a short value that is the same for all calls of an effect with one name and key. */
 export function groupOf({ entry, key }: Call): string {
   return hash("sha256", JSON.stringify([entry.name, key]), "base64url").slice(0, 12);
+}
+
+/** Returns the values under which an unknown outcome is remembered: one for the next call, and one for a call with its inputs. */
+export function doubtsOf(call: Call): string[] {
+  const group = groupOf(call);
+  return call.hints.inputs ? [group, fingerprint([group, call.hints.inputs.digest], "an effect").slice(0, 12)] : [group];
 }
 
 export function titleOf({ kind, name, key, n }: Identity & { kind?: string }): string {

@@ -2,7 +2,8 @@
 // function or by a person (invariants.md: effect-needs-decision).
 
 import { sleep } from "../link.ts";
-import { type Call, type Execution, groupOf, scope, titleOf } from "./call.ts";
+import { type Call, doubtsOf, type Execution, scope, titleOf } from "./call.ts";
+import { cut } from "./error-parts.ts";
 import { idOf, type Row } from "./journal.ts";
 import type { Run } from "./run.ts";
 
@@ -11,6 +12,8 @@ export type Verify<T> = (step: {
 }) => T | false | null | undefined | PromiseLike<T | false | null | undefined>;
 
 const [ABANDONED_POLL_MS, ABANDONED_POLLS_MAX] = [20, 1_500];
+/** A question shows the inputs of two calls, and must fit into 4 KiB. */
+const SHOWN_CHARACTERS_MAX = 450;
 
 /** The effects whose functions are running in this process, including those of lost attempts. */
 const running = new Set<{ taskId: string; signal: AbortSignal }>();
@@ -48,14 +51,15 @@ export async function decide(
   // Put the try's number into the question's key, so that a person's permission to run the effect again is used only once.
   const question = { name: entry.name, key: `${entry.key}!${entry.n}.${row?.notes?.tries ?? 0}?`, n: 0 };
   const asked = journal.rows.get(idOf(question));
-  const mayRepeat = run.unknownEffects.has(groupOf(call)) || isDiscarded || kept !== undefined || asked !== undefined;
+  const doubt = doubtsOf(call).findLast((one) => run.unknownEffects.has(one));
+  const mayRepeat = doubt !== undefined || isDiscarded || kept !== undefined || asked !== undefined;
   if (hasBegun ? row.notes?.failure === "known" : !mayRepeat) return undefined;
 
   const recovered = (value: unknown): { value: unknown } => {
     entry.notes.repeats = kept && idOf(kept);
     return { value };
   };
-  if (asked?.status === "completed") return asked.result === true ? recovered(true) : undefined;
+  if (asked?.status === "completed") return asked.result === (asked.notes?.skipped_by ?? true) ? recovered(true) : undefined;
   if (asked?.status !== "asked") {
     const signal = call.controller?.signal ?? attempt.signal;
     const step: Execution = { call, signal, quota: undefined, cost: {}, isOver: false };
@@ -72,11 +76,14 @@ export async function decide(
     // or if the earlier call may have used other arguments than those that `verify` has checked.
     const mayDiffer = kept !== undefined || (isDiscarded && !hasBegun && call.key !== "");
     if (found === false && !hasAbandoned(run) && !mayDiffer) return undefined;
-    const prompt = kept
-      ? `This work has started again, and has kept ${titleOf(kept)}. Has that call done the work of ${titleOf(entry)}? If you answer no, the new call is made.`
-      : `Has ${titleOf(entry)} happened? Its outcome is unknown. If you answer no, it is called again.`;
-    const fields = { kind: "question", called_after: entry.called_after, notes: { optional: true } } as const;
-    void journal.write({ ...question, ...fields, status: "asked", question: { prompt, schema: { type: "boolean" } } });
+    const earlier = hasBegun || doubt === undefined ? undefined : run.unknownEffects.get(doubt);
+    const { skippedBy, ...asking } = questionAbout(call, earlier, kept);
+    const fields = {
+      kind: "question",
+      called_after: entry.called_after,
+      notes: { optional: true, skipped_by: skippedBy },
+    } as const;
+    void journal.write({ ...question, ...fields, status: "asked", question: asking });
   }
   run.block(call, { question, isOver: () => journal.rows.get(idOf(question))?.status === "completed" });
   return "blocked";
@@ -86,4 +93,26 @@ export async function decide(
 function keptEffectFor({ keptEffects }: Run, { entry }: Call): Row | undefined {
   const namesakes = [...keptEffects.values()].filter(({ name }) => name === entry.name);
   return namesakes.find(({ key }) => key === entry.key) ?? namesakes[0];
+}
+
+/** Words the question. `skippedBy` is the answer that keeps the call from being made, if that is not `true`. */
+function questionAbout(call: Call, earlier?: Call, kept?: Row): { prompt: string; schema: object; skippedBy?: string } {
+  const schema = { type: "boolean" };
+  if (kept !== undefined) {
+    const question = `Has that call done the work of ${described(call)}? If you answer no, the new call is made.`;
+    return { prompt: `This work has started again, and has kept ${titleOf(kept)}. ${question}`, schema };
+  }
+  if (earlier?.hints.inputs === undefined) {
+    return { prompt: `Has ${described(call)} happened? Its outcome is unknown. If you answer no, it is called again.`, schema };
+  }
+  const question = `Has ${described(earlier)} happened? Its outcome is unknown. The next call is ${described(call)}.`;
+  const isRetry = call.key !== "" || earlier.hints.inputs.digest === call.hints.inputs?.digest;
+  if (isRetry) return { prompt: `${question} It is made only if you answer no.`, schema };
+  const advice =
+    'It has other inputs, so it is made after both true and false. Answer "skip" if it would repeat the earlier call.';
+  return { prompt: `${question} ${advice}`, schema: { enum: [true, false, "skip"] }, skippedBy: "skip" };
+}
+
+function described({ entry, hints }: Call): string {
+  return hints.inputs ? `${titleOf(entry)} with ${cut(hints.inputs.shown, SHOWN_CHARACTERS_MAX)}` : titleOf(entry);
 }

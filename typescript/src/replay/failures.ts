@@ -1,11 +1,14 @@
 // The errors of tasks and steps, and the form in which they are recorded.
 
+import { recognizeCopies } from "../copies.ts";
 import { isRecord } from "../json.ts";
 import type * as wire from "../wire.ts";
+import { cut, type Parts, partsOf, restoreParts } from "./error-parts.ts";
+import { masked } from "./secrets.ts";
 
 /** The prefix of the error code for an exception from a step's function. Such an error may not recur, so it can be retried. */
 const RAISED = "raised:";
-const SECRET_NAME = /(API_KEY|TOKEN|PASSWORD|SECRET)$/;
+const TRACEBACK_CHARACTERS_MAX = 2_000;
 
 /** Throw this to fail a step or a task with your own code. With `retryable: false`, it is not tried again. */
 export class TaskFailed extends Error {
@@ -34,9 +37,12 @@ export class TaskCancelled extends TaskFailed {
 
 /**
  * The error of a step, an effect, a child or a question. The first attempt gets this class too, so that `instanceof` cannot differ
- * in a replay. It has the `name`, `message`, `code` and `status` of the original error.
+ * in a replay. It has the `name`, `message`, `code`, `status`, `cause` and plain fields of the original error.
  */
 export class StepError extends TaskFailed {
+  /** The original's `code`, which is a string or a number, or else its name. */
+  // biome-ignore lint/suspicious/noExplicitAny: programs compare it with numbers, and also use it as a string.
+  declare readonly code: any;
   /** The original's `status` or `statusCode`. */
   readonly status: number | undefined;
 
@@ -46,6 +52,9 @@ export class StepError extends TaskFailed {
     this.name = String(name);
     this.status = typeof status === "number" ? status : undefined;
     if (typeof traceback === "string") this.stack = traceback;
+    const parts: Parts = isRecord(details) ? details : {};
+    if (typeof parts.fields?.code === "number") this.code = parts.fields.code;
+    restoreParts(this, parts);
   }
 }
 
@@ -62,7 +71,7 @@ export function recordOf(thrown: unknown): wire.StepError {
   return { code: retryable ? RAISED + code : code, message, details };
 }
 
-interface Described {
+interface Described extends Parts {
   code: string;
   message: string;
   retryable: boolean;
@@ -77,27 +86,29 @@ export function describe(thrown: unknown): Described {
     const error = isRecord(thrown) ? thrown : { message: String(thrown) };
     const name = (typeof error.name === "string" && cut(error.name, 60)) || "Error";
     const status = error.status ?? error.statusCode;
+    const parts = partsOf(error);
     return {
+      ...parts,
       code: (typeof error.code === "string" && cut(error.code, 60)) || name,
       message: cut(masked(String(error.message ?? JSON.stringify(error))), 1_000),
       retryable: !(thrown instanceof TaskFailed) || thrown.retryable,
       name,
       status: Number.isInteger(status) ? Number(status) : undefined,
-      traceback: typeof error.stack === "string" ? cut(masked(error.stack), 2_000) : undefined,
+      traceback: tracebackOf(error.stack, parts),
     };
   } catch {
     return { code: "Error", message: "the thrown value cannot be shown as text", retryable: true, name: "Error" };
   }
 }
 
-function cut(text: string, length: number): string {
-  return text.slice(0, length).toWellFormed().replaceAll("\0", "\uFFFD");
+/** Returns the stack with a line for each cause. A replayed error's stack has those lines already. */
+function tracebackOf(stack: unknown, { causes = [] }: Parts): string | undefined {
+  if (typeof stack !== "string") return undefined;
+  const lines = causes.map(({ name, message }) => `Caused by: ${name}: ${message}`).filter((line) => !stack.includes(line));
+  const ending = cut(lines.map((line) => `\n${line}`).join(""), TRACEBACK_CHARACTERS_MAX / 2);
+  return cut(masked(stack), TRACEBACK_CHARACTERS_MAX - ending.length) + ending;
 }
 
-function masked(text: string): string {
-  let shown = text.slice(0, 10_000).replace(/(:\/\/)[^/\s@]{1,500}@/g, "$1***@");
-  for (const [name, value = ""] of Object.entries(process.env)) {
-    if (value.length >= 12 && SECRET_NAME.test(name)) shown = shown.replaceAll(value, "***");
-  }
-  return shown;
-}
+recognizeCopies(TaskFailed, "TaskFailed");
+recognizeCopies(TaskCancelled, "TaskCancelled");
+recognizeCopies(StepError, "StepError");

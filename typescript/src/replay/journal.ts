@@ -41,7 +41,7 @@ export class Journal {
   }
 
   get clusterUs(): number {
-    return performance.now() * 1000 + this.#clockOffsetUs;
+    return this.#attempt.clock.steadyMs() * 1000 + this.#clockOffsetUs;
   }
 
   /** Attaches the journal to the task's next attempt. Returns false if rows have been deleted since they were read. */
@@ -75,7 +75,7 @@ export class Journal {
       const { items, next_after, cluster_us, ...rest } = page;
       for (const row of items) rows.set(idOf(row), row);
       this.page = { ...rest, replacement: rest.replacement ?? this.page.replacement };
-      this.#clockOffsetUs = cluster_us - performance.now() * 1000;
+      this.#clockOffsetUs = cluster_us - this.#attempt.clock.steadyMs() * 1000;
       after = next_after;
     }
     this.#add([...rows.values()]);

@@ -14,12 +14,11 @@
 import type { Attempt } from "../agent/attempt.ts";
 import type { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
-import { type Call, type CallOptions, fingerprint, groupOf, scope, titleOf } from "./call.ts";
+import { type Call, doubtsOf, fingerprint, groupOf, HINTS, type HintedOptions, scope, titleOf } from "./call.ts";
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
 import { type Entry, idOf, Journal, type Row } from "./journal.ts";
+import { unpack } from "./values.ts";
 
-/** The shortest sleep that suspends the task. During a shorter one, the task stays on its agent. */
-const IN_MEMORY_SLEEP_MS = 1_000;
 /** How often a running attempt polls the journal, in case a notification from the cluster was lost. */
 const POLL_MS = 2_000;
 const NAME_BYTES_MAX = 200;
@@ -36,8 +35,10 @@ export class Run {
   readonly cancellation = new AbortController();
   /** The abort reasons of the durable calls that were aborted through their signals. */
   readonly withdrawals = new WeakSet<object>();
-  /** The effects whose last call has an unknown outcome, identified by `groupOf`. */
-  readonly unknownEffects = new Set<string>();
+  /** The effects whose last call has an unknown outcome, identified by `doubtsOf`, with that call if it is known. */
+  readonly unknownEffects = new Map<string, Call | undefined>();
+  /** The warnings that the task gets if its function returns now, by a key that their source has chosen. */
+  readonly warningsAtEnd = new Map<string, { code: string; message: string }>();
   /** The effects that a retry or fork from a step has kept, by id, until a call claims them or is found to repeat them. */
   readonly keptEffects = new Map<string, Row>();
   /** The number of steps that the run must wait for before it can end. */
@@ -55,6 +56,10 @@ export class Run {
   /** The `order` of the last outcome after which an earlier attempt made or aborted a recorded call. */
   #actedUntil = 0;
   readonly #counts = new Map<string, { n: number; activation?: number }>();
+  #byGist = new Map<unknown, Row[]>();
+  /** After a retry or fork, effects can come in another order. Their records are then found by name, key and `match`. */
+  #effectsByValues = new Map<string, Row[]>();
+  readonly #rejectable: Call[] = [];
   readonly #claimed = new Set<string>();
   readonly #pending = new Map<string, Call>();
   readonly #pendingEffects = new Set<string>();
@@ -87,9 +92,10 @@ export class Run {
   // ---- called by the task function ----
 
   /** Makes a durable call. `start` runs its work, unless the call has a record. */
-  call<T>(kind: Entry["kind"], name: string, options: CallOptions, start: Call["start"]): Promise<T> {
+  call<T>(kind: Entry["kind"], name: string, options: HintedOptions, start: Call["start"]): Promise<T> {
     const title = `the ${kind} ${JSON.stringify(name)}`;
     const own = String(options.key ?? "");
+    const hints = options[HINTS] ?? {};
     if (scope.getStore()?.step) throw refusal("not_durable", `${title} was called inside a step. Move it out of the step`);
     if (!name || [name, own].some((text) => !text.isWellFormed() || Buffer.byteLength(text) > NAME_BYTES_MAX)) {
       throw refusal("invalid_name", `${title.slice(0, 100)} needs a name and a key of valid text, of at most 200 bytes each`);
@@ -98,6 +104,7 @@ export class Run {
     if (isCleanup && kind === "child") throw refusal("cancelled", `a cancelled task cannot start ${title}. Use a step`);
     const notes = {
       fingerprint: "match" in options ? fingerprint(options.match, title) : undefined,
+      gist: hints.gist === undefined ? undefined : fingerprint([name, hints.gist, isCleanup], title),
       data_version: this.journal.page.data_version || undefined,
       optional: isCleanup || undefined,
       start_ms: Date.now(),
@@ -105,11 +112,14 @@ export class Run {
     if (!this.checkTurn(`${title} was called`)) return never();
 
     // Prefix the keys of cleanup calls after a cancellation, so that a retry of the task does not reuse their records.
-    const key = `${isCleanup ? `cleanup ${this.attempt.epoch}/` : ""}${own}${kind === "question" || kind === "signal" ? "?" : ""}`;
+    const given = `${isCleanup ? `cleanup ${this.attempt.epoch}/` : ""}${own}${kind === "question" || kind === "signal" ? "?" : ""}`;
+    const recorded = isCleanup ? undefined : this.#recordWithGist(notes.gist);
+    if (recorded !== undefined) notes.fingerprint = recorded.notes?.fingerprint as string | undefined;
+    const key = recorded?.key ?? given;
     const group = idOf({ name, key, n: 0 });
     const count = this.#counts.get(group) ?? { n: 0 };
     this.#counts.set(group, count);
-    if (kind === "step" && !("match" in options)) {
+    if (kind === "step" && !("match" in options) && !hints.isOrdered) {
       // Reject two steps with the same name and key that start together. Only their order would distinguish them, and a replay
       // may start them in another order, for example because a cache makes one branch faster.
       if (count.activation === this.#delivered) {
@@ -119,11 +129,14 @@ export class Run {
       }
       count.activation = this.#delivered;
     }
-    // A call does not take the record of a kept effect with other values. It gets a record of its own, and needs a decision.
-    while (isKeptForOtherValues(this.journal.rows.get(idOf({ name, key, n: count.n })), notes.fingerprint)) count.n++;
-    const entry = { kind, name, key, n: count.n++, called_after: this.#delivered, notes };
+    const usualN = count.n;
+    const matching = kind === "effect" ? this.#effectWithValues(group, notes.fingerprint) : undefined;
+    while (matching === undefined && this.#isPassedOver(idOf({ name, key, n: count.n }), notes.fingerprint)) count.n++;
+    const entry = { kind, name, key, n: matching?.n ?? count.n++, called_after: this.#delivered, notes };
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
-    const call: Call = { id: idOf(entry), key: own, entry, start, resolve, reject };
+    const isSecondTry = kind === "step" && entry.n > usualN;
+    const call: Call = { id: idOf(entry), key: own, entry, hints, isSecondTry, start, resolve, reject };
+    if (hints.isRejectedBy) this.#rejectable.push(call);
     if (kind === "effect") {
       if (this.#pendingEffects.has(groupOf(call))) {
         const remedy = "Give each item its own key. To try again after a time limit, abort the first call with ctx.timeout";
@@ -203,6 +216,32 @@ export class Run {
     this.attempt.wake();
   }
 
+  #recordWithGist(gist: string | undefined): Row | undefined {
+    const rows = gist === undefined ? undefined : this.#byGist.get(gist);
+    return rows?.find((row) => row.called_after === this.#delivered && !this.#claimed.has(idOf(row)));
+  }
+
+  #effectWithValues(group: string, fingerprint: string | undefined): Row | undefined {
+    const rows = this.#effectsByValues.get(group + fingerprint) ?? [];
+    const isFree = (row: Row): boolean => !this.#claimed.has(idOf(row));
+    const calledHere = rows.find((row) => !row.rewound && row.called_after === this.#delivered && isFree(row));
+    return calledHere ?? rows.find((row) => row.rewound && isFree(row));
+  }
+
+  /** A call does not take a rejected result, or the record of a kept effect with other values. It gets a record of its own. */
+  #isPassedOver(id: string, fingerprint: string | undefined): boolean {
+    const row = this.journal.rows.get(id);
+    if (this.#claimed.has(id) || row?.notes?.rejected) return true;
+    return row?.rewound === true && row.status === "completed" && row.notes?.fingerprint !== fingerprint;
+  }
+
+  #noteOutcome(effect: Call, isUnknown: boolean): void {
+    for (const doubt of doubtsOf(effect)) {
+      this.unknownEffects.delete(doubt);
+      if (isUnknown) this.unknownEffects.set(doubt, effect);
+    }
+  }
+
   #claim(call: Call): void {
     const { entry } = call;
     const row = this.journal.rows.get(call.id);
@@ -243,7 +282,7 @@ export class Run {
     const row = this.journal.rows.get(call.id);
     const isStarted = !this.#unstarted.has(call) || row !== undefined;
     this.#remove(call);
-    if (call.entry.kind === "effect" && isStarted) this.unknownEffects.add(groupOf(call));
+    if (call.entry.kind === "effect" && isStarted) this.#noteOutcome(call, true);
     const mark = { status: "cancel", cancelled_after: this.#delivered, cancel_child: true } as const;
     if (call.blocked?.question) void this.journal.write({ ...call.blocked.question, ...mark });
     if (isStarted && row?.cancelled_after === undefined) {
@@ -301,9 +340,15 @@ export class Run {
   #begin(main: () => unknown): Promise<void> {
     this.#main = undefined;
     const { page, rows } = this.journal;
-    for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.add(group);
+    for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.set(group, undefined);
     for (const [id, row] of rows) {
       if (row.rewound && row.status !== "open" && row.notes?.failure !== "known") this.keptEffects.set(id, row);
+    }
+    const inOrder = [...rows.values()].sort((one, other) => one.n - other.n);
+    this.#byGist = Map.groupBy(inOrder, (row) => row.notes?.gist);
+    const effects = inOrder.filter((row) => row.kind === "effect" && row.notes?.fingerprint !== undefined);
+    if (effects.some((row) => row.rewound || row.reopened)) {
+      this.#effectsByValues = Map.groupBy(effects, (row) => idOf({ ...row, n: 0 }) + row.notes?.fingerprint);
     }
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
@@ -365,15 +410,15 @@ export class Run {
   }
 
   #deliver(call: Call, row: Row, order: number): Promise<void> {
-    const { error, result, notes } = row;
+    const { error, notes } = row;
+    const result = notes?.packed ? unpack(row.result) : row.result;
     this.#cursor++;
     this.#delivered = order;
     this.#remove(call);
     row.result = undefined; // Free the result, because the journal never delivers it again.
     if (row.kind === "effect") {
-      this.unknownEffects.delete(groupOf(call));
+      this.#noteOutcome(call, error !== undefined && notes?.failure !== "known");
       if (typeof notes?.repeats === "string") this.keptEffects.delete(notes.repeats);
-      if (error !== undefined && notes?.failure !== "known") this.unknownEffects.add(groupOf(call));
     }
     return this.#activate(() =>
       error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
@@ -451,7 +496,7 @@ export class Run {
     const sleep = journal.isBusy ? undefined : this.#firstSleep();
     const leftMs = sleep === undefined ? Infinity : (sleep.untilUs - journal.clusterUs) / 1000;
     if (sleep !== undefined && leftMs <= 0) void this.#endSleep(sleep.call);
-    else if (isWorking || this.#pending.size === 0 || leftMs < IN_MEMORY_SLEEP_MS || attempt.isCancelled) {
+    else if (isWorking || this.#pending.size === 0 || leftMs < attempt.clock.suspendsFromMs || attempt.isCancelled) {
       const hasTimedOut = await attempt.wait(Math.min(leftMs, POLL_MS));
       if (hasTimedOut && leftMs > POLL_MS && this.#pending.size > this.working + this.#sleeps.size) journal.refresh();
     } else {
@@ -481,6 +526,7 @@ export class Run {
     const failed = rows.filter(
       (row) => row.error && isRetryable(row.error) && (row.order ?? 0) > calledUntil && row.kind !== "child",
     );
+    await this.#reject(error, calledUntil);
     // If no step will run again, do not retry the task for a `StepError`, because each replay would throw the same error.
     if (failed.length === 0) return { error, isFinal: error instanceof StepError };
     await journal.read();
@@ -493,13 +539,20 @@ export class Run {
     return { error };
   }
 
+  /** Marks the results that the error has shown to be useless, unless a later call may depend on them. */
+  async #reject(error: unknown, calledUntil: number): Promise<void> {
+    for (const { id, entry, hints } of this.#rejectable) {
+      const row = this.journal.rows.get(id);
+      if (row?.status !== "completed" || (row.order ?? 0) <= calledUntil || !hints.isRejectedBy?.(error)) continue;
+      await this.attempt.unlessStopped(
+        this.journal.write({ ...entry, notes: { ...row.notes, rejected: true }, status: "reopen" }),
+      );
+    }
+  }
+
   #outcomesUntil(order: number): number {
     return this.journal.outcomes.findLastIndex((outcome) => outcome.order <= order) + 1;
   }
-}
-
-function isKeptForOtherValues(row: Row | undefined, fingerprint: string | undefined): boolean {
-  return row?.rewound === true && row.status === "completed" && row.notes?.fingerprint !== fingerprint;
 }
 
 function lastTurnOf(row: Row): number {

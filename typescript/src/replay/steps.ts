@@ -9,6 +9,7 @@ import { decide, noteRunning, outlastAbandoned, type Verify } from "./effects.ts
 import { describe, recordOf, refusal, TaskFailed } from "./failures.ts";
 import { type Identity, idOf, type Write } from "./journal.ts";
 import type { Run } from "./run.ts";
+import { hasDate, packDates } from "./values.ts";
 
 const QUOTA_WAIT_MS = 5_000;
 const BACKOFF_MAX_MS = 60_000;
@@ -98,14 +99,17 @@ function replacementOf({ journal: { page } }: Run, call: Call): Outcome | undefi
   return { value: given.result };
 }
 
-async function recorded({ attempt }: Run, { entry }: Call, outcome: Outcome): Promise<Partial<Write>> {
+async function recorded({ attempt }: Run, { entry, isSecondTry }: Call, outcome: Outcome): Promise<Partial<Write>> {
   let failure = "error" in outcome ? outcome.error : undefined;
   if ("value" in outcome) {
     try {
       const { value } = outcome;
-      const [result, copy] = await attempt.store(value ?? null, `the result of ${titleOf(entry)}`);
+      const what = `the result of ${titleOf(entry)}`;
+      const isPacked = hasDate(value);
+      const [result, copy] = await attempt.store(isPacked ? packDates(value, what) : (value ?? null), what);
+      entry.notes.packed = isPacked || undefined;
       entry.notes.is_undefined = value === undefined || undefined;
-      return { status: "completed", result, value: copy, advances: true };
+      return { status: "completed", result, value: copy, advances: !isSecondTry };
     } catch (error) {
       attempt.signal.throwIfAborted();
       failure = asRefusal(error);
@@ -168,7 +172,8 @@ async function tryWork(
     else addTo(cost, step.cost);
     if (isFinal) return { ...outcome, round };
     entry.notes.retries = tries;
-    await sleep(Math.max(retry_after_ms, Math.min(BACKOFF_MAX_MS, (options.backoffMs ?? 1_000) * 2 ** (tries - 1))), withdrawn);
+    const backoffMs = Math.min(BACKOFF_MAX_MS, (options.backoffMs ?? 1_000) * 2 ** (tries - 1));
+    await attempt.clock.backOff(Math.max(retry_after_ms, backoffMs), withdrawn);
     await attempt.mayWork(withdrawn);
   }
 }

@@ -1,0 +1,141 @@
+// Estimates and charges the cost of a model's request, and recognizes the refusals that cost nothing.
+
+import { APICallError } from "ai";
+import type { Context } from "../agent/context.ts";
+import { type Amounts, scope } from "../replay/call.ts";
+import { refusal, TaskFailed } from "../replay/failures.ts";
+
+/**
+ * The number of bytes per token that is assumed when estimating a prompt's cost. Ordinary text has about four, so the estimate
+ * errs on the high side.
+ */
+const BYTES_PER_TOKEN = 3;
+
+/** Prices per million tokens, in the cluster's currency. The prices for cached tokens default to `input`. */
+export interface Price {
+  input: number;
+  output: number;
+  cacheRead?: number;
+  cacheWrite?: number;
+}
+
+/** The function `calcPrice` of the package `@pydantic/genai-prices`. */
+export type PriceList = (
+  usage: Record<string, number>,
+  modelId: string,
+  options: { providerId?: string },
+) => { total_price: number } | null;
+
+export interface RequestOptions {
+  /** Without a price, only tokens are charged. */
+  price?: Price;
+  /** `calcPrice` from `@pydantic/genai-prices`. It applies if there is no `price` and the cluster's currency is USD. */
+  prices?: PriceList;
+  /** The quota that each call waits for. */
+  quota?: string;
+  /** The maximum number of times that a request is sent if the provider has temporary errors. The default is 3. */
+  attempts?: number;
+  /** The time limit of one request. */
+  timeoutMs?: number;
+}
+
+/** The tokens of a request. `input` includes those that were read from or written to a cache. */
+export interface Tokens {
+  input: number;
+  output: number;
+  cacheRead?: number;
+  cacheWrite?: number;
+}
+
+export interface ModelName {
+  provider: string;
+  modelId: string;
+}
+
+export function tokensIn(text: string): number {
+  return Math.ceil(Buffer.byteLength(text) / BYTES_PER_TOKEN);
+}
+
+/** The costs of one model's requests. */
+export class Meter {
+  readonly #ctx: Context;
+  readonly #model: ModelName;
+  readonly #options: RequestOptions;
+
+  constructor(ctx: Context, model: ModelName, options: RequestOptions) {
+    this.#ctx = ctx;
+    this.#model = model;
+    this.#options = options;
+  }
+
+  get isLimited(): boolean {
+    return this.#ctx.budgetUnits.some((unit) => unit === "tokens" || unit === "money");
+  }
+
+  /** Returns the most that a request can cost, if a budget or a quota needs to know. */
+  estimate(mostTokens: () => Tokens): Amounts | undefined {
+    if (!this.isLimited && this.#options.quota === undefined) return undefined;
+    if (this.#ctx.budgetUnits.includes("money") && this.#money({ input: 0, output: 0 }) === undefined) {
+      throw refusal("price_unknown", `the task's money is limited, so the model ${this.#model.modelId} needs a price`);
+    }
+    const tokens = mostTokens();
+    const uncached = this.#cost(tokens);
+    const cached = this.#cost({ ...tokens, cacheWrite: tokens.input });
+    return (cached.money ?? 0) > (uncached.money ?? 0) ? cached : uncached;
+  }
+
+  charge(tokens: Tokens): void {
+    this.#ctx.addCost(this.#cost(tokens));
+  }
+
+  /** Returns the error with which a failed request's step fails, and charges nothing for a request that was refused. */
+  failure(error: unknown): unknown {
+    // The AI Gateway wraps the error of its own request.
+    const isFromGateway = error instanceof Error && error.name.startsWith("Gateway");
+    const original = isFromGateway ? error.cause : error;
+    if (!(error instanceof Error) || !APICallError.isInstance(original)) return error;
+    const { statusCode = 0, isRetryable, responseHeaders = {} } = original;
+    const isPriced = this.#money({ input: 0, output: 0 }) !== undefined;
+    if (statusCode >= 400) this.#ctx.addCost({ tokens: 0, ...(isPriced && { money: 0 }) });
+    const retryAfterMs = Number(responseHeaders["retry-after-ms"]) || 1_000 * Number(responseHeaders["retry-after"]) || undefined;
+    const failure = new TaskFailed("model_error", error.message, { retryable: isRetryable || statusCode < 400, retryAfterMs });
+    return Object.assign(failure, { name: error.name, status: original.statusCode });
+  }
+
+  #cost(tokens: Tokens): Amounts {
+    const money = this.#money(tokens);
+    const cost: Amounts = { tokens: tokens.input + tokens.output };
+    // Remove floating-point error before rounding up. Otherwise, 100 tokens at a price of 1.1 would cost 111 millionths instead
+    // of 110.
+    if (money !== undefined) cost.money = Math.ceil(Number(money.toFixed(6)));
+    return cost;
+  }
+
+  /** Returns the cost in millionths, or nothing if the model has no price. */
+  #money({ input, output, cacheRead = 0, cacheWrite = 0 }: Tokens): number | undefined {
+    const { price, prices } = this.#options;
+    const uncached = Math.max(0, input - cacheRead - cacheWrite);
+    if (price !== undefined) {
+      const cached = cacheRead * (price.cacheRead ?? price.input) + cacheWrite * (price.cacheWrite ?? price.input);
+      return uncached * price.input + cached + output * price.output;
+    }
+    const currency = scope.getStore()?.run.attempt.assignment.currency ?? "USD";
+    if (prices === undefined || currency !== "USD") return undefined;
+    const usage = {
+      input_tokens: uncached + cacheRead + cacheWrite,
+      output_tokens: output,
+      cache_read_tokens: cacheRead,
+      cache_write_tokens: cacheWrite,
+    };
+    const { provider, modelId } = listedName(this.#model);
+    const found = prices(usage, modelId, { providerId: provider });
+    return found ? found.total_price * 1e6 : undefined;
+  }
+}
+
+/** The AI SDK names a provider like `openai.chat`. The AI Gateway puts the provider into the model's id, as in `openai/gpt-4o`. */
+function listedName({ provider, modelId }: ModelName): ModelName {
+  const slash = modelId.indexOf("/");
+  if (provider === "gateway" && slash > 0) return { provider: modelId.slice(0, slash), modelId: modelId.slice(slash + 1) };
+  return { provider: provider.replace(/\..*/, ""), modelId };
+}
