@@ -9,7 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client, type Task } from "../src/index.ts";
 import { PYTHON, ROOT } from "../test/support.ts";
 import { generate, type Mix, type Program } from "./generate.ts";
-import { judge, type Line, type Verdict } from "./oracle.ts";
+import { type Line, summarize } from "./oracle.ts";
 import { faultyProxy } from "./proxy.ts";
 
 const INTERPRETERS = {
@@ -112,13 +112,6 @@ export async function campaign({ servers, sdk, programs, first = 0, mix = "plain
     closeSync(file);
     rmSync(folder, { recursive: true });
   }
-  const verdicts: Record<Verdict, number> = { right: 0, failed: 0, refused: 0, wrong: 0, stuck: 0 };
-  const problems: string[] = [];
-  for (const [task, program] of finished) {
-    const [verdict, reason] = judge(task, byTask.get(task.id) ?? [], program);
-    verdicts[verdict]++;
-    const isExpected = verdict === "right" || verdict === "failed" || (verdict === "refused" && mix === "io");
-    if (!isExpected) problems.push(`${verdict}: seed ${program.seed}, task ${task.id}: ${reason}`);
-  }
-  return { ...verdicts, kills, ...proxy.faults, problems };
+  const cases = finished.map(([task, program]) => ({ task, program, lines: byTask.get(task.id) ?? [] }));
+  return { ...summarize(cases, mix), kills, ...proxy.faults };
 }

@@ -1,5 +1,6 @@
 // Runs the conformance suite: node conformance/main.ts [--sdk python] [--programs 200] [--first 0] [--mix io] [--mutants]
 //
+// `--memory` runs the programs in the test environment instead of a cluster.
 // `--mutants` removes one rule at a time from a copy of the SDK, to show that the rule is needed and that the oracle notices.
 
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -8,20 +9,29 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { startSite } from "../test/support.ts";
 import { type Campaign, campaign } from "./campaign.ts";
+import { campaignInMemory } from "./in-memory.ts";
 import { MUTANTS } from "./mutants.ts";
 
 const text = (value: string) => ({ type: "string", default: value }) as const;
 const { values } = parseArgs({
-  options: { sdk: text("typescript"), programs: text("200"), first: text("0"), mix: text("plain"), mutants: { type: "boolean" } },
+  options: {
+    sdk: text("typescript"),
+    programs: text("200"),
+    first: text("0"),
+    mix: text("plain"),
+    mutants: { type: "boolean" },
+    memory: { type: "boolean" },
+  },
 });
 let close = async (): Promise<unknown> => undefined;
-const servers =
-  process.env.TASKQUORUM_SERVER ??
-  (
-    await startSite((given) => {
-      close = given;
-    })
-  ).servers;
+let servers = process.env.TASKQUORUM_SERVER;
+if (values.memory) console.error = () => {};
+else if (servers === undefined) {
+  const site = await startSite((given) => {
+    close = given;
+  });
+  servers = site.servers;
+}
 const settings = { ...values, servers, programs: Number(values.programs), first: Number(values.first) } as Campaign;
 
 if (values.mutants) {
@@ -36,7 +46,7 @@ if (values.mutants) {
     rmSync(copy, { recursive: true });
   }
 } else {
-  const { problems, ...counts } = await campaign(settings);
+  const { problems, ...counts } = await (values.memory ? campaignInMemory : campaign)(settings);
   console.log([...problems.slice(0, 20), JSON.stringify(counts)].join("\n"));
   if (problems.length > 0) process.exitCode = 1;
 }

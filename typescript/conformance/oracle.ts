@@ -4,17 +4,31 @@
 // call in that run. In addition, no effect may happen twice, and no step may run again after its result was used.
 
 import type { Task } from "../src/index.ts";
-import type { Program } from "./generate.ts";
+import type { TestedTask } from "../src/testing/index.ts";
+import type { Mix, Program } from "./generate.ts";
 
 export type Line = Record<"type" | "task" | "run" | "op" | "input" | "value" | "token" | "result", string> & {
   is_failing?: boolean;
   process?: number;
 };
-export type Verdict = "right" | "wrong" | "refused" | "failed" | "stuck";
+export type Case = { task: Task | TestedTask; lines: Line[]; program: Program };
+type Verdict = "right" | "wrong" | "refused" | "failed" | "stuck";
 
 const REFUSALS = ["not_durable", "needs_key", "replay_diverged", "step_changed"];
 
-export function judge(task: Task, lines: Line[], program: Program): [Verdict, string] {
+export function summarize(cases: Case[], mix: Mix) {
+  const verdicts: Record<Verdict, number> = { right: 0, failed: 0, refused: 0, wrong: 0, stuck: 0 };
+  const problems: string[] = [];
+  for (const one of cases) {
+    const [verdict, reason] = judge(one);
+    verdicts[verdict]++;
+    const isExpected = verdict === "right" || verdict === "failed" || (verdict === "refused" && mix === "io");
+    if (!isExpected) problems.push(`${verdict}: seed ${one.program.seed}, task ${one.task.id}: ${reason}`);
+  }
+  return { ...verdicts, problems };
+}
+
+function judge({ task, lines, program }: Case): [Verdict, string] {
   const [works, seen] = [lines.filter(({ type }) => type === "work"), lines.filter(({ type }) => type === "see")];
   const swapped = seen.find(({ op, input, value }) => op !== "sleep" && op !== "signal" && !value.startsWith(`${input}|`));
   if (swapped) return ["wrong", `the call ${swapped.input} received ${swapped.value}`];

@@ -6,7 +6,13 @@ import ts from "typescript";
 
 const ROOT = join(import.meta.dirname, "..");
 const TARGET = join(ROOT, "../docs/reference/typescript.md");
-const ENTRIES = { taskquorum: "", "taskquorum/agent": "agent", "taskquorum/ai": "ai", "taskquorum/chat": "chat" };
+const ENTRIES = {
+  taskquorum: "",
+  "taskquorum/agent": "agent",
+  "taskquorum/ai": "ai",
+  "taskquorum/chat": "chat",
+  "taskquorum/testing": "testing",
+};
 
 const fileOf = (folder: string): string => join(ROOT, "src", folder, "index.ts");
 const { config } = ts.readConfigFile(join(ROOT, "tsconfig.json"), ts.sys.readFile);
@@ -40,6 +46,7 @@ function section(symbol: ts.Symbol, isCreatedByUser: boolean): string[] {
     const bases = node.heritageClauses?.flatMap(({ types }) => types.map((type) => `\`${type.getText()}\``)) ?? [];
     if (bases.length > 0) lines.push(`It extends ${bases.join(" and ")}.`);
     const rows = [...node.members].flatMap((member) => {
+      if (ts.getCombinedModifierFlags(member) & ts.ModifierFlags.Protected) return [];
       const own = member.name && checker.getSymbolAtLocation(member.name);
       const isShown = ts.isConstructorDeclaration(member) ? isCreatedByUser : own && !/^(#|name$|~)/.test(own.name);
       return isShown ? `| \`${cell(signatureOf(member))}\` | ${cell(own ? docOf(own) : "")} |` : [];
@@ -61,7 +68,7 @@ for (const [name, folder] of Object.entries(ENTRIES)) {
   for (const exported of checker.getExportsOfModule(module).sort((one, other) => (one.name < other.name ? -1 : 1))) {
     const symbol = exported.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(exported) : exported;
     if (exported.name !== "wire")
-      blocks.push(...section(symbol, ["Agent", "Client", "StoredBlob", "TaskFailed"].includes(symbol.name)));
+      blocks.push(...section(symbol, ["Agent", "Client", "StoredBlob", "TaskFailed", "TestEnvironment"].includes(symbol.name)));
   }
 }
 const text = `${blocks.join("\n\n")}\n`;

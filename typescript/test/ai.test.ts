@@ -1,13 +1,15 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { APICallError, generateText, isStepCount, streamText, ToolLoopAgent, tool } from "ai";
-import { MockLanguageModelV4 } from "ai/test";
+import { calcPrice } from "@pydantic/genai-prices";
+import { APICallError, embedMany, generateText, isStepCount, Output, streamText, ToolLoopAgent, tool } from "ai";
+import { MockEmbeddingModelV4, MockLanguageModelV4 } from "ai/test";
 import { z } from "zod";
 import type { Context } from "../src/agent/index.ts";
-import { durableModel, durableTools } from "../src/ai/index.ts";
+import { durableEmbeddingModel, durableModel, durableTools, type ToolOptions } from "../src/ai/index.ts";
 import { answerChat, chatResponse } from "../src/chat/index.ts";
 import type { SubmitOptions } from "../src/index.ts";
+import { type RunOptions, TestEnvironment } from "../src/testing/index.ts";
 import { startAgent, startSite, until } from "./support.ts";
 
 const { client, servers } = await startSite();
@@ -230,4 +232,137 @@ test("a sub-agent's calls are charged at once, and its refusals fail the task", 
   await until(async () => (await costOf(id)) === Math.round(2 * COST));
   released.resolve(1);
   assert.deepEqual([(await client.wait(id)).result, await costOf(id)], ["Answered anyway.", Math.round(3 * COST)]);
+});
+
+const inMemory = (work: (ctx: Context) => unknown, options?: RunOptions) =>
+  new TestEnvironment().task("job", work).run("job", null, options);
+
+/** Returns a task function in which a model makes the calls of `script` to the tool `pay`. */
+function paying(script: string[][], pay: object, options: ToolOptions, settings = (_ctx: Context) => ({})) {
+  const { model } = scripted([...script, ["Done."]], (_turn, at) => `call-${at}`);
+  return async (ctx: Context) => {
+    const tools = durableTools(ctx, { pay: tool({ inputSchema, ...pay }) }, options);
+    const result = await generateText({
+      model: durableModel(ctx, model),
+      tools,
+      prompt: "Hi",
+      stopWhen: isStepCount(5),
+      ...settings(ctx),
+    });
+    return result.text;
+  };
+}
+
+test("toolApproval asks for each call, although call ids repeat and a default changes", async () => {
+  let calls = 0;
+  const answers = [true, false, true];
+  const pay = { inputSchema: inputSchema.extend({ nonce: z.number().default(Math.random) }), execute: () => ++calls };
+  const work = paying(Array(3).fill(["", "pay"]), pay, { toolApproval: () => "user-approval" });
+  const task = await inMemory(work, { answers: () => answers.shift() });
+  assert.deepEqual([task.result, calls, answers, task.warnings], ["Done.", 2, [], []]);
+});
+
+test("an approval that nobody was asked for causes a warning", async (t) => {
+  const work = paying([["", "pay"]], { execute: assert.fail }, {}, () => ({ toolApproval: { pay: "user-approval" } }));
+  const task = await client.wait(await submit(t, work));
+  assert.deepEqual([task.status, task.warnings?.map(({ code }) => code)], ["completed", ["tool_not_called"]]);
+});
+
+test("a signal withdraws an approval", async () => {
+  const work = paying([["", "pay"]], { needsApproval: true, execute: assert.fail }, {}, (ctx) => ({
+    abortSignal: ctx.timeout(1e7),
+  }));
+  const task = await inMemory((ctx) => work(ctx).catch(({ name }) => ctx.ask(name)));
+  assert.deepEqual(
+    task.questions.map(({ prompt }) => prompt),
+    ["TimeoutError"],
+  );
+});
+
+for (const [name, effect, answer, expected, questions] of [
+  ["a yes does not drop a call with other inputs", {}, true, [0, 1], 1],
+  ["a person can skip that call", {}, "skip", [0], 1],
+  ["another key needs no decision", { key: ({ id }: { id: number }) => id }, true, [0, 1], 0],
+  ["verify decides", { verify: () => false }, "skip", [0, 1], 0],
+] as const) {
+  test(`after an effect's error, ${name}`, async () => {
+    const paid: number[] = [];
+    const prompts: string[] = [];
+    const execute = ({ id }: { id: number }) => assert.notEqual(paid.push(id), 1);
+    const work = paying([["", "pay", "pay"]], { execute }, { effects: { pay: effect } });
+    const task = await inMemory(work, { answers: ({ prompt }) => prompts.push(prompt) && answer });
+    assert.deepEqual([task.result, paid, prompts.length], ["Done.", expected, questions]);
+    for (const prompt of prompts) assert.match(prompt, /"id":0.*"id":1/);
+  });
+}
+
+test("a tool's Buffer, Map and Set are restored", async () => {
+  const output = { file: Buffer.from("hi"), byId: new Map([[1, new Date(5)]]), tags: new Set(["a"]) };
+  const seen: unknown[] = [];
+  const toModelOutput = (given: { output: unknown }) => seen.push(given.output) && { type: "text", value: "" };
+  const work = paying([["", "pay"]], { execute: () => output, toModelOutput }, {});
+  await inMemory((ctx) => work(ctx).then(() => ctx.sleep(60_000)));
+  assert.deepEqual([seen[0], seen.at(-1)], [output, output]);
+});
+
+test("a retry after invalid structured output asks the model again, but not without end", async (t) => {
+  for (const [replies, status] of [
+    [["no", '{"id":1}'], "completed"],
+    [["no", "no", "no"], "failed"],
+  ] as const) {
+    const { model, requests } = scripted(Object.defineProperty([], 0, { get: () => [replies[requests.length]] }));
+    const id = await submit(t, async (ctx) => {
+      const { output } = await generateText({
+        model: durableModel(ctx, model, { price }),
+        output: Output.object({ schema: inputSchema }),
+        prompt: "Hi",
+      });
+      return ctx.call("echo", output);
+    });
+    assert.deepEqual(
+      [(await client.wait(id)).status, requests.length, await costOf(id)],
+      [status, replies.length, replies.length * COST],
+    );
+  }
+});
+
+test("a stream that was cut off is requested again", async () => {
+  const { model } = scripted([["Whole"]]);
+  const cut = [
+    {
+      stream: ReadableStream.from([
+        { type: "text-start", id: "t" },
+        { type: "text-delta", id: "t", delta: "Wh" },
+      ]),
+    },
+  ];
+  const cutOnce = new MockLanguageModelV4({ doStream: async (params) => cut.pop() ?? model.doStream(params) });
+  const task = await inMemory((ctx) => streamText({ model: durableModel(ctx, cutOnce), prompt: "Hi" }).text);
+  assert.deepEqual([task.result, task.text], ["Whole", "Whole"]);
+});
+
+test("a model with emit: false streams nothing, and is charged by the price list", async () => {
+  const model = Object.assign(scripted([["Draft"]]).model, { provider: "openai.chat", modelId: "gpt-4o" });
+  const task = await inMemory(
+    (ctx) => streamText({ model: durableModel(ctx, model, { emit: false, prices: calcPrice }), prompt: "Hi" }).text,
+  );
+  assert.deepEqual([task.result, task.text, task.cost.money], ["Draft", "", 100 * 2.5 + 20 * 1.25 + 10 * 10]);
+});
+
+test("embeddings are recorded and charged", async () => {
+  const doEmbed = async ({ values }: { values: string[] }) => ({
+    embeddings: values.map(({ length }) => [length]),
+    usage: { tokens: 4 },
+    warnings: [],
+  });
+  const model = new MockEmbeddingModelV4({ doEmbed, maxEmbeddingsPerCall: 1, supportsParallelCalls: true });
+  const task = await inMemory(async (ctx) => {
+    const { embeddings } = await embedMany({
+      model: durableEmbeddingModel(ctx, model, { price: { input: 2 } }),
+      values: ["a", "bb", "a"],
+    });
+    await ctx.sleep(60_000);
+    return embeddings;
+  });
+  assert.deepEqual([task.result, model.doEmbedCalls.length, task.cost.money], [[[1], [2], [1]], 3, 24]);
 });

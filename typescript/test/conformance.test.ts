@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { campaign } from "../conformance/campaign.ts";
+import { campaignInMemory } from "../conformance/in-memory.ts";
 import { MUTANTS } from "../conformance/mutants.ts";
 import { startSite } from "./support.ts";
 
@@ -18,6 +19,13 @@ for (const [sdk, mix, programs] of [
     assert.ok(right > 0.8 * programs);
   });
 }
+
+test("200 programs are right in the test environment, despite crashes", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const { problems, right } = await campaignInMemory({ programs: 200 });
+  assert.deepEqual(problems, []);
+  assert.ok(right > 160);
+});
 
 test("every mutant still applies to the source", () => {
   for (const [name, [file, part]] of Object.entries(MUTANTS)) {

@@ -1,0 +1,61 @@
+// Tests that steps behave like ordinary calls, in the first attempt and in a replay.
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { test } from "node:test";
+import { z } from "zod";
+import type { Context, StepError } from "../src/agent/index.ts";
+import { TestEnvironment } from "../src/testing/index.ts";
+
+console.error = () => {};
+
+/** Returns what `work` gives in the first attempt and in a replay. */
+async function twice<T>(work: (ctx: Context) => Promise<T>): Promise<T[]> {
+  const seen: T[] = [];
+  const environment = new TestEnvironment().task("job", async (ctx) => {
+    seen.push(await work(ctx));
+    ctx.log("once");
+    await ctx.sleep(60_000);
+  });
+  const { error, logs } = await environment.run("job");
+  assert.deepEqual([error, logs, seen.length], [undefined, ["once"], 2]);
+  return seen;
+}
+
+test("steps and effects keep the caller's AsyncLocalStorage", async () => {
+  const user = new AsyncLocalStorage();
+  const read = () => user.getStore();
+  const [first] = await twice((ctx) =>
+    Promise.all([user.run("a", () => ctx.step("a", read)), user.run("b", () => ctx.effect("b", read))]),
+  );
+  assert.deepEqual(first, ["a", "b"]);
+});
+
+test("a date comes back as a date, and its text as text", async () => {
+  const row = { at: new Date(5), text: new Date(5).toISOString(), all: [new Date(6)], $date: 1 };
+  assert.deepEqual(await twice((ctx) => ctx.step("insert", () => row)), [row, row]);
+});
+
+test("an error keeps its cause, its code and its fields, without secrets", async () => {
+  const cause = Object.assign(new Error("refused"), { code: "ECONNREFUSED" });
+  const thrown = Object.assign(new TypeError("failed", { cause }), { code: 11000, table: "users", password: "made-up" });
+  for (const error of await twice((ctx) => ctx.step("a", () => Promise.reject(thrown)).catch((error: StepError) => error))) {
+    assert.deepEqual(
+      [error.name, error.code, Object(error).table, Object(error.cause).code],
+      ["TypeError", 11000, "users", cause.code],
+    );
+    assert.doesNotMatch(JSON.stringify(error), /made-up/);
+  }
+});
+
+test("a final error from another copy of the SDK is not retried", async () => {
+  const copy = await import("../src/replay/failures.ts?copy");
+  const fail = () => Promise.reject(new copy.TaskFailed("declined", "No", { retryable: false }));
+  const task = await new TestEnvironment().task("job", (ctx) => ctx.step("a", fail)).run("job");
+  assert.deepEqual([task.error?.code, task.attempts], ["declined", 1]);
+});
+
+test("a question takes a Zod schema", async () => {
+  const task = await new TestEnvironment().task("job", (ctx) => ctx.ask("Size?", { schema: z.enum(["s", "m"]) })).run("job");
+  assert.deepEqual(Object(task.questions[0]?.schema).enum, ["s", "m"]);
+});
