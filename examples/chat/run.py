@@ -29,7 +29,7 @@ SDK = HERE.parents[1] / "typescript"
 
 def check_tools() -> None:
     if importlib.util.find_spec("openai") is None:
-        sys.exit("The example needs the openai package. Run: pip install 'taskquorum[openai]'")
+        sys.exit("The example needs the openai package. Run: pip install openai")
     has_types = ["node", "--eval", "process.exit(process.features.typescript ? 0 : 1)"]
     if not shutil.which("node") or subprocess.run(has_types, check=False).returncode:
         sys.exit("The example needs Node.js 22.18 or newer on the PATH.")
