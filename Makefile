@@ -198,7 +198,7 @@ quick: dev
 # These tests pin generated pages, public signatures, citations, error texts and private names of the replay engine.
 PINNED_TESTS := tests/manual/test_{help,invariants,threat_model,glossary}.py tests/api/test_{rejection_text,real_answers}.py \
 	tests/replay/test_{generated_programs,memory_journal}.py tests/compatibility/test_interface.py tests/cluster/test_alerts.py \
-	tests/manual/test_pages.py::test_the_replay_guide_lists_the_warnings_of_the_sdk
+	tests/manual/test_pages.py::test_the_error_reference_lists_the_replay_warnings_of_the_sdk
 
 ##: precheck	Run the checks that a change often breaks as a side effect, and keep the editable install [RUST=1]
 .PHONY: precheck
