@@ -58,7 +58,11 @@ export async function parse(schema: Schema | undefined, value: unknown, refuse: 
   if (schema === undefined) return value;
   const checked = await schema["~standard"].validate(value);
   if (checked.issues === undefined) return checked.value;
+  return refuse(describeIssues(checked.issues));
+}
+
+export function describeIssues(issues: readonly Issue[]): string {
   const describe = ({ message, path = [] }: Issue): string =>
     `${message} (at /${path.map((part) => String(typeof part === "object" ? part.key : part)).join("/")})`;
-  return refuse(checked.issues.slice(0, 5).map(describe).join("; "));
+  return issues.slice(0, 5).map(describe).join("; ");
 }

@@ -465,3 +465,20 @@ for (const changed of [
     assert.deepEqual(paid, [...new Set(["a", "b", "c", ...changed])]);
   });
 }
+
+test("an answer is parsed by its Zod schema, and asked for again if only Zod rejects it", async (t) => {
+  const schema = z.object({
+    email: z.email(),
+    amount: z
+      .int()
+      .positive()
+      .refine((amount) => amount < 100),
+    tags: z.record(z.string(), z.union([z.literal(true), z.iso.date()])).default({}),
+  });
+  const id = await serve(t, (ctx) => ctx.ask("Refund?", { schema })).submit();
+  await assert.rejects(answer(id, { amount: "1" }), { name: "ProblemError" });
+  await answer(id, { email: "a@example.com", amount: 5_000 });
+  assert.match((await asked(id)).prompt, /^Refund\?\n\n.*at \/amount/);
+  await answer(id, { email: "a@example.com", amount: 5 });
+  assert.deepEqual(outcome(await client.wait(id)), { email: "a@example.com", amount: 5, tags: {} });
+});

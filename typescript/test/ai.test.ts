@@ -285,12 +285,17 @@ for (const [name, effect, answer, expected, questions] of [
   ["another key needs no decision", { key: ({ id }: { id: number }) => id }, true, [0, 1], 0],
   ["verify decides", { verify: () => false }, "skip", [0, 1], 0],
 ] as const) {
-  test(`after an effect's error, ${name}`, async () => {
+  test(`after an effect's error, ${name}`, async (t) => {
     const paid: number[] = [];
     const prompts: string[] = [];
     const execute = ({ id }: { id: number }) => assert.notEqual(paid.push(id), 1);
     const work = paying([["", "pay", "pay"]], { execute }, { effects: { pay: effect } });
-    const task = await inMemory(work, { answers: ({ prompt }) => prompts.push(prompt) && answer });
+    const id = await submit(t, work);
+    for (const question of (await client.wait(id, { until: "input_required" })).questions ?? []) {
+      prompts.push(question.prompt);
+      await client.answer(id, question.id, answer);
+    }
+    const task = await client.wait(id);
     assert.deepEqual([task.result, paid, prompts.length], ["Done.", expected, questions]);
     for (const prompt of prompts) assert.match(prompt, /"id":0.*"id":1/);
   });
@@ -365,4 +370,17 @@ test("embeddings are recorded and charged", async () => {
     return embeddings;
   });
   assert.deepEqual([task.result, model.doEmbedCalls.length, task.cost.money], [[[1], [2], [1]], 3, 24]);
+});
+
+test("an approval rule cannot run without the runtimeContext that it reads", async () => {
+  const toolApproval = ({ runtimeContext }: { runtimeContext: unknown }) => (runtimeContext ? "user-approval" : undefined);
+  const run = (options: ToolOptions) => inMemory(paying([["", "pay"]], { execute: () => 1 }, { toolApproval, ...options }));
+  assert.equal((await run({})).error?.code, "invalid_option");
+  assert.equal((await run({ runtimeContext: { role: "guest" } })).status, "input_required");
+});
+
+test("a model that is not in the price list causes a warning", async () => {
+  const { model } = scripted([["Hi"]]);
+  const task = await inMemory((ctx) => streamText({ model: durableModel(ctx, model, { prices: calcPrice }), prompt: "Hi" }).text);
+  assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "price_unknown"]);
 });

@@ -3,7 +3,7 @@
 import { download, upload } from "../blobs.ts";
 import type { SubmitOptions } from "../client.ts";
 import { type TaskType, typeOf } from "../definitions.ts";
-import { encode, isRecord, Raw, type StoredBlob } from "../json.ts";
+import { encode, Raw, type StoredBlob } from "../json.ts";
 import {
   type Amounts,
   addTo,
@@ -19,6 +19,7 @@ import { refusal } from "../replay/failures.ts";
 import type { Entry, Write } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
+import { askUntilValid, formSchemaOf, isLibrarySchema } from "./answers.ts";
 import type { LogLevel } from "./log.ts";
 import { type SessionChanges, TurnSession } from "./session.ts";
 import { withSpan } from "./spans.ts";
@@ -161,11 +162,16 @@ export class Context {
   /** Asks a person, and returns the answer. While the task waits, the agent can use its slot for other tasks. */
   ask<Answer = unknown>(prompt: string, options: AskOptions = {}): Promise<Answer> {
     checkNames("ask", options, [...CALL, "name", "schema"]);
-    const { name = "question" } = options;
-    const shownName = (options as HintedOptions)[HINTS]?.shownName ?? name;
-    const question = JSON.parse(this.#json({ name: shownName, prompt, schema: jsonSchemaOf(options.schema) }, "the question"));
-    const match = "match" in options ? [prompt, options.match ?? null] : prompt;
-    return this.#wait("question", name, { ...options, match }, { status: "asked", question });
+    const { schema } = options;
+    if (!isLibrarySchema(schema)) return this.#ask(prompt, options, schema);
+    const formSchema = formSchemaOf(schema);
+    const answer = askUntilValid(
+      schema,
+      (remark) => this.#ask(prompt, options, formSchema, remark),
+      (work) => this.local(work),
+    );
+    answer.catch(() => {}); // Like any durable call, it may fail while the function awaits another one.
+    return answer as Promise<Answer>;
   }
 
   /** Waits for a signal that a client sends with `sendSignal`, and returns its value. */
@@ -259,6 +265,16 @@ export class Context {
     return this.#transfer((attempt) => download(attempt.link, attempt.call, blob));
   }
 
+  #ask<Answer>(prompt: string, options: AskOptions & HintedOptions, schema: unknown, remark = ""): Promise<Answer> {
+    const { name = "question" } = options;
+    const shownName = options[HINTS]?.shownName ?? name;
+    const question = JSON.parse(
+      this.#json({ name: shownName, prompt: remark ? prompt + remark : prompt, schema }, "the question"),
+    );
+    const match = "match" in options ? [prompt, options.match ?? null] : prompt;
+    return this.#wait("question", name, { ...options, match }, { status: "asked", question });
+  }
+
   #transfer<T>(request: (attempt: Run["attempt"]) => Promise<T>): Promise<T> {
     const { attempt } = this.#run;
     return this.#run.local(() => attempt.persist(() => request(attempt)));
@@ -270,22 +286,6 @@ export class Context {
 
   #json(value: unknown, what: string, isPlain = false): string {
     return orRefusal(() => encode(value, what, { blobField: this.#run.attempt.link.blobField, repairs: true, isPlain }));
-  }
-}
-
-/** Converts a schema of a library through Standard JSON Schema, because the cluster checks the answer. */
-function jsonSchemaOf(schema: object | undefined): unknown {
-  // Zod also marks the JSON Schemas that it generates with `~standard`.
-  if (schema === undefined || !("~standard" in schema) || "$schema" in schema) return schema;
-  const converter = isRecord(schema["~standard"]) ? schema["~standard"].jsonSchema : undefined;
-  const remedy = 'Pass a JSON Schema, such as { type: "boolean" }';
-  if (!isRecord(converter) || typeof converter.input !== "function") {
-    throw refusal("invalid_option", `ctx.ask cannot convert the schemas of this library. ${remedy}`);
-  }
-  try {
-    return converter.input({ target: "draft-2020-12" });
-  } catch (error) {
-    throw refusal("invalid_option", `ctx.ask cannot convert the schema (${error}). ${remedy}`);
   }
 }
 

@@ -4,6 +4,7 @@ import type { Tool, ToolApprovalConfiguration, ToolApprovalStatus, ToolSet } fro
 import type { Context } from "../agent/context.ts";
 import { FOR_PAGE } from "../chat/reply.ts";
 import { HINTS } from "../replay/call.ts";
+import { refusal } from "../replay/failures.ts";
 import { pack } from "../replay/values.ts";
 
 const PROMPT_CHARACTERS_MAX = 1_000;
@@ -64,18 +65,19 @@ async function statusOf(
   ctx: Context,
   tools: ToolSet,
   { name, input, options, signal }: ToolCall,
-  { toolApproval = {}, runtimeContext }: ApprovalOptions,
+  settings: ApprovalOptions,
 ): Promise<ToolApprovalStatus> {
+  const { toolApproval = {} } = settings;
   const { toolCallId, messages, context } = options;
   const stepOptions = { key: toolCallId, signal, [HINTS]: { isOrdered: true } };
   if (typeof toolApproval === "function") {
     const toolCall = { type: "tool-call", toolCallId, toolName: name, input } as const;
-    const given = { toolCall, tools, toolsContext: { [name]: context }, runtimeContext, messages };
+    const given = withRuntimeContext({ toolCall, tools, toolsContext: { [name]: context }, messages }, settings);
     return ctx.step(`${name} approval`, () => toolApproval(given), stepOptions);
   }
   const rule = Object.hasOwn(toolApproval, name) ? toolApproval[name] : undefined;
   if (typeof rule === "function") {
-    const given = { toolCallId, messages, toolContext: context as never, runtimeContext };
+    const given = withRuntimeContext({ toolCallId, messages, toolContext: context as never }, settings);
     return ctx.step(`${name} approval`, () => rule(input, given), stepOptions);
   }
   if (rule) return rule;
@@ -87,4 +89,15 @@ async function statusOf(
     stepOptions,
   );
   return isNeeded ? "user-approval" : undefined;
+}
+
+/** A tool cannot see the AI SDK's `runtimeContext`. Reading a missing one fails, because `undefined` could skip an approval. */
+function withRuntimeContext<Given extends object>(given: Given, settings: ApprovalOptions): Given & { runtimeContext: unknown } {
+  return {
+    ...given,
+    get runtimeContext(): unknown {
+      if ("runtimeContext" in settings) return settings.runtimeContext;
+      throw refusal("invalid_option", "a function in toolApproval reads runtimeContext. Pass that to durableTools too");
+    },
+  };
 }

@@ -74,6 +74,10 @@ export class Meter {
 
   /** Returns the most that a request can cost, if a budget or a quota needs to know. */
   estimate(mostTokens: () => Tokens): Amounts | undefined {
+    if (this.#options.prices !== undefined && this.#money({ input: 0, output: 0 }) === undefined) {
+      const message = `the price list has no price of ${this.#model.modelId} in this currency, so no money was charged. Pass price.`;
+      scope.getStore()?.run.warningsAtEnd.set(message, { code: "price_unknown", message });
+    }
     if (!this.isLimited && this.#options.quota === undefined) return undefined;
     if (this.#ctx.budgetUnits.includes("money") && this.#money({ input: 0, output: 0 }) === undefined) {
       throw refusal("price_unknown", `the task's money is limited, so the model ${this.#model.modelId} needs a price`);

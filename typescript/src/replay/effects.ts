@@ -4,6 +4,7 @@
 import { sleep } from "../link.ts";
 import { type Call, doubtsOf, type Execution, scope, titleOf } from "./call.ts";
 import { cut } from "./error-parts.ts";
+import { refusal, StepError } from "./failures.ts";
 import { idOf, type Row } from "./journal.ts";
 import type { Run } from "./run.ts";
 
@@ -59,7 +60,8 @@ export async function decide(
     entry.notes.repeats = kept && idOf(kept);
     return { value };
   };
-  if (asked?.status === "completed") return asked.result === (asked.notes?.skipped_by ?? true) ? recovered(true) : undefined;
+  if (asked?.error) throw new StepError(asked.error);
+  if (asked?.status === "completed") return isSkipped(asked) ? recovered(true) : undefined;
   if (asked?.status !== "asked") {
     const signal = call.controller?.signal ?? attempt.signal;
     const step: Execution = { call, signal, quota: undefined, cost: {}, isOver: false };
@@ -77,16 +79,24 @@ export async function decide(
     const mayDiffer = kept !== undefined || (isDiscarded && !hasBegun && call.key !== "");
     if (found === false && !hasAbandoned(run) && !mayDiffer) return undefined;
     const earlier = hasBegun || doubt === undefined ? undefined : run.unknownEffects.get(doubt);
-    const { skippedBy, ...asking } = questionAbout(call, earlier, kept);
+    const { skipsOnText, ...asking } = questionAbout(call, earlier, kept);
     const fields = {
       kind: "question",
       called_after: entry.called_after,
-      notes: { optional: true, skipped_by: skippedBy },
+      notes: { optional: true, skips_on_text: skipsOnText },
     } as const;
     void journal.write({ ...question, ...fields, status: "asked", question: asking });
   }
-  run.block(call, { question, isOver: () => journal.rows.get(idOf(question))?.status === "completed" });
+  run.block(call, { question, isOver: () => journal.rows.get(idOf(question))?.order !== undefined });
   return "blocked";
+}
+
+function isSkipped({ result, notes }: Row): boolean {
+  if (!notes?.skips_on_text) return result === true;
+  if (typeof result === "boolean") return false;
+  // A question's schema cannot list booleans together with a text, so the cluster accepts any text.
+  if (String(result).trim().toLowerCase() === "skip") return true;
+  throw refusal("invalid_answer", `the answer must be true, false or "skip". Retry the task from that question`);
 }
 
 /** Returns the kept effect that the call may repeat: one with its name, and if possible with its key. */
@@ -95,8 +105,8 @@ function keptEffectFor({ keptEffects }: Run, { entry }: Call): Row | undefined {
   return namesakes.find(({ key }) => key === entry.key) ?? namesakes[0];
 }
 
-/** Words the question. `skippedBy` is the answer that keeps the call from being made, if that is not `true`. */
-function questionAbout(call: Call, earlier?: Call, kept?: Row): { prompt: string; schema: object; skippedBy?: string } {
+/** Words the question. With `skipsOnText`, it is not `true` that keeps the call from being made, but "skip". */
+function questionAbout(call: Call, earlier?: Call, kept?: Row): { prompt: string; schema: object; skipsOnText?: boolean } {
   const schema = { type: "boolean" };
   if (kept !== undefined) {
     const question = `Has that call done the work of ${described(call)}? If you answer no, the new call is made.`;
@@ -110,7 +120,7 @@ function questionAbout(call: Call, earlier?: Call, kept?: Row): { prompt: string
   if (isRetry) return { prompt: `${question} It is made only if you answer no.`, schema };
   const advice =
     'It has other inputs, so it is made after both true and false. Answer "skip" if it would repeat the earlier call.';
-  return { prompt: `${question} ${advice}`, schema: { enum: [true, false, "skip"] }, skippedBy: "skip" };
+  return { prompt: `${question} ${advice}`, schema: { type: ["boolean", "string"] }, skipsOnText: true };
 }
 
 function described({ entry, hints }: Call): string {
