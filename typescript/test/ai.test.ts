@@ -382,5 +382,5 @@ test("an approval rule cannot run without the runtimeContext that it reads", asy
 test("a model that is not in the price list causes a warning", async () => {
   const { model } = scripted([["Hi"]]);
   const task = await inMemory((ctx) => streamText({ model: durableModel(ctx, model, { prices: calcPrice }), prompt: "Hi" }).text);
-  assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "price_unknown"]);
+  assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "usage_unknown"]);
 });

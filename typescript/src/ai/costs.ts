@@ -76,7 +76,7 @@ export class Meter {
   estimate(mostTokens: () => Tokens): Amounts | undefined {
     if (this.#options.prices !== undefined && this.#money({ input: 0, output: 0 }) === undefined) {
       const message = `the price list has no price of ${this.#model.modelId} in this currency, so no money was charged. Pass price.`;
-      scope.getStore()?.run.warningsAtEnd.set(message, { code: "price_unknown", message });
+      scope.getStore()?.run.warningsAtEnd.set(message, { code: "usage_unknown", message });
     }
     if (!this.isLimited && this.#options.quota === undefined) return undefined;
     if (this.#ctx.budgetUnits.includes("money") && this.#money({ input: 0, output: 0 }) === undefined) {
