@@ -57,9 +57,13 @@ def test_a_fork_and_a_retry_pay_once(site, provider, run, amount):
     paid.clear()
     task = site.run(work)
     arguments["amount"] = amount
-    number = next(step["number"] for step in site.client.steps(task.id) if "model" in step.get("notes", ()))
-    fork = site.client.fork(task.id, from_step=number)
+    fork = site.client.fork(task.id, from_step=first_model_call(site, task))
     assert site.finish(fork["id"], lambda prompt: True).succeeded
-    site.client.retry(task.id, from_step=number)
-    assert site.finish(task.id, lambda prompt: True).succeeded
-    assert (paid, len(site.asked)) == ([30], 2)
+    for _ in range(2):
+        site.client.retry(task.id, from_step=first_model_call(site, task))
+        assert site.finish(task.id, lambda prompt: True).succeeded
+    assert (paid, len(site.asked)) == ([30], 3)
+
+
+def first_model_call(site, task):
+    return min(step["number"] for step in site.client.steps(task.id) if "model" in step.get("notes", ()))

@@ -30,7 +30,7 @@ _KEPT: Final = f"This work has started again, and has kept an earlier call of th
 _IN_COMMON: Final[dict[Shared, str]] = {
     "key": " Both have the same key.",
     "inputs": " Both have the same inputs.",
-    "line": " They may come from the same line of code.",
+    "line": " They may come from the same line of code, and so may other calls among the task's steps.",
 }
 
 
@@ -55,6 +55,8 @@ def _earlier(entry: Entry | None) -> str:
     if entry is None:
         return "has no record any more, because forget_steps has deleted it"
     state = "has completed" if entry.status == "completed" else "has no result"
+    if "recovered" in entry.notes:
+        state = "was skipped, because its work had already been done"
     return f"{state}. It is step {entry.number}, {_described(entry.id, entry.notes)}"
 
 

@@ -223,6 +223,9 @@ class Replay:
             call.sequence = ledger.sequence = ledger.sequence + 1
             if call.is_resumed:
                 call.called_after = max(call.called_after, ledger.matcher.checkpoint_order)
+            if call.place is not None:
+                # A retry from a skipped step must also undo this call.
+                call.called_after = max(call.called_after, ledger.skipped_until)
             notes = call.extra_notes
             notes["data_version"], notes["start_ms"] = self.journal.history.data_version, now_ms
             notes |= self.timing(call)

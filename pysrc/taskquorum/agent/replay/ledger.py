@@ -65,6 +65,8 @@ class Ledger:
         self._release_calls()
         self.delivered = 0
         """The journal position (`order`) of the latest outcome that has been delivered to the task function."""
+        self.skipped_until = 0
+        """The position of the latest outcome that a framework has restored from its state log, instead of receiving it."""
         self.recorded_until = self.history.last_number
         if self.phase is not Phase.LOADING:
             self.on_loaded()

@@ -138,11 +138,13 @@ class StateLog:
     async def _read(self) -> None:
         if self._is_read:
             return
+        ledger = self._replay.ledger
         found = [one for one in self._replay.history.entries.values() if one.group == (self._name, KEY) and one.has_outcome]
         for entry in sorted(found, key=lambda one: one.id.n):
             stored = await persist(self._state.hold, functools.partial(load, self._state.blobs, decode(entry.result)))
             self.earlier += values.decode_result(stored)
             self._last = entry.id
+            ledger.skipped_until = max(ledger.skipped_until, entry.called_after)
         self._is_read = True
 
     async def _save(self) -> None:
