@@ -50,12 +50,14 @@ def test_only_the_other_changes_are_stored(run):
         state = login.get()
         state.update(user="dana", access_token=SECRET, account=Account("dana", SECRET), pair=Pair("dana", SECRET))
         state.update(headers={"Authorization": SECRET, "Accept": "json"}, raw=[(b"x-api-key", SECRET)])
+        state.update(api_keys=[SECRET], jwt=SECRET, _auth_header=SECRET, next_page_token="2")
         state["credentials"]["value"] = SECRET
         return "done"
 
     assert replayed(run, sign_in, login, {"credentials": {}}) == {
         "credentials": {},
         "user": "dana",
+        "next_page_token": "2",
         "account": Account("dana", None),
         "pair": Pair("dana", None),
         "headers": {"Accept": "json"},

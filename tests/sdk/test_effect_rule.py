@@ -84,7 +84,7 @@ UNKNOWN = [
     TaskFailed("timeout"),
     TaskFailed("cancelled"),
     *map(TaskFailed, ("bank_unavailable", "deadline_expired")),
-    TaskFailed("temporarily_unavailable", retryable=False),
+    *(TaskFailed(code, retryable=False) for code in ("temporarily_unavailable", "ECONNRESET", "network_error")),
     *map(named, ("ErrorConnecting", "BankTemporarilyUnavailable")),
     *(TaskFailed(code, retryable=False) for code in ("timed_out", "connection_lost", "503", "http_502", "service_unavailable")),
     *map(named, ("ServiceUnavailable", "GatewayUnavailableError", "Unavailable", "Cancelled", "QueryCanceled", "ConnectError")),

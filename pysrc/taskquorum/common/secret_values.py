@@ -19,6 +19,9 @@ _SECRET_NAME: Final = re.compile(
     r"(?:(?:api|access|secret|private|subscription)[_-]?key|(?:access|auth|api|refresh)?token|(?:client)?secret"
     r"|authorization|cookie|credentials?)$|(?:api[_-]?key|password|passwd)$"
 )
+_SECRET_FIELD: Final = re.compile(r"(?i)(?:^|[_.-])(?:api[_-]?keys|secrets|passwords|passphrase|jwt|bearer|auth[_-]?header)$")
+"""Further names of secrets in data. Environment variables with these names often hold only a path or a setting."""
+_PAGE_CURSOR: Final = re.compile(r"(?i)next_?(?:page_?)?token")
 _SECRET_TEXT: Final = re.compile(
     r"\b(?:sk-[\w-]{16,}|AIza[\w-]{30,}|(?:gh[pousr]|hf|gsk|sk_live|sk_test)_\w{20,}"
     r"|AKIA[0-9A-Z]{16}|(?<=Bearer )[\w.~+/=-]{12,})"
@@ -84,8 +87,11 @@ def is_secret_key(key: object) -> bool:
 def is_secret_name(name: object) -> bool:
     """Returns whether a key, an attribute or a variable is named like a secret."""
     text = name.decode("latin-1") if isinstance(name, bytes) else name
+    if not isinstance(text, str):
+        return False
     # The adapters append apostrophes to tell context variables with the same name apart.
-    return isinstance(text, str) and _SECRET_NAME.search(text.rstrip("'")) is not None
+    text = text.rstrip("'")
+    return bool(_SECRET_NAME.search(text) or _SECRET_FIELD.search(text)) and not _PAGE_CURSOR.fullmatch(text)
 
 
 def is_secret_input(name: object, value: Any) -> bool:

@@ -35,7 +35,8 @@ _NAMES: Final = re.compile(
 database drivers and DNS lookups.
 """
 _CODES: Final = re.compile(
-    r"time[d_ -]*out|deadline.?exceeded|connection|bad.?gateway|server.?error|^(internal|unknown|unavailable|deadline)$"
+    r"time[d_ -]*out|deadline.?exceeded|connection|^econn|bad.?gateway|(server|network).?error"
+    r"|^(internal|unknown|unavailable|deadline)$"
     rf"|({_SERVICES}|temporarily).?unavailable|(^|(http|status|{_SERVICES}).?)5(\d\d|xx)$|error.?5(0[0-4]|xx)$",
     re.IGNORECASE,
 )
