@@ -6,7 +6,7 @@ import { APICallError, embedMany, generateText, isStepCount, Output, streamText,
 import { MockEmbeddingModelV4, MockLanguageModelV4 } from "ai/test";
 import { z } from "zod";
 import type { Context } from "../src/agent/index.ts";
-import { durableEmbeddingModel, durableModel, durableTools, type ToolOptions } from "../src/ai/index.ts";
+import { durableEmbeddingModel, durableModel, durableTools, type ToolSetOptions } from "../src/ai/index.ts";
 import { answerChat, chatResponse } from "../src/chat/index.ts";
 import type { SubmitOptions } from "../src/index.ts";
 import { type RunOptions, TestEnvironment } from "../src/testing/index.ts";
@@ -238,7 +238,7 @@ const inMemory = (work: (ctx: Context) => unknown, options?: RunOptions) =>
   new TestEnvironment().task("job", work).run("job", null, options);
 
 /** Returns a task function in which a model makes the calls of `script` to the tool `pay`. */
-function paying(script: string[][], pay: object, options: ToolOptions, settings = (_ctx: Context) => ({})) {
+function paying(script: string[][], pay: object, options: ToolSetOptions, settings = (_ctx: Context) => ({})) {
   const { model } = scripted([...script, ["Done."]], (_turn, at) => `call-${at}`);
   return async (ctx: Context) => {
     const tools = durableTools(ctx, { pay: tool({ inputSchema, ...pay }) }, options);
@@ -374,7 +374,7 @@ test("embeddings are recorded and charged", async () => {
 
 test("an approval rule cannot run without the runtimeContext that it reads", async () => {
   const toolApproval = ({ runtimeContext }: { runtimeContext: unknown }) => (runtimeContext ? "user-approval" : undefined);
-  const run = (options: ToolOptions) => inMemory(paying([["", "pay"]], { execute: () => 1 }, { toolApproval, ...options }));
+  const run = (options: ToolSetOptions) => inMemory(paying([["", "pay"]], { execute: () => 1 }, { toolApproval, ...options }));
   assert.equal((await run({})).error?.code, "invalid_option");
   assert.equal((await run({ runtimeContext: { role: "guest" } })).status, "input_required");
 });
@@ -383,4 +383,22 @@ test("a model that is not in the price list causes a warning", async () => {
   const { model } = scripted([["Hi"]]);
   const task = await inMemory((ctx) => streamText({ model: durableModel(ctx, model, { prices: calcPrice }), prompt: "Hi" }).text);
   assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "usage_unknown"]);
+});
+
+test("a native timer does not fail a task that waits for an approval", async (t) => {
+  const timer = new AbortController();
+  const work = paying([["", "pay"]], { needsApproval: true, execute: () => 1 }, {}, () => ({ abortSignal: timer.signal }));
+  startAgent(t, servers, { native: (ctx) => work(ctx).catch(({ name }) => name) });
+  const { id } = await client.submit("native");
+  const question = await questionOf(id);
+  timer.abort();
+  await client.answer(id, question.id, true);
+  assert.equal((await client.wait(id)).result, "AbortError");
+});
+
+test("a cycle through a tool's Set causes a warning", async () => {
+  const output = { friends: new Set() };
+  output.friends.add(output);
+  const task = await inMemory(paying([["", "pay"]], { execute: () => output }, {}));
+  assert.deepEqual([task.steps[1]?.status, task.warnings[0]?.code], ["completed", "value_changed"]);
 });

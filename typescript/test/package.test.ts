@@ -61,6 +61,9 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
     import { Client } from "taskquorum";
     import { assist } from "./assistant.mjs";
     import { agent, refund } from "./refund.mjs";
+    import { durableTools, type ToolOptions } from "taskquorum/ai";
+    const wrap = (ctx: never, tools: { pay: import("ai").Tool<{ id: number }, string> }, options: ToolOptions<"pay">) =>
+      options.effects?.includes("pay") && durableTools(ctx, tools, options);
     const usage = { inputTokens: { total: 1 }, outputTokens: { total: 1 } };
     const parts = [{ type: "text-start", id: "t" }, { type: "text-delta", id: "t", delta: "Hi" }, { type: "finish", usage, finishReason: { unified: "stop" } }];
     const model = new MockLanguageModelV4({ doStream: async () => ({ stream: (ReadableStream as any).from(parts) }) });

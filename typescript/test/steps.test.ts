@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { z } from "zod";
-import type { Context, StepError } from "../src/agent/index.ts";
+import { type Context, type StepError, TaskFailed } from "../src/agent/index.ts";
+import { HINTS } from "../src/replay/call.ts";
 import { TestEnvironment } from "../src/testing/index.ts";
 
 console.error = () => {};
@@ -42,7 +43,7 @@ test("an error keeps its cause, its code and its fields, without secrets", async
   for (const error of await twice((ctx) => ctx.step("a", () => Promise.reject(thrown)).catch((error: StepError) => error))) {
     assert.deepEqual(
       [error.name, error.code, Object(error).table, Object(error.cause).code],
-      ["TypeError", 11000, "users", cause.code],
+      ["TypeError", "11000", "users", cause.code],
     );
     assert.doesNotMatch(JSON.stringify(error), /made-up/);
   }
@@ -58,4 +59,18 @@ test("a final error from another copy of the SDK is not retried", async () => {
 test("a question takes a Zod schema", async () => {
   const task = await new TestEnvironment().task("job", (ctx) => ctx.ask("Size?", { schema: z.enum(["s", "m"]) })).run("job");
   assert.deepEqual(Object(task.questions[0]?.schema).enum, ["s", "m"]);
+});
+
+test("a call with an optional signal does not follow it if its record has not", async () => {
+  const environment = new TestEnvironment().task("job", (ctx) => {
+    const signal = ctx.timeout(60_000);
+    return ctx.waitForSignal("go", ctx.attempt === 1 ? {} : { signal, [HINTS]: { hasOptionalSignal: true } });
+  });
+  assert.equal((await environment.run("job", null, { signals: [{ name: "go", value: 1, afterMs: 120_000 }] })).result, 1);
+});
+
+test("a final error stays final if its cause cannot be shown", async () => {
+  const thrown = new TaskFailed("declined", "No", { retryable: false, cause: { message: Object.create(null) } });
+  const task = await new TestEnvironment().task("job", () => Promise.reject(thrown)).run("job");
+  assert.deepEqual([task.error?.code, task.attempts], ["declined", 1]);
 });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { z } from "zod";
 import { Agent, type Context, TaskFailed } from "../src/agent/index.ts";
 import { type RunOptions, TestEnvironment } from "../src/testing/index.ts";
 import { startAgent, startSite } from "./support.ts";
@@ -112,4 +113,29 @@ test("mistakes in a test are named", async () => {
     run((ctx) => ctx.sleep(DAY).then(() => ctx.restart(null))),
     /2,000 times/,
   );
+});
+
+test("a backoff skips neither a running step nor an earlier event", async () => {
+  const work: Work = (ctx) => {
+    const signal = ctx.timeout(50_000);
+    const retried = (key: number) => ctx.step("a", broken, { key, attempts: 2, backoffMs: key }).catch(() => key);
+    const slow = ctx.step("slow", () => new Promise((resolve) => setTimeout(resolve, 100, "done")), { signal });
+    return Promise.all([
+      Promise.race([60_000, 55_000].map(retried)),
+      slow,
+      ctx.waitForSignal("go", { signal }),
+      ctx.ask("Go?", { signal }),
+    ]);
+  };
+  const task = await run(work, { signals: [{ name: "go", value: 1, afterMs: 20_000 }], answers: { "Go?": 2 } });
+  assert.deepEqual(task.result, [55_000, "done", 1, 2]);
+});
+
+test("a question is answered while a step runs, and stays open if its answer is invalid", async () => {
+  const answered = Promise.withResolvers();
+  const work: Work = async (ctx) => {
+    await Promise.all([ctx.step("watch", () => answered.promise), ctx.ask("Stop?").then(answered.resolve)]);
+    return ctx.ask("Address?", { schema: z.email() });
+  };
+  assert.match((await run(work, { answers: { question: "yes" } })).questions[0]?.prompt ?? "", /not accepted/);
 });

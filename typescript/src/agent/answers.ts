@@ -5,6 +5,7 @@ import { isRecord } from "../json.ts";
 import { cut } from "../replay/error-parts.ts";
 import { refusal } from "../replay/failures.ts";
 
+export const REJECTION = "\n\nThe last answer was not accepted: ";
 const ISSUES_CHARACTERS_MAX = 300;
 /** The keywords that the cluster accepts with any value (docs/guides/approvals.md). */
 const KEYWORDS = "type required minLength maxLength minItems maxItems minimum maximum title description default examples".split(
@@ -51,6 +52,6 @@ export async function askUntilValid(
     const answer = await ask(remark);
     const checked = await local(() => schema["~standard"].validate(answer));
     if (checked.issues === undefined) return checked.value;
-    remark = `\n\nThe last answer was not accepted: ${cut(describeIssues(checked.issues), ISSUES_CHARACTERS_MAX)}`;
+    remark = REJECTION + cut(describeIssues(checked.issues), ISSUES_CHARACTERS_MAX);
   }
 }

@@ -184,6 +184,11 @@ export class Attempt {
     return running;
   }
 
+  /** The number of promises that were passed to `track` and are pending. */
+  get tracked(): number {
+    return this.#running.size;
+  }
+
   /** Resolves when all promises that were passed to `track` have settled. */
   async stopped(): Promise<void> {
     await new Promise(setImmediate); // Give the replay engine time to call `track` for a task function that is still running.

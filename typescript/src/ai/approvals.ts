@@ -48,7 +48,11 @@ export async function refusalOf(
   const { name, input, shownId, written, signal } = call;
   const key = call.options.toolCallId;
   const prompt = `Call ${name} with ${shown(input)}?${reason ? ` ${reason}` : ""}`;
-  const hints = { gist: written && [name, key, written], shownName: settings.asksPage ? FOR_PAGE + shownId : name };
+  const hints = {
+    hasOptionalSignal: true,
+    gist: written && [name, key, written],
+    shownName: settings.asksPage ? FOR_PAGE + shownId : name,
+  };
   const question = { name: settings.asksPage ? FOR_PAGE + key : name, key, match: pack(input), schema: { type: "boolean" } };
   const options = { ...question, signal, [HINTS]: hints };
   return (await ctx.ask(prompt, options)) ? undefined : DECLINED;
@@ -69,7 +73,7 @@ async function statusOf(
 ): Promise<ToolApprovalStatus> {
   const { toolApproval = {} } = settings;
   const { toolCallId, messages, context } = options;
-  const stepOptions = { key: toolCallId, signal, [HINTS]: { isOrdered: true } };
+  const stepOptions = { key: toolCallId, signal, [HINTS]: { isOrdered: true, hasOptionalSignal: true } };
   if (typeof toolApproval === "function") {
     const toolCall = { type: "tool-call", toolCallId, toolName: name, input } as const;
     const given = withRuntimeContext({ toolCall, tools, toolsContext: { [name]: context }, messages }, settings);

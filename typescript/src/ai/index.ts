@@ -4,4 +4,4 @@ export type { ApprovalOptions } from "./approvals.ts";
 export type { Price, PriceList, RequestOptions } from "./costs.ts";
 export { durableEmbeddingModel, type EmbeddingOptions } from "./embeddings.ts";
 export { durableModel, type ModelOptions } from "./model.ts";
-export { durableTools, type ToolEffect, type ToolOptions } from "./tools.ts";
+export { durableTools, type ToolEffect, type ToolOptions, type ToolSetOptions } from "./tools.ts";

@@ -24,7 +24,14 @@ export interface ToolEffect<Input = unknown, Output = unknown> {
   verify?(input: Input, step: Step): Output | false | null | undefined | PromiseLike<Output | false | null | undefined>;
 }
 
-export interface ToolOptions<Name extends string = string, Tools extends ToolSet = ToolSet, Runtime = unknown>
+/** The options of `durableTools` that do not depend on the types of the tools. */
+export interface ToolOptions<Name extends string = string> extends Pick<ApprovalOptions, "asksPage"> {
+  /** The names of the tools that must not run twice. */
+  effects?: readonly Name[];
+}
+
+/** All options of `durableTools`. */
+export interface ToolSetOptions<Name extends string = string, Tools extends ToolSet = ToolSet, Runtime = unknown>
   extends ApprovalOptions<Tools, Runtime> {
   /**
    * The tools that must not run twice, as a list of names or with options for each. If the outcome of a call is unknown, `verify`
@@ -40,9 +47,9 @@ export interface ToolOptions<Name extends string = string, Tools extends ToolSet
 export function durableTools<Tools extends ToolSet, Runtime = unknown>(
   ctx: Context,
   tools: Tools,
-  options: ToolOptions<NoInfer<keyof Tools & string>, NoInfer<Tools>, Runtime> = {},
+  options: ToolSetOptions<NoInfer<keyof Tools & string>, NoInfer<Tools>, Runtime> = {},
 ): Tools {
-  const { effects: given = [], ...approvals } = options as ToolOptions;
+  const { effects: given = [], ...approvals } = options as ToolSetOptions;
   const effects = new Map<string, ToolEffect | undefined>(
     Array.isArray(given) ? given.map((name) => [name, {}]) : Object.entries(given),
   );
@@ -57,7 +64,7 @@ export function durableTools<Tools extends ToolSet, Runtime = unknown>(
 
     async function run(call: ToolCall): Promise<unknown> {
       const work = async ({ signal }: Step): Promise<unknown> =>
-        pack(await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })), { isOutput: true });
+        packOutput(name, await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })));
       const effect = effects.get(name);
       if (effect !== undefined) return unpack(await runEffect(ctx, call, effect, work));
       // Identify the step by the tool call's id and not by its input, because a schema's defaults can differ in a replay.
@@ -108,7 +115,7 @@ function begin(ctx: Context, name: string, input: unknown, options: ExecuteOptio
 
 function runEffect(ctx: Context, call: ToolCall, effect: ToolEffect, work: (step: Step) => Promise<unknown>): Promise<unknown> {
   const { name, input, written, signal } = call;
-  const verify = async (step: Step): Promise<unknown> => pack(await effect.verify?.(input, step), { isOutput: true });
+  const verify = async (step: Step): Promise<unknown> => packOutput(name, await effect.verify?.(input, step));
   const inputs = { shown: shown(input), digest: fingerprint(parsed(written) ?? pack(input), `the tool ${name}`) };
   const options = { key: effect.key?.(input), match: call.options.toolCallId, signal, verify, [HINTS]: { inputs } };
   const calls = callsOf(ctx);
@@ -118,6 +125,17 @@ function runEffect(ctx: Context, call: ToolCall, effect: ToolEffect, work: (step
   });
   calls.lastEffect = result.catch(() => {});
   return result;
+}
+
+function packOutput(name: string, output: unknown): unknown {
+  try {
+    return pack(output, { isOutput: true });
+  } catch {
+    const packed = pack(output);
+    const message = `a Map or a Set in the output of the tool ${name} has become {}, because it contains a cycle. Return plain data.`;
+    scope.getStore()?.run.warningsAtEnd.set(message, { code: "value_changed", message });
+    return packed;
+  }
 }
 
 function parsed(json = ""): unknown {

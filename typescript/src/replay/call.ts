@@ -32,6 +32,11 @@ export interface Hints {
   gist?: unknown;
   /** True if calls with the same name and key always start in the same order, so that they need no keys of their own. */
   isOrdered?: boolean;
+  /**
+   * True if the call ignores an abort that a replay could not repeat. That is one from a native timer, or one for a record whose
+   * SDK has ignored the signal.
+   */
+  hasOptionalSignal?: boolean;
   /** The name under which people see a question, if that is not the name of its record. */
   shownName?: string;
   /** An effect's inputs, as a question shows them and as they are compared with those of an earlier call. */

@@ -21,6 +21,14 @@ export interface Parts {
 
 /** Returns the parts of an error that fit. A field is kept whole or left out. */
 export function partsOf(error: Record<string, unknown>): Parts {
+  try {
+    return fittingPartsOf(error);
+  } catch {
+    return {}; // A cause that cannot be read must not cost the error its code.
+  }
+}
+
+function fittingPartsOf(error: Record<string, unknown>): Parts {
   let bytesLeft = BYTES_MAX;
   function fits(value: unknown): boolean {
     const bytes = Buffer.byteLength(JSON.stringify(value));

@@ -40,9 +40,8 @@ export class TaskCancelled extends TaskFailed {
  * in a replay. It has the `name`, `message`, `code`, `status`, `cause` and plain fields of the original error.
  */
 export class StepError extends TaskFailed {
-  /** The original's `code`, which is a string or a number, or else its name. */
-  // biome-ignore lint/suspicious/noExplicitAny: programs compare it with numbers, and also use it as a string.
-  declare readonly code: any;
+  /** The original's `code` as a string, such as "11000" for that number, or else its name. */
+  declare readonly code: string;
   /** The original's `status` or `statusCode`. */
   readonly status: number | undefined;
 
@@ -50,11 +49,11 @@ export class StepError extends TaskFailed {
     super(code.startsWith(RAISED) ? code.slice(RAISED.length) : code, message, { retryable: code.startsWith(RAISED) });
     const { name = "StepError", status, traceback } = isRecord(details) ? details : {};
     this.name = String(name);
-    this.status = typeof status === "number" ? status : undefined;
     if (typeof traceback === "string") this.stack = traceback;
     const parts: Parts = isRecord(details) ? details : {};
-    if (typeof parts.fields?.code === "number") this.code = parts.fields.code;
+    if (typeof parts.fields?.code === "number") this.code = String(parts.fields.code);
     restoreParts(this, parts);
+    this.status = typeof status === "number" ? status : undefined;
   }
 }
 

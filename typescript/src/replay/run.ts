@@ -107,6 +107,7 @@ export class Run {
       gist: hints.gist === undefined ? undefined : fingerprint([name, hints.gist, isCleanup], title),
       data_version: this.journal.page.data_version || undefined,
       optional: isCleanup || undefined,
+      follows_signal: hints.hasOptionalSignal,
       start_ms: Date.now(),
     };
     if (!this.checkTurn(`${title} was called`)) return never();
@@ -148,8 +149,11 @@ export class Run {
     if (kind === "sleep") this.#sleeps.add(call);
     this.#claim(call);
 
-    const { signal } = options;
+    const row = this.journal.rows.get(call.id);
+    const hasIgnoredSignal = hints.hasOptionalSignal && row !== undefined && !row.notes?.follows_signal;
+    const signal = hasIgnoredSignal ? undefined : options.signal;
     const withdraw = (): void => {
+      if (hints.hasOptionalSignal && !this.#isActive) return;
       const isLive = this.#pending.has(call.id) && this.#finish === undefined;
       if (isLive && this.checkTurn(`${titleOf(entry)} was aborted`)) this.#withdraw(call, signal?.reason);
     };

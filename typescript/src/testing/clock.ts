@@ -2,17 +2,15 @@
 
 import type { Clock } from "../agent/clock.ts";
 
-/** The number of turns of the event loop in which the engine can record and deliver an outcome in memory, with a wide margin. */
-const SETTLING_TURNS = 32;
-
 export class SkippingClock implements Clock {
   readonly suspendsFromMs = 0;
   readonly #originMs = Date.now() - performance.now();
-  readonly #onSkip: () => void;
+  readonly #onChange: () => void;
+  readonly #backoffs = new Map<() => void, number>();
   #skippedMs = 0;
 
-  constructor(onSkip: () => void) {
-    this.#onSkip = onSkip;
+  constructor(onChange: () => void) {
+    this.#onChange = onChange;
   }
 
   wallMs(): number {
@@ -29,19 +27,33 @@ export class SkippingClock implements Clock {
 
   skipTo(steadyMs: number): void {
     this.#skippedMs += Math.max(0, Math.ceil(steadyMs - this.steadyMs()));
-    this.#onSkip();
+    this.#onChange();
+  }
+
+  /** The number of steps that are between two tries. */
+  get backingOff(): number {
+    return this.#backoffs.size;
+  }
+
+  get nextBackoffMs(): number {
+    return Math.min(...this.#backoffs.values());
+  }
+
+  endDueBackoffs(): void {
+    for (const [end, untilMs] of this.#backoffs) if (untilMs <= this.steadyMs()) end();
   }
 
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
-    const untilMs = this.steadyMs() + ms;
-    await settle(); // The backoffs of parallel steps overlap.
     signal.throwIfAborted();
-    this.skipTo(untilMs);
-    await settle(); // A `ctx.timeout` that has passed aborts the step.
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const end = (): void => resolve();
+    this.#backoffs.set(end, this.steadyMs() + ms);
+    signal.addEventListener("abort", end);
+    this.#onChange();
+    await promise;
+    this.#backoffs.delete(end);
+    signal.removeEventListener("abort", end);
+    this.#onChange();
     signal.throwIfAborted();
   }
-}
-
-async function settle(): Promise<void> {
-  for (let turn = 0; turn < SETTLING_TURNS; turn++) await new Promise(setImmediate);
 }

@@ -1,5 +1,6 @@
 // Plays the cluster and the people for one task and its children, while the real engine runs their attempts.
 
+import { REJECTION } from "../agent/answers.ts";
 import { Attempt } from "../agent/attempt.ts";
 import { Channel, type Report } from "../agent/channel.ts";
 import { type Handler, Lost, Runner } from "../agent/runner.ts";
@@ -7,12 +8,17 @@ import { load } from "../blobs.ts";
 import { decode, encode } from "../json.ts";
 import type { Query } from "../link.ts";
 import { describe } from "../replay/failures.ts";
+import { idOf } from "../replay/journal.ts";
 import type * as wire from "../wire.ts";
 import type { SkippingClock } from "./clock.ts";
 import type { MemoryLink } from "./link.ts";
 import { MemoryTask, problem, type Spec } from "./task.ts";
 
 const ATTEMPTS_MAX = 2_000;
+/** The number of turns of the event loop in which the engine can record and deliver an outcome in memory, with a wide margin. */
+const SETTLING_TURNS = 32;
+/** How often the scheduler looks at the time and at the steps while an attempt is running. */
+const POLL_MS = 10;
 
 /** What happens to a task from outside. Times count from its start, and include skipped time. */
 export interface Script {
@@ -59,10 +65,12 @@ export class Simulation {
       for (;;) {
         this.#changed = Promise.withResolvers();
         while (events[0] !== undefined && events[0].dueMs <= this.#clock.steadyMs()) events.shift()?.happen();
+        this.#clock.endDueBackoffs();
         const unfinished = [...this.#tasks.values()].filter(({ ended }) => !ended);
         for (const task of unfinished) await this.#advance(task);
         const dueMs = unfinished.reduce((first, task) => Math.min(first, task.dueMs), events[0]?.dueMs ?? Infinity);
-        if (this.#running.size > 0) await this.#waitForChange(dueMs);
+        if (this.#clock.backingOff > 0) await this.#skipBackoff(dueMs);
+        else if (this.#running.size > 0) await this.#waitForChange();
         else if (await this.#hasChanged()) continue;
         else if (root.ended || dueMs === Infinity) return root;
         else this.#clock.skipTo(dueMs);
@@ -157,11 +165,12 @@ export class Simulation {
     return events.sort((one, other) => one.dueMs - other.dueMs);
   }
 
-  /** Tells a running task what has changed. A suspended task gets its answers, and an attempt if it is ready. */
+  /** Answers a task's questions. A running task then learns what has changed, and a ready one gets an attempt. */
   async #advance(task: MemoryTask): Promise<void> {
     const attempt = this.#running.get(task);
+    // A task that is about to be suspended gets its answers afterwards, so that it is replayed.
+    if (attempt === undefined || attempt.tracked > 0 || this.#clock.backingOff > 0) await this.#answer(task);
     if (attempt === undefined) {
-      await this.#answer(task);
       if (task.isReady) this.#start(task);
       return;
     }
@@ -175,7 +184,8 @@ export class Simulation {
       if (!question?.prompt || this.#offered.has(question)) continue;
       this.#offered.add(question);
       const answer = await answerTo(question, this.#script);
-      if (answer !== undefined) steps.answer(row, decode(encode(answer, "the answer", this.#link)));
+      const isOpen = steps.rows.get(idOf(row))?.status === "asked";
+      if (answer !== undefined && isOpen) steps.answer(row, decode(encode(answer, "the answer", this.#link)));
     }
   }
 
@@ -210,8 +220,18 @@ export class Simulation {
     task.finish({ ...held, status: "failed", error: { code, message, retryable: false } });
   }
 
-  async #waitForChange(dueMs: number): Promise<void> {
-    const timer = setTimeout(this.#changed.resolve, Math.min(Math.max(0, dueMs - this.#clock.steadyMs()), 2 ** 31 - 1));
+  /** Skips to the next event of any kind, unless a step's function is running or the engine still has work. */
+  async #skipBackoff(dueMs: number): Promise<void> {
+    for (let turn = 0; turn < SETTLING_TURNS; turn++) if (await this.#hasChanged()) return;
+    const isWorking = [...this.#running.values()].some(({ tracked }) => tracked > 0);
+    if (isWorking) return this.#waitForChange();
+    const sleeps = Array.from(this.#running.keys(), ({ steps }) => steps.nextSleepMs);
+    const future = [dueMs, ...sleeps].filter((ms) => ms > this.#clock.steadyMs());
+    this.#clock.skipTo(Math.min(this.#clock.nextBackoffMs, ...future));
+  }
+
+  async #waitForChange(): Promise<void> {
+    const timer = setTimeout(this.#changed.resolve, POLL_MS);
     await this.#changed.promise;
     clearTimeout(timer);
   }
@@ -224,6 +244,7 @@ export class Simulation {
 
 function answerTo(question: wire.Question, { answers = {} }: Script): unknown {
   if (typeof answers === "function") return answers(question);
+  if (question.prompt?.includes(REJECTION)) return undefined; // The same answer would be rejected again.
   const key = [question.prompt, question.name].find((one) => one && Object.hasOwn(answers, one));
   return key ? answers[key] : undefined;
 }

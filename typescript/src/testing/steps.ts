@@ -37,6 +37,12 @@ export class StepStore {
     return [...this.rows.values()].filter(({ status }) => status === "asked");
   }
 
+  /** The time at which the first open sleep ends, on the steady clock. */
+  get nextSleepMs(): number {
+    const open = [...this.rows.values()].filter((row) => row.status === "sleeping" && row.cancelled_after === undefined);
+    return Math.min(...open.map((row) => (row.until_cluster_us ?? Infinity) / 1000));
+  }
+
   get hasUnreadSignals(): boolean {
     return this.#signals.length > 0;
   }
