@@ -26,6 +26,8 @@ pub struct Compaction {
     log_bytes_unflushed: u64,
     dirty_since_us: Option<Micros>,
     flushing: bool,
+    /// Whether the last truncation has kept entries only because a peer needs them.
+    is_held_back: bool,
     /// Number of flushes that the limits have started.
     flushes: u64,
     flushed_index: u64,
@@ -122,12 +124,13 @@ impl Compaction {
     ) -> Option<u64> {
         let usual = self.usual_index(config, last_index);
         self.holds.observe(&positions, usual, now_us);
-        let needed = self.holds.lowest(positions, base_index).unwrap_or(u64::MAX);
+        let needed = self.holds.lowest(base_index, now_us).unwrap_or(u64::MAX);
         let affordable = match self.is_disk_low {
             true => self.sizes.index_within(config.keep_bytes.saturating_mul(LOW_DISK_KEEP_FACTOR)),
             false => 0,
         };
         let to = self.flushed_index.min(usual).min(needed.max(affordable));
+        self.is_held_back = to < self.flushed_index.min(usual);
         let worth = to > base_index + config.keep_entries / 4 || self.sizes.bytes() > config.keep_bytes / 4 * 5;
         if !worth || to <= base_index {
             return None;
@@ -165,10 +168,12 @@ impl Compaction {
 }
 
 impl Compaction {
-    /// Notes the peers' progress between truncations, so that a hold ends soon after its peer has caught up.
-    pub(super) fn observe_peers(&mut self, node: &Node, positions: &Positions) {
-        if let Some(consensus) = &node.consensus {
-            self.holds.observe(positions, self.usual_index(&node.config, consensus.last_index()), node.now_us);
+    /// Notes the peers' progress, and repeats a truncation that a peer has held back. An idle node would otherwise keep that log.
+    pub(super) fn observe_peers(&mut self, node: &mut Node, positions: Positions) {
+        if self.is_held_back {
+            self.truncate(node, positions);
+        } else if let Some(consensus) = &node.consensus {
+            self.holds.observe(&positions, self.usual_index(&node.config, consensus.last_index()), node.now_us);
         }
     }
 
@@ -275,10 +280,27 @@ mod tests {
         let mut compaction = filled();
         assert_eq!(cut(&mut compaction, Some(1_000), 0), Some(1_000));
         assert_eq!(cut(&mut compaction, Some(1_500), 0), Some(1_500));
-        assert_eq!(cut(&mut compaction, Some(1_500), 0), Some(9_900));
+        assert_eq!(cut(&mut compaction, Some(1_500), 1), Some(1_500));
+        assert_eq!(cut(&mut compaction, Some(1_500), super::holds::ADVANCING_US), Some(9_900));
         compaction.holds.snapshot_sending(7, 2_000);
         compaction.holds.snapshot_sent(7, 5);
         assert_eq!(cut(&mut compaction, None, RESUME_US + 5), Some(9_900));
+    }
+
+    #[test]
+    fn a_peer_whose_transfers_keep_failing_stops_holding_the_log() {
+        let mut compaction = filled();
+        for round in 0..=10 {
+            let now_us = round * RESUME_US / 10;
+            compaction.holds.snapshot_sending(7, 2_000);
+            assert_eq!(cut(&mut compaction, None, now_us), Some(2_000));
+            compaction.holds.snapshot_failed(7, now_us);
+            compaction.holds.snapshot_sent(7, now_us);
+        }
+        compaction.holds.snapshot_sending(7, 2_000);
+        assert_eq!(cut(&mut compaction, None, RESUME_US), Some(9_900));
+        compaction.holds.snapshot_sending(7, 3_000);
+        assert_eq!(cut(&mut compaction, None, RESUME_US), Some(3_000));
     }
 
     #[test]

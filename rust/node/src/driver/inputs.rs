@@ -148,6 +148,9 @@ impl Driver {
 
     /// Handles the end of a snapshot transfer to a Raft member or an observer.
     fn snapshot_sent(&mut self, to: u64, installed: bool) {
+        if !installed {
+            self.compaction.holds.snapshot_failed(to, self.node.now_us);
+        }
         self.compaction.holds.snapshot_sent(to, self.node.now_us);
         if !self.observers.snapshot_sent(to, installed, self.node.now_us)
             && let Some(consensus) = &mut self.node.consensus
@@ -204,7 +207,8 @@ impl Driver {
         self.integrity_handler().tick();
         if now_us >= self.next_report_us {
             self.next_report_us = now_us + REPORT_US;
-            self.compaction.observe_peers(&self.node, &self.peer_positions());
+            let positions = self.peer_positions();
+            self.compaction.observe_peers(&mut self.node, positions);
             report(&mut self.node, &self.leases, &self.compaction, &self.integrity);
         }
         if self.compaction.start_flush(&self.node.config, now_us) {

@@ -123,6 +123,9 @@ fn only_the_children_of_a_dead_observer_change_parents() {
 fn a_restarted_observer_resumes_and_one_behind_the_log_gets_a_snapshot() {
     let mut c = cluster(3, 2);
     let leader = c.elect();
+    // The voter that has sent an observer's first snapshot keeps its log until it has seen that observer catch up.
+    let joined_us = c.now_us;
+    c.until(10, "the voters have looked at their peers", |c| c.now_us > joined_us + 5_000_000);
     c.kill(101);
     write(&mut c, leader, 2, "missed");
     c.restart_observer(101);
