@@ -102,9 +102,9 @@ async def without_usage(provider, call):
     return [await call(stream=True)]
 
 
-def after(fault, stream=False):
+def after(fault, stream=False, retry_after_ms=20):
     async def program(provider, call):
-        provider.refuse(fault)
+        provider.refuse(fault, retry_after_ms=retry_after_ms)
         try:
             first = await call(stream=stream)
         except Exception as error:  # noqa: BLE001 — each library has its own errors.
@@ -155,7 +155,7 @@ def test_a_program_runs_as_it_would_without_us(program, way):
 
 
 @pytest.mark.parametrize("way", RECORDED)
-@pytest.mark.parametrize("program", [after(429), after(503), after(503, stream=True), after(500)])
+@pytest.mark.parametrize("program", [after(429, retry_after_ms=2_100), after(503), after(503, stream=True), after(500)])
 def test_an_error_reaches_the_library(program, way):
     compare(program, way)
 
