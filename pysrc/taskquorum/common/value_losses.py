@@ -36,7 +36,7 @@ def of_json(value: Any, raw: bytes, what: str) -> str | None:
 
     `raw` is the value's JSON, which does not keep the zone's name.
     """
-    if not has_aware_time(raw):
+    if _AWARE_TIME.search(raw) is None:
         return None
     losses = (_lost_zone(what, place, part) for place, part, _ in _pairs(value, value, "", 0) if _has_named_zone(part))
     return next(losses, None)
