@@ -11,13 +11,16 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from taskquorum.testing import LocalCluster
 from taskquorum_server.alerts.webhook import signature
 from tests.support.cluster import Cluster
 from tests.support.process import Process
+from tests.support.replaying import Site
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -163,6 +166,17 @@ def test_alerts(shared: Cluster, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("s3cret")
     (port,) = shared.take_ports(1)
     run_page("operations/alerts.md", shared, tmp_path, {"https://example.org": f"http://127.0.0.1:{port}"})
+
+
+def test_the_upgrade_script_finds_a_stored_secret(tmp_path: Path) -> None:
+    async def work(ctx, name):
+        await ctx.step("changes", lambda: {"context variable login": {name: "made-up"}})
+
+    with LocalCluster() as local, closing(Site(local, is_strict=True)) as site:
+        affected = site.run(work, "access_token")
+        command = [sys.executable, save_program("operations/upgrade-notes.md", tmp_path)]
+        environment = {**os.environ, "TASKQUORUM_SERVER": local.url}
+        assert subprocess.check_output(command, env=environment, text=True, timeout=60).split() == [affected.id]
 
 
 def test_the_webhook_example_accepts_only_recent_messages_with_the_right_signature(tmp_path: Path) -> None:
