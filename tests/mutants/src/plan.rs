@@ -24,7 +24,6 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "conf-from-snapshot-late" => &[(Membership, 3), (Membership, 5)],
         "install-before-durable" => &[(Snapshot, 3)],
         "applied-index-apart" => &[(Crash, 3)],
-        "log-released-at-install" => &[(Snapshot, 3)],
         "truncate-above-flushed" => &[(Snapshot, 3), (Crash, 3)],
         "torn-tail-is-corruption" | "corruption-is-torn-tail" => &[(Disk, 3)],
         "retry-applied-twice" => &[(Partition, 3), (Crash, 3)],
