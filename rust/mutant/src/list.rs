@@ -76,6 +76,7 @@ pub const ALL: &[Mutant] = &[
         "suspect tasks are never run alone, and every task that was lost with an agent is blamed",
     ),
     mutant("isolation-searched-once", "machine", "a suspected task tries only one idle agent, and only once (a real bug)"),
+    mutant("log-released-at-install", "node", "the log after a snapshot is truncated before the follower reads it (a real bug)"),
     mutant("turn-skips-queue", "machine", "some turns are queued although an earlier turn of their session is unfinished"),
     mutant("returned-turn-retried", "machine", "a turn can be retried after its update has been applied"),
     mutant("agent-id-taken-over", "machine", "a process can register with the agent id of another live process"),

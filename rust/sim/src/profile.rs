@@ -6,6 +6,7 @@
 use crate::rng::Rng;
 use crate::scale;
 
+/// Add new profiles at the end, because a profile's position is part of the seed of its runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
     /// Only mild disturbances: connection resets, leadership transfers, and occasionally slow disks and links.
@@ -45,6 +46,8 @@ pub enum Profile {
     Sessions,
     /// No faults, and 10,000 tasks in a minute over links of 1 ms. It measures the members' lag.
     Scale,
+    /// Followers that are away until they need a snapshot, which is slow to arrive. They then get the log in small messages.
+    Lagging,
 }
 
 /// One kind of fault.
@@ -153,6 +156,8 @@ pub struct Budget {
     pub delay_us: (u64, u64),
     /// Range of the duration of a synced write.
     pub sync_us: (u64, u64),
+    /// Range of the time that a snapshot takes to arrive.
+    pub transfer_us: (u64, u64),
     pub skew_ms_max: u64,
     pub keep_entries: u64,
     pub flush_dirty_ms: u64,
@@ -214,6 +219,7 @@ const SNAPSHOT: &[(Kind, u32)] = &[
     (Pause, 3),
     (Reset, 2),
 ];
+const LAGGING: &[(Kind, u32)] = &[(Kill, 2), (Pause, 1), (TakeSnapshot, 6), (MoveAgent, 6), (BreakTransfers, 1)];
 const AGENTS: &[(Kind, u32)] = &[
     (PauseAgent, 8),
     (CrashAgent, 4),
@@ -318,6 +324,7 @@ impl Profile {
             Profile::Retention => "retention",
             Profile::Liveness => "liveness",
             Profile::Sessions => "sessions",
+            Profile::Lagging => "lagging",
             Profile::Scale => "scale",
         }
     }
@@ -333,6 +340,7 @@ impl Profile {
                 Self::Retention,
                 Self::Liveness,
                 Self::Sessions,
+                Self::Lagging,
                 Self::Scale,
             ])
             .find(|p| p.name() == name)
@@ -348,6 +356,7 @@ impl Profile {
             Profile::Disk => DISK,
             Profile::Membership => MEMBERSHIP,
             Profile::Snapshot => SNAPSHOT,
+            Profile::Lagging => LAGGING,
             Profile::Agents => AGENTS,
             Profile::Liveness => LIVENESS,
             Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
@@ -376,6 +385,7 @@ impl Profile {
             reorder_bp: 0,
             delay_us: (100, 1_000),
             sync_us: (100, 3_000),
+            transfer_us: (5_000, 1_500_000),
             skew_ms_max: 200,
             keep_entries: 2_000,
             flush_dirty_ms: 2_000,
@@ -417,6 +427,12 @@ impl Profile {
         if self == Profile::Liveness {
             // The faults last for several leases, so that an agent can die while it holds the tasks of one that was lost.
             (budget.agents, budget.fault_us, budget.fetches_ahead) = (8, 2 * budget.fault_us, rng.chance(3_000));
+        }
+        if self == Profile::Lagging {
+            budget.keep_entries = rng.range(8, 30);
+            budget.flush_dirty_ms = rng.range(20, 100);
+            budget.message_bytes_max = 1 << 10;
+            budget.transfer_us = (300_000, 1_500_000);
         }
         if self == Profile::Scale {
             (budget.operations, budget.clients, budget.agents) = (scale::TASKS, scale::CLIENTS, 60);

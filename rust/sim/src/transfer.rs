@@ -38,7 +38,8 @@ impl World {
         };
         self.queue.push(self.now + INSTALL_TIMEOUT_US, SimEvent::TransferTimeout { from: at, number, transfer: transfer.number });
         let connection = self.network.connection(at, to);
-        let when = self.now + self.rng.skewed(5_000, 1_500_000);
+        let (shortest_us, longest_us) = self.budget.transfer_us;
+        let when = self.now + self.rng.skewed(shortest_us, longest_us);
         self.queue.push(when, SimEvent::SnapshotArrives { from: at, number, transfer: Box::new(transfer), connection });
     }
 

@@ -1,7 +1,8 @@
 //! Lists the simulator profiles and cluster sizes that are most likely to detect each mutant.
 
 use sim::Profile::{
-    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Liveness, Membership, Partition, Retention, Sessions, Snapshot, Steps,
+    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Lagging, Liveness, Membership, Partition, Retention, Sessions,
+    Snapshot, Steps,
 };
 
 /// A simulator profile and a number of voters.
@@ -24,6 +25,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "conf-from-snapshot-late" => &[(Membership, 3), (Membership, 5)],
         "install-before-durable" => &[(Snapshot, 3)],
         "applied-index-apart" => &[(Crash, 3)],
+        "log-released-at-install" => &[(Lagging, 3)],
         "truncate-above-flushed" => &[(Snapshot, 3), (Crash, 3)],
         "torn-tail-is-corruption" | "corruption-is-torn-tail" => &[(Disk, 3)],
         "retry-applied-twice" => &[(Partition, 3), (Crash, 3)],

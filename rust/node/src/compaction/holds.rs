@@ -69,7 +69,9 @@ impl Holds {
 
     /// Records the end of a transfer. The hold stays, because the peer has yet to read the entries or to resume the transfer.
     pub fn snapshot_sent(&mut self, to: u64, now_us: Micros) {
-        if let Some(hold) = self.after_snapshots.get_mut(&to) {
+        if mutant::active("log-released-at-install") {
+            self.after_snapshots.remove(&to);
+        } else if let Some(hold) = self.after_snapshots.get_mut(&to) {
             hold.since_us.get_or_insert(now_us);
         }
     }
