@@ -13,6 +13,7 @@ import { type Clock, REAL_CLOCK } from "./clock.ts";
 import type { Held, Lease } from "./lease.ts";
 import { Log } from "./log.ts";
 import { Output } from "./output.ts";
+import { Sequence } from "./sequence.ts";
 import type { AttemptSpans } from "./spans.ts";
 
 const LEASE_POLL_MS = 20;
@@ -31,6 +32,8 @@ export class Attempt {
   readonly call: Call;
   /** The cost that was not charged with a step's record, and is therefore charged to the attempt itself. */
   readonly cost: Amounts = {};
+  /** Numbers the requests with step records and log lines. */
+  sequence = new Sequence();
   isCancelled: boolean;
   /** True once the function has finished or is suspended. */
   isEnding = false;
@@ -73,7 +76,10 @@ export class Attempt {
   }
 
   get log(): Log {
-    this.#log ??= new Log((log, sequence) => this.channel.report({ ...this.held, log, sequence }, JSON.stringify(log).length));
+    this.#log ??= new Log((log) => {
+      const report = { ...this.held, log, sequence: this.sequence.next() };
+      return this.channel.report(report, JSON.stringify(log).length);
+    });
     return this.#log;
   }
 

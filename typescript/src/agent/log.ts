@@ -9,12 +9,11 @@ const CHARACTERS_MAX = 4_096;
 const LINES_PER_REQUEST = 32;
 
 export type LogLevel = "debug" | "info" | "warning" | "error";
-type Send = (log: wire.LogLine[], sequence: number) => Promise<unknown>;
+type Send = (log: wire.LogLine[]) => Promise<unknown>;
 
 export class Log {
   readonly #send: Send;
   readonly #lines: wire.LogLine[] = [];
-  #sequence = 0;
   #sending: Promise<void> | undefined;
 
   constructor(send: Send) {
@@ -35,7 +34,7 @@ export class Log {
   async #sendAll(): Promise<void> {
     while (this.#lines.length > 0) {
       // A lost line must not fail the task.
-      await this.#send(this.#lines.splice(0, LINES_PER_REQUEST), ++this.#sequence).catch(() => {});
+      await this.#send(this.#lines.splice(0, LINES_PER_REQUEST)).catch(() => {});
     }
     this.#sending = undefined;
   }

@@ -13,6 +13,7 @@ import { isTemporary } from "./batches.ts";
 import { Channel } from "./channel.ts";
 import { clocks, type Held, Lease } from "./lease.ts";
 import { type Handler, Lost, Runner } from "./runner.ts";
+import type { Sequence } from "./sequence.ts";
 import type { Settings } from "./settings.ts";
 
 const MACHINE_VERSION_MIN = 12;
@@ -26,6 +27,8 @@ const CHECK_MS = 50;
 const UNREACHABLE_MS = 10_000;
 /** The number of finished attempts that are remembered, so that an assignment repeated by a lagging node is ignored. */
 const FINISHED_MAX = 16_384;
+/** The number of lost attempts whose sequences are remembered. */
+const LOST_MAX = 16_384;
 const ENDED = new Lost("the attempt has ended");
 
 const keyOf = ({ task_id, epoch }: Held): string => `${task_id} ${epoch}`;
@@ -43,6 +46,11 @@ export class Worker {
   readonly #stopping = new Map<string, Promise<void>>();
   /** The `submit_revision` of each finished attempt's task. An assignment with a higher one is a new task that reuses the id. */
   readonly #finished = new Map<string, number>();
+  /**
+   * The sequences of lost attempts. An attempt that is delivered again continues its sequence, because requests of its first run
+   * may still be on their way. The cluster would otherwise apply one of those, and ignore the new request with the same number.
+   */
+  readonly #lostSequences = new Map<string, Sequence>();
   #stream: AbortController | undefined;
   #count = 0;
   #idleSince = performance.now();
@@ -151,6 +159,8 @@ export class Worker {
     const submit = attempt.assignment.submit_revision ?? 0;
     if (this.#attempts.has(key) || submit <= (this.#finished.get(key) ?? -1) || this.#count >= this.#settings.maxTasks) return;
     this.#count++;
+    attempt.sequence = this.#lostSequences.get(key) ?? attempt.sequence;
+    this.#lostSequences.delete(key);
     this.#attempts.set(key, attempt);
     this.#isListStale = true;
     // Wait until any earlier run of this same attempt has stopped. A lagging node can revoke an attempt by mistake, and the
@@ -175,6 +185,8 @@ export class Worker {
     const attempt = this.#attempts.get(key);
     if (attempt === undefined) return;
     this.#attempts.delete(key);
+    this.#lostSequences.set(key, attempt.sequence);
+    if (this.#lostSequences.size > LOST_MAX) this.#lostSequences.delete(this.#lostSequences.keys().next().value ?? "");
     attempt.stop(new Lost(reason));
     const stopped = Promise.all([this.#stopping.get(key), attempt.stopped()]).then(() => {
       if (this.#stopping.get(key) === stopped) this.#stopping.delete(key);

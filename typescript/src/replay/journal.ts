@@ -137,7 +137,8 @@ export class Journal {
       else {
         const steps = batch.map((record) => ({ ...record, value: undefined }));
         const size = batch.reduce((sum, record) => sum + sizeOf(record), 0);
-        response = await this.#attempt.record({ steps, generation, sequence: ++page.last_sequence }, size);
+        const sequence = this.#attempt.sequence.next(page.last_sequence);
+        response = await this.#attempt.record({ steps, generation, sequence }, size);
       }
     } catch (error) {
       return this.#recover(batch, error);
