@@ -51,6 +51,7 @@ def test_only_the_other_changes_are_stored(run):
         state.update(user="dana", access_token=SECRET, account=Account("dana", SECRET), pair=Pair("dana", SECRET))
         state.update(headers={"Authorization": SECRET, "Accept": "json"}, raw=[(b"x-api-key", SECRET)])
         state.update(api_keys=[SECRET], jwt=SECRET, _auth_header=SECRET, next_page_token="2")
+        state.update(cookies={"session": SECRET}, refresh_tokens=[SECRET], token_value=SECRET)
         state["credentials"]["value"] = SECRET
         return "done"
 

@@ -19,7 +19,10 @@ _SECRET_NAME: Final = re.compile(
     r"(?:(?:api|access|secret|private|subscription)[_-]?key|(?:access|auth|api|refresh)?token|(?:client)?secret"
     r"|authorization|cookie|credentials?)$|(?:api[_-]?key|password|passwd)$"
 )
-_SECRET_FIELD: Final = re.compile(r"(?i)(?:^|[_.-])(?:api[_-]?keys|secrets|passwords|passphrase|jwt|bearer|auth[_-]?header)$")
+_SECRET_FIELD: Final = re.compile(
+    r"(?i)(?:^|[_.-])(?:api[_-]?keys|secrets|passwords|passphrase|jwt|bearer|auth[_-]?header|cookies"
+    r"|(?:access|auth|api|refresh)[_-]?tokens|(?:token|secret)[_-]?value)$"
+)
 """Further names of secrets in data. Environment variables with these names often hold only a path or a setting."""
 _PAGE_CURSOR: Final = re.compile(r"(?i)next_?(?:page_?)?token")
 _SECRET_TEXT: Final = re.compile(
