@@ -7,6 +7,7 @@ import pytest
 
 from taskquorum import Retry
 from tests.support.replaying import HOUR, result_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -101,6 +102,50 @@ def test_a_claimed_record_causes_no_question_in_later_attempts(site):
     task = site.run(shop.work)
     site.client.retry(task.id, from_step=site.number_of(task.id, "model"))
     assert site.finish(task.id).succeeded
+    assert shop.paid == [(42, 30), (43, 5)]
+
+
+@pytest.mark.parametrize(
+    ("plan", "answers", "paid_anew"),
+    [([("refund", 42, 25)], [True], []), ([FIRST, ("refund", 8, 1)], [], [(8, 1)])],
+    ids=["missed by verify", "found by verify"],
+)
+def test_a_kept_effect_counts_after_forget_steps_until_it_is_recovered(site, plan, answers, paid_anew):
+    shop = Shop([FIRST], plan, verify=lambda *payment: payment in shop.paid)
+
+    async def work(ctx, data):
+        calls = ctx.checkpoint or await ctx.step("model", shop.plan)
+        is_fork = not shop.plans
+        if is_fork and not ctx.checkpoint:
+            await ctx.save_checkpoint(calls, forget_steps=True)
+        for call_id, _, *payment in calls:
+            await ctx.step("refund", shop.refund, ctx, *payment, key=call_id, match=None)
+
+    forked(site, site.run(work), *answers)
+    assert shop.paid == [(42, 30), *paid_anew]
+
+
+@pytest.mark.parametrize("how", ["retry", "fork"])
+def test_the_effect_of_a_dropped_child_needs_a_decision(site, how):
+    shop = Shop([FIRST], [("refund", 42, 25), ("refund", 43, 5)], key=str)
+
+    async def refund(ctx, data):
+        await shop.refund(ctx, *data)
+
+    async def work(ctx, data):
+        for _, _, order, amount in await ctx.step("model", shop.plan):
+            await ctx.call(site.task(refund, [order, amount]))
+
+    site.serve(work, refund)
+    task = site.run(work)
+    again = getattr(site.client, how)(task.id, from_step=site.number_of(task.id, "model"))
+    [asked] = until(
+        lambda: [one for one in site.client.inbox()["questions"] if one["task_type"] == site.prefix + "refund"],
+        "a person is asked",
+    )
+    assert "started again" in asked["question"]["prompt"]
+    site.client.give_input(asked["task_id"], True, question=asked["question"]["id"])
+    assert site.finish(again["id"]).succeeded
     assert shop.paid == [(42, 30), (43, 5)]
 
 

@@ -61,7 +61,7 @@ def distrusts_false(doubt: Doubt, call: DurableCall) -> bool:
     if doubt != "restart":
         return doubt == "unverifiable"
     if call.earlier is None:
-        return call.has_own_key
+        return call.has_own_key or "repeats" in call.extra_notes
     return inputs_of(call.earlier.notes) != inputs_of(call.notes())
 
 
@@ -134,6 +134,9 @@ class Doubts:
         if (kept := self._kept.repeated_by(call)) is not None:
             _note_repetition(call, "restart", Repetition(*kept))
             return False
+        if self._kept.may_repeat_forgotten(call):
+            _note_repetition(call, "restart", Repetition(None, None))
+            return False
         if (found := self.repeats.may_repeat(call)) is None:
             return False
         can_verify = found.entry is not None or found.shared == "inputs"
@@ -187,6 +190,7 @@ class Doubts:
         oldest_first = sorted(ended.values(), key=lambda one: one.id is not None)
         kept = [[*one[:4], settled] for one in oldest_first if (settled := self._settled(one)) < _Likeness.INPUTS]
         notes = self.repeats.notes_to_keep()
+        notes.update(self._kept.notes_to_keep())
         if kept:
             notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]
         return notes

@@ -8,12 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable
+from typing import Final
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.matching import Matcher
-from taskquorum.agent.replay.records import Notes
-from taskquorum.agent.replay.resemblance import Resemblance, SimilarRecords, inputs_of, mark_of
+from taskquorum.agent.replay.records import Notes, TaskNotes
+from taskquorum.agent.replay.resemblance import Resemblance, SimilarRecords, digest_of, inputs_of, mark_of
+
+FORGOTTEN_MAX: Final = 32
+"""Maximum number of kept effects that are remembered after `forget_steps` has deleted their records."""
 
 
 class KeptEffects:
@@ -26,7 +30,8 @@ class KeptEffects:
         self._checkpoints: defaultdict[str, set[str | None]] = defaultdict(set)
         """The checkpoints after which each effect has been called."""
         self._decisions: defaultdict[str, list[StepId]] = defaultdict(list)
-        """The calls that have needed a decision because of a record, by that record's mark."""
+        """The calls that have needed a decision because of a record, by that record's mark, or by its name if it is deleted."""
+        self._outside_loops: list[Entry] = []
         for entry in history.entries.values():
             if entry.kind == "effect":
                 self._add(entry)
@@ -35,7 +40,7 @@ class KeptEffects:
         name, notes = entry.id.name, entry.notes
         self._checkpoints[name].add(notes.get("checkpoint"))
         if "repeats" in notes:
-            self._decisions[notes["repeats"][0]].append(entry.id)
+            self._decisions[notes["repeats"][0] or name].append(entry.id)
         if entry.is_rewound and entry.status != "open":
             group = name
         elif entry.is_reopened and entry.status == "completed" and "effect" in notes:
@@ -47,6 +52,7 @@ class KeptEffects:
             self._records[group, notes.get("checkpoint")].add(entry)
             if "in_loop" not in notes:
                 self._records[group].add(entry)
+                self._outside_loops.append(entry)
 
     def repeated_by(self, call: DurableCall) -> Resemblance | None:
         """Returns the kept effect that a call without a record may repeat."""
@@ -66,6 +72,25 @@ class KeptEffects:
                     self._decisions[mark_of(found.entry)].append(call.id)
                     return found
         return None
+
+    def may_repeat_forgotten(self, call: DurableCall) -> bool:
+        """Returns whether the call has the name of a kept effect that still counted when `forget_steps` deleted it."""
+        forgotten = self._history.notes.get("forgotten_kept")
+        if not forgotten or not (count := forgotten.count(digest_of(call.name))):
+            return False
+        assert call.id is not None
+        decided = (self._history.entries.get(step) for step in self._decisions[call.name])
+        if sum(entry is not None and "recovered" in entry.notes for entry in decided) >= count:
+            return False
+        self._decisions[call.name].append(call.id)
+        return True
+
+    def notes_to_keep(self) -> TaskNotes:
+        """Returns the notes by which the kept effects go on counting after `forget_steps`, until its next call."""
+        counting = [entry for entry in self._outside_loops if self._counts(Resemblance(entry, "line"))]
+        if not counting:
+            return {}
+        return {"forgotten_kept": [digest_of(entry.id.name) for entry in counting[:FORGOTTEN_MAX]]}
 
     def _counts(self, found: Resemblance) -> bool:
         entry = found.entry

@@ -10,6 +10,10 @@ pub struct UnlistedEffects {
     /// The effects of work that was discarded and now runs again, in this task or in an ancestor.
     #[prost(message, required, tag = "2")]
     pub in_doubt: EffectSet,
+    /// The effects of the children that a retry from a step or a fork has dropped. They are in doubt for the task's new children,
+    /// until the task forgets its steps. Always `None` before machine version 13.
+    #[prost(message, optional, tag = "3")]
+    pub dropped: Option<EffectSet>,
 }
 
 /// A set of effects. A set that grows too large becomes less exact, and then also matches effects that were never added.

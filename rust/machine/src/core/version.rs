@@ -44,8 +44,9 @@ pub const CONSTRAINTS_VERSION: u32 = 11;
 /// From this version on, any unfinished task can get a new priority, and a task that must run alone keeps looking for an idle
 /// agent. Checkpoints and queued signals count toward the tenant's `max_bytes`.
 const DOUBTS_VERSION: u32 = 12;
-/// First machine version that marks the effects which a retry or fork from a step keeps, and accepts warnings with a submit.
-/// It gives automatic budgets a limit of their own and updates them in portions, and holds turns back while sessions are too large.
+/// First machine version in which a retry or fork from a step marks the effects that it keeps, and puts those of dropped children
+/// in doubt. It accepts warnings with a submit, gives automatic budgets a limit of their own and updates them in portions, and
+/// holds turns back while sessions are too large.
 const CUSTOMERS_VERSION: u32 = 13;
 
 impl Machine {
@@ -98,6 +99,10 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn marks_rewound_effects(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn doubts_dropped_children(&self) -> bool {
         self.machine.meta().machine_version >= CUSTOMERS_VERSION
     }
 

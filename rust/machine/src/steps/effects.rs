@@ -12,7 +12,7 @@ use crate::tasks::task::parent_of;
 
 /// Returns the name and key that identify an effect. An effect inside another step is identified by name alone, because its key
 /// includes the outer step's position, which can change when the work runs again.
-fn name_of(step: &StepRow) -> EffectName {
+pub(super) fn name_of(step: &StepRow) -> EffectName {
     let id = step.id.clone().unwrap_or_default();
     EffectName { name: id.name, key: step.parent.is_none().then_some(id.key) }
 }
@@ -25,7 +25,7 @@ fn is_too_large(set: &EffectSet) -> bool {
     codec::Message::encoded_len(set) > EFFECT_SET_BYTES_MAX
 }
 
-fn insert(set: &mut EffectSet, effect: &EffectName) {
+pub(super) fn insert(set: &mut EffectSet, effect: &EffectName) {
     if contains(set, effect) {
         return;
     }
@@ -43,11 +43,25 @@ fn all() -> EffectSet {
     EffectSet { names: Vec::new(), has_all: true }
 }
 
-fn put_in_doubt(effects: &mut UnlistedEffects) {
-    if effects.started.has_all {
-        effects.in_doubt = all();
+pub(super) fn insert_all(set: &mut EffectSet, more: &EffectSet) {
+    if more.has_all {
+        *set = all();
     }
-    effects.started.names.iter().for_each(|effect| insert(&mut effects.in_doubt, effect));
+    more.names.iter().for_each(|effect| insert(set, effect));
+}
+
+fn put_in_doubt(effects: &mut UnlistedEffects) {
+    insert_all(&mut effects.in_doubt, &effects.started);
+}
+
+/// Returns the effects that the task's journal does not show. If the task got a child or deleted its step records under an older
+/// machine version, those effects are unknown, so every effect is assumed to have started.
+pub(super) fn started_by(row: &TaskRow) -> EffectSet {
+    match &row.effects {
+        Some(effects) => effects.started.clone(),
+        None if has_unlisted_work(row) => all(),
+        None => EffectSet::default(),
+    }
 }
 
 pub(crate) fn has_unlisted_work(row: &TaskRow) -> bool {
@@ -61,18 +75,20 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<Unlist
     if may_repeat {
         put_in_doubt(&mut effects);
     }
+    if let Some(dropped) = effects.dropped.take() {
+        insert_all(&mut effects.in_doubt, &dropped);
+    }
     effects.started = EffectSet::default();
     Some(effects).filter(|effects| effects.in_doubt != EffectSet::default())
 }
 
 impl ApplyContext<'_> {
     /// Starts tracking the effects that the task's journal will not show: those of its descendants and of deleted step records.
-    /// Call this before the task gets a child or deletes its step records. If it did either under an older machine version, those
-    /// effects are unknown, so every effect is assumed to have started.
+    /// Call this before the task gets a child or deletes its step records.
     pub(crate) fn track_effects(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         if state.tracks_effects() && row.effects.is_none() {
-            let started = if has_unlisted_work(row) { all() } else { EffectSet::default() };
+            let started = started_by(row);
             (row.effects, row.revision) =
                 (Some(UnlistedEffects { started, ..UnlistedEffects::default() }.into()), state.revision);
         }

@@ -68,11 +68,13 @@ impl ApplyContext<'_> {
         funding.pass_to(&mut row);
         self.insert(id, row, &spec.payload)?;
         self.copy_journal(original_id, &original, id)?;
+        self.copy_unlisted_effects(id, &original)?;
         if has_new_data {
             count_new_data(self.task(id)?);
         }
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
+        self.doubt_unfinished_children(id, original_id)?;
         self.check_own_results(id)?;
         let row = self.task(id)?;
         let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(row) + row.checkpoint_bytes;

@@ -3,6 +3,7 @@
 
 mod calls;
 pub(crate) mod cost;
+mod dropped_children;
 pub(crate) mod effects;
 mod fork;
 mod marks;

@@ -57,6 +57,7 @@ struct Outline {
     index: StepIndexRow,
     id: Option<Identity>,
     parent: Option<Identity>,
+    child: Option<TaskId>,
     is_old: bool,
     called_after: u32,
     cancelled_after: Option<u32>,
@@ -69,6 +70,7 @@ impl Outline {
             index,
             id: identity(row.id.as_ref()),
             parent: identity(row.parent.as_ref()),
+            child: TaskId::from_slice(&row.child_id).ok(),
             is_old: row.is_old(),
             called_after: row.called_after,
             cancelled_after: row.cancelled_after,
@@ -197,6 +199,8 @@ impl ApplyContext<'_> {
         let mut affected: Vec<&Outline> =
             outlines.iter().filter(|o| deleted.contains(&o.index.number) || around.contains(&o.index.number)).collect();
         affected.sort_by_key(|outline| outline.position());
+        let children: Vec<TaskId> = affected.iter().filter_map(|outline| outline.child).collect();
+        self.doubt_dropped_children(id, &children)?;
         let mut kept = StepOutcome::default();
         for outline in affected {
             self.rewind_entry(id, outline.index, around.contains(&outline.index.number), &mut kept)?;

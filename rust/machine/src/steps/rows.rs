@@ -220,6 +220,9 @@ impl ApplyContext<'_> {
                 self.note_unlisted_effect(id, &step)?;
             }
         }
+        if let Some(effects) = &mut self.task(id)?.effects {
+            effects.dropped = None;
+        }
         self.steps_of(id)?.reads_from_number = 0;
         Ok(())
     }

@@ -259,6 +259,17 @@ fn an_old_log_does_not_mark_the_effects_that_a_retry_keeps() {
 }
 
 #[test]
+fn an_old_log_does_not_doubt_the_effects_of_a_dropped_child() {
+    let original = "agent a slots=4 | submit t | assign t a | record t ; one completed result=1 after=0 | call t after=1 ; old \
+                    | assign old a | record old ; pay begun after=0 | complete old | complete t";
+    for again in ["retry t from=1 | assign t a | call t after=0 ; new", "fork t f from=1 | assign f a | call f after=0 ; new"] {
+        let lines = format!("{original} | {again} | doubts new");
+        assert_eq!(last_output(12, &lines), "> []\n");
+        assert_eq!(last_output(13, &lines), "> [pay]\n");
+    }
+}
+
+#[test]
 fn an_old_log_starts_turns_however_large_the_sessions_are() {
     let lines = r#"agent a | submit t session=s | submit u session=other | assign t a | complete t append=11111111
                    | document tenant default {"max_bytes":1} | assign u a | show u"#;
