@@ -51,7 +51,8 @@ def test_only_the_other_changes_are_stored(run):
         state.update(user="dana", access_token=SECRET, account=Account("dana", SECRET), pair=Pair("dana", SECRET))
         state.update(headers={"Authorization": SECRET, "Accept": "json"}, raw=[(b"x-api-key", SECRET)])
         state.update(api_keys=[SECRET], jwt=SECRET, _auth_header=SECRET, next_page_token="2")
-        state.update(cookies={"session": SECRET}, refresh_tokens=[SECRET], token_value=SECRET)
+        state.update(cookies={"session": SECRET}, refresh_tokens=[SECRET], secret_value=SECRET)
+        state.update(accept_cookies="yes", api_tokens={"input": 120}, token_value=12.5)
         state["credentials"]["value"] = SECRET
         return "done"
 
@@ -59,6 +60,9 @@ def test_only_the_other_changes_are_stored(run):
         "credentials": {},
         "user": "dana",
         "next_page_token": "2",
+        "accept_cookies": "yes",
+        "api_tokens": {"input": 120},
+        "token_value": 12.5,
         "account": Account("dana", None),
         "pair": Pair("dana", None),
         "headers": {"Accept": "json"},

@@ -20,8 +20,8 @@ _SECRET_NAME: Final = re.compile(
     r"|authorization|cookie|credentials?)$|(?:api[_-]?key|password|passwd)$"
 )
 _SECRET_FIELD: Final = re.compile(
-    r"(?i)(?:^|[_.-])(?:api[_-]?keys|secrets|passwords|passphrase|jwt|bearer|auth[_-]?header|cookies"
-    r"|(?:access|auth|api|refresh)[_-]?tokens|(?:token|secret)[_-]?value)$"
+    r"(?i)(?:^|[_.-])(?:api[_-]?keys|secrets|passwords|passphrase|jwt|bearer|auth[_-]?header"
+    r"|(?:access|auth|refresh)[_-]?tokens|secret[_-]?value)$|^_*cookies$"
 )
 """Further names of secrets in data. Environment variables with these names often hold only a path or a setting."""
 _PAGE_CURSOR: Final = re.compile(r"(?i)next_?(?:page_?)?token")
