@@ -302,6 +302,22 @@ test("large values, blobs and cut emoji are the same in a replay, and restart em
   );
 });
 
+test("an effect that a fork has kept still needs a decision after a restart", async (t) => {
+  let [plans, paid] = [0, 0];
+  const { run } = serve(t, async (ctx) => {
+    if (ctx.checkpoint === null && (await ctx.step("plan", () => ++plans)) === 2) return ctx.restart("later");
+    await ctx.effect("pay", () => ++paid);
+    await ctx.effect("pay", () => ++paid, { key: String(plans) });
+  });
+  const first = await run();
+  const { id } = await client.request<{ id: string }>("POST", `/tasks/${first.id}/fork`, { body: { from_step: 1 } });
+  assert.match((await asked(id)).prompt, /has kept an earlier call of the effect "pay"/);
+  await answer(id, true);
+  await until(async () => (await steps(id)).some(({ kind, key }) => kind === "question" && key.startsWith("2")));
+  await answer(id, true);
+  assert.deepEqual([(await client.wait(id)).status, paid], ["completed", 2]);
+});
+
 test("a version that cannot replay a task hands it back, and an agent without one fails it", async (t) => {
   const old = (ctx: Context) => ctx.step("a", () => 1).then(() => ctx.ask("Go?"));
   const changed = (ctx: Context) => ctx.step("b", () => assert.fail()).then(() => "new");

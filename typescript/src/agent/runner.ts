@@ -21,6 +21,8 @@ const CHILD_POLL_MS = 200;
 const WARNINGS_MAX = 16;
 /** The maximum number of effects with unknown outcomes that are remembered across `ctx.restart`. */
 const UNKNOWN_EFFECTS_MAX = 400;
+/** The maximum number of effects that a retry or fork has kept, and that are remembered until the next `ctx.restart`. */
+const KEPT_EFFECTS_MAX = 100;
 
 export interface Handler {
   definition: TaskDefinition;
@@ -195,16 +197,18 @@ async function drive(attempt: Attempt, { run, lost }: Invocation): Promise<Endin
 }
 
 /** Replaces the journal with a checkpoint. */
-async function forget({ attempt, journal, unknownEffects }: Run, json: Raw): Promise<void> {
+async function forget({ attempt, journal, unknownEffects, keptEffects }: Run, json: Raw): Promise<void> {
   // Wait for all child tasks to end. Even a child whose call was aborted may still be stopping.
   while ([...journal.rows.values()].some(({ status }) => status === "called")) {
     await attempt.wait(CHILD_POLL_MS);
     await journal.read();
   }
   const { generation, notes } = journal.page;
+  const unclaimed = [...keptEffects.values()].filter(({ row }) => row !== undefined);
   const kept = {
     restarts: Number(notes.restarts ?? 0) + 1,
     unknown_effects: [...unknownEffects.keys()].slice(-UNKNOWN_EFFECTS_MAX),
+    kept_effects: unclaimed.slice(0, KEPT_EFFECTS_MAX).map(({ digest }) => digest),
   };
   const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept };
   await attempt.request("POST", "/steps/forget", body);

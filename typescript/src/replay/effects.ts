@@ -2,15 +2,22 @@
 // function or by a person (invariants.md: effect-needs-decision).
 
 import { sleep } from "../link.ts";
-import { type Call, doubtsOf, type Execution, scope, titleOf } from "./call.ts";
+import { type Call, doubtsOf, type Execution, fingerprint, scope, titleOf } from "./call.ts";
 import { cut } from "./error-parts.ts";
 import { refusal, StepError } from "./failures.ts";
-import { idOf, type Row } from "./journal.ts";
+import { type Identity, idOf, type Row } from "./journal.ts";
 import type { Run } from "./run.ts";
 
 export type Verify<T> = (step: {
   signal: AbortSignal;
 }) => T | false | null | undefined | PromiseLike<T | false | null | undefined>;
+
+/** An effect that a retry or fork from a step has kept. `digest` stands for its name. It has no row after `ctx.restart`. */
+export type KeptEffect = { id: string; digest: string; row?: Row };
+
+export function digestOfName({ name }: Identity): string {
+  return fingerprint(name, "an effect").slice(0, 8);
+}
 
 const [ABANDONED_POLL_MS, ABANDONED_POLLS_MAX] = [20, 1_500];
 /** A question shows the inputs of two calls, and must fit into 4 KiB. */
@@ -57,7 +64,7 @@ export async function decide(
   if (hasBegun ? row.notes?.failure === "known" : !mayRepeat) return undefined;
 
   const recovered = (value: unknown): { value: unknown } => {
-    entry.notes.repeats = kept && idOf(kept);
+    entry.notes.repeats = kept?.id;
     return { value };
   };
   if (asked?.error) throw new StepError(asked.error);
@@ -100,17 +107,20 @@ function isSkipped({ result, notes }: Row): boolean {
 }
 
 /** Returns the kept effect that the call may repeat: one with its name, and if possible with its key. */
-function keptEffectFor({ keptEffects }: Run, { entry }: Call): Row | undefined {
-  const namesakes = [...keptEffects.values()].filter(({ name }) => name === entry.name);
-  return namesakes.find(({ key }) => key === entry.key) ?? namesakes[0];
+function keptEffectFor({ keptEffects }: Run, { entry }: Call): KeptEffect | undefined {
+  if (keptEffects.size === 0) return undefined;
+  const own = digestOfName(entry);
+  const namesakes = [...keptEffects.values()].filter(({ digest }) => digest === own);
+  return namesakes.find(({ row }) => row?.key === entry.key) ?? namesakes[0];
 }
 
 /** Words the question. With `skipsOnText`, it is not `true` that keeps the call from being made, but "skip". */
-function questionAbout(call: Call, earlier?: Call, kept?: Row): { prompt: string; schema: object; skipsOnText?: boolean } {
+function questionAbout(call: Call, earlier?: Call, kept?: KeptEffect): { prompt: string; schema: object; skipsOnText?: boolean } {
   const schema = { type: "boolean" };
   if (kept !== undefined) {
     const question = `Has that call done the work of ${described(call)}? If you answer no, the new call is made.`;
-    return { prompt: `This work has started again, and has kept ${titleOf(kept)}. ${question}`, schema };
+    const title = kept.row ? titleOf(kept.row) : `an earlier call of the effect ${JSON.stringify(call.entry.name)}`;
+    return { prompt: `This work has started again, and has kept ${title}. ${question}`, schema };
   }
   if (earlier?.hints.inputs === undefined) {
     return { prompt: `Has ${described(call)} happened? Its outcome is unknown. If you answer no, it is called again.`, schema };

@@ -15,6 +15,7 @@ import type { Attempt } from "../agent/attempt.ts";
 import type { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
 import { type Call, doubtsOf, fingerprint, groupOf, HINTS, type HintedOptions, scope, titleOf } from "./call.ts";
+import { digestOfName, type KeptEffect } from "./effects.ts";
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
 import { type Entry, idOf, Journal, type Row } from "./journal.ts";
 import { unpack } from "./values.ts";
@@ -40,7 +41,7 @@ export class Run {
   /** The warnings that the task gets if its function returns now, by a key that their source has chosen. */
   readonly warningsAtEnd = new Map<string, { code: string; message: string }>();
   /** The effects that a retry or fork from a step has kept, by id, until a call claims them or is found to repeat them. */
-  readonly keptEffects = new Map<string, Row>();
+  readonly keptEffects = new Map<string, KeptEffect>();
   /** The number of steps that the run must wait for before it can end. */
   working = 0;
   #main: (() => unknown) | undefined;
@@ -345,8 +346,12 @@ export class Run {
     this.#main = undefined;
     const { page, rows } = this.journal;
     for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.set(group, undefined);
+    for (const [at, digest] of ((page.notes.kept_effects ?? []) as string[]).entries()) {
+      this.keptEffects.set(`deleted ${at}`, { id: `deleted ${at}`, digest });
+    }
     for (const [id, row] of rows) {
-      if (row.rewound && row.status !== "open" && row.notes?.failure !== "known") this.keptEffects.set(id, row);
+      const mayHaveHappened = row.rewound && row.status !== "open" && row.notes?.failure !== "known";
+      if (mayHaveHappened) this.keptEffects.set(id, { id, digest: digestOfName(row), row });
     }
     const inOrder = [...rows.values()].sort((one, other) => one.n - other.n);
     this.#byGist = Map.groupBy(inOrder, (row) => row.notes?.gist);
