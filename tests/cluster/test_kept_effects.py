@@ -107,8 +107,12 @@ def test_a_claimed_record_causes_no_question_in_later_attempts(site):
 
 @pytest.mark.parametrize(
     ("plan", "answers", "paid_anew"),
-    [([("refund", 42, 25)], [True], []), ([FIRST, ("refund", 8, 1)], [], [(8, 1)])],
-    ids=["missed by verify", "found by verify"],
+    [
+        ([("refund", 42, 25)], [True], []),
+        ([FIRST, ("refund", 8, 1)], [], [(8, 1)]),
+        ([("voucher", 8, 1)], [], [(8, 1)]),
+    ],
+    ids=["missed by verify", "found by verify", "only the same name"],
 )
 def test_a_kept_effect_counts_after_forget_steps_until_it_is_recovered(site, plan, answers, paid_anew):
     shop = Shop([FIRST], plan, verify=lambda *payment: payment in shop.paid)
@@ -118,8 +122,8 @@ def test_a_kept_effect_counts_after_forget_steps_until_it_is_recovered(site, pla
         is_fork = not shop.plans
         if is_fork and not ctx.checkpoint:
             await ctx.save_checkpoint(calls, forget_steps=True)
-        for call_id, _, *payment in calls:
-            await ctx.step("refund", shop.refund, ctx, *payment, key=call_id, match=None)
+        for call_id, tool, *payment in calls:
+            await ctx.step(tool, getattr(shop, tool), ctx, *payment, key=call_id, match=None)
 
     forked(site, site.run(work), *answers)
     assert shop.paid == [(42, 30), *paid_anew]
@@ -147,6 +151,42 @@ def test_the_effect_of_a_dropped_child_needs_a_decision(site, how):
     site.client.give_input(asked["task_id"], True, question=asked["question"]["id"])
     assert site.finish(again["id"]).succeeded
     assert shop.paid == [(42, 30), (43, 5)]
+
+
+def test_a_task_does_not_silently_repeat_the_effect_of_its_dropped_child(site):
+    shop = Shop([FIRST], [("voucher", 42, 30)], key=str)
+
+    async def refund(ctx, data):
+        await shop.refund(ctx, *data)
+
+    async def work(ctx, data):
+        [(_, tool, *payment)] = await ctx.step("model", shop.plan)
+        await (ctx.call(site.task(refund, payment)) if tool == "refund" else shop.voucher(ctx, *payment))
+
+    site.serve(work, refund)
+    forked(site, site.run(work), True)
+    assert shop.paid == [(42, 30)]
+
+
+def test_the_later_items_of_a_loop_need_no_decision(site):
+    sent, checked = [], []
+
+    def find(item):
+        checked.append(item)
+        return item in sent
+
+    async def send(ctx, item):
+        await ctx.effect("send", sent.append, item, verify=find)
+
+    async def work(ctx, data):
+        for item in range(await ctx.step("count", lambda: 4 if sent else 2)):
+            await ctx.call(site.task(send, item))
+
+    site.serve(work, send)
+    task = site.run(work)
+    fork = site.client.fork(task.id, from_step=site.number_of(task.id, "count"))
+    assert site.finish(fork["id"]).succeeded
+    assert (sent, checked) == ([0, 1, 2, 3], [0, 1])
 
 
 class Overloaded(Exception):

@@ -134,8 +134,8 @@ class Doubts:
         if (kept := self._kept.repeated_by(call)) is not None:
             _note_repetition(call, "restart", Repetition(*kept))
             return False
-        if self._kept.may_repeat_forgotten(call):
-            _note_repetition(call, "restart", Repetition(None, None))
+        if (shared := self._kept.shared_with_forgotten(call)) is not None:
+            _note_repetition(call, "restart", Repetition(None, shared))
             return False
         if (found := self.repeats.may_repeat(call)) is None:
             return False

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable
-from typing import Final
+from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.matching import Matcher
-from taskquorum.agent.replay.records import Notes, TaskNotes
-from taskquorum.agent.replay.resemblance import Resemblance, SimilarRecords, digest_of, inputs_of, mark_of
+from taskquorum.agent.replay.records import Notes, Shared, TaskNotes
+from taskquorum.agent.replay.resemblance import Place, Resemblance, SimilarRecords, digest_of, inputs_of, mark_of
+from taskquorum.agent.step_inputs.digests import BRANCH
 
-FORGOTTEN_MAX: Final = 32
+FORGOTTEN_MAX: Final = 16
 """Maximum number of kept effects that are remembered after `forget_steps` has deleted their records."""
 
 
@@ -73,24 +74,29 @@ class KeptEffects:
                     return found
         return None
 
-    def may_repeat_forgotten(self, call: DurableCall) -> bool:
-        """Returns whether the call has the name of a kept effect that still counted when `forget_steps` deleted it."""
+    def shared_with_forgotten(self, call: DurableCall) -> Shared | None:
+        """Returns what the call has in common with a kept effect that still counted when `forget_steps` deleted it."""
         forgotten = self._history.notes.get("forgotten_kept")
-        if not forgotten or not (count := forgotten.count(digest_of(call.name))):
-            return False
+        if not forgotten:
+            return None
         assert call.id is not None
+        own = _Outline.of(call.name, call.notes())
+        namesakes = [other for other in map(_Outline._make, forgotten) if other.name == own.name]
         decided = (self._history.entries.get(step) for step in self._decisions[call.name])
-        if sum(entry is not None and "recovered" in entry.notes for entry in decided) >= count:
-            return False
-        self._decisions[call.name].append(call.id)
-        return True
+        recovered = sum(entry is not None and "recovered" in entry.notes for entry in decided)
+        if recovered >= len(namesakes):
+            return None
+        shared = next(filter(None, map(own.shared_with, namesakes)), None)
+        if shared is not None:
+            self._decisions[call.name].append(call.id)
+        return shared
 
     def notes_to_keep(self) -> TaskNotes:
         """Returns the notes by which the kept effects go on counting after `forget_steps`, until its next call."""
         counting = [entry for entry in self._outside_loops if self._counts(Resemblance(entry, "line"))]
         if not counting:
             return {}
-        return {"forgotten_kept": [digest_of(entry.id.name) for entry in counting[:FORGOTTEN_MAX]]}
+        return {"forgotten_kept": [list(_Outline.of(entry.id.name, entry.notes)) for entry in counting[:FORGOTTEN_MAX]]}
 
     def _counts(self, found: Resemblance) -> bool:
         entry = found.entry
@@ -110,6 +116,27 @@ class KeptEffects:
         """Returns whether the effect is part of a finished effect, or of a finished step that has claimed it."""
         outer = self._history.entries.get(entry.parent) if entry.parent else None
         return outer is not None and outer.has_outcome and (outer.kind == "effect" or "claims_kept" in outer.notes)
+
+
+class _Outline(NamedTuple):
+    """The parts of an effect's call that the rule compares. All but `line` are digests."""
+
+    name: str
+    key: str
+    inputs: str
+    line: str
+
+    @classmethod
+    def of(cls, name: str, notes: Notes) -> _Outline:
+        inputs = sorted(item for item in notes.get("inputs", {}).items() if item[0] != BRANCH)
+        return cls(digest_of(name), notes.get("own_key", ""), digest_of(notes.get("fingerprint"), inputs), notes.get("line", ""))
+
+    def shared_with(self, other: _Outline) -> Shared | None:
+        if self.key and self.key == other.key:
+            return "key"
+        if self.inputs == other.inputs:
+            return "inputs"
+        return "line" if Place("", self.line).may_equal(Place("", other.line)) else None
 
 
 def _is_same_call(notes: Notes, other: Notes) -> bool:

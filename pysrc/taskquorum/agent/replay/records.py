@@ -129,7 +129,7 @@ class TaskNotes(TypedDict, total=False):
     forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
     forgotten_keys: list[str]  # Digests of the names and keys of those effects.
     forgotten_places: dict[str, list[list[str]]]  # The `site` and `line` of those effects, by a digest of the name.
-    forgotten_kept: list[str]  # A digest of the name of each such effect that a retry or fork had kept, and no call had claimed.
+    forgotten_kept: list[list[str]]  # Those effects that a retry or fork had kept, and no call had claimed (kept_effects.py).
     unknown_outcomes: list[list[Any]]  # The effects with unknown outcomes whose records `forget_steps` has deleted.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.

@@ -10,10 +10,26 @@ pub struct UnlistedEffects {
     /// The effects of work that was discarded and now runs again, in this task or in an ancestor.
     #[prost(message, required, tag = "2")]
     pub in_doubt: EffectSet,
-    /// The effects of the children that a retry from a step or a fork has dropped. They are in doubt for the task's new children,
-    /// until the task forgets its steps. Always `None` before machine version 13.
+    /// Always `None` before machine version 13.
     #[prost(message, optional, tag = "3")]
-    pub dropped: Option<EffectSet>,
+    pub dropped: Option<DroppedChildren>,
+}
+
+/// The children with effects that a retry from a step or a fork has left behind.
+#[derive(Clone, PartialEq, Message)]
+pub struct DroppedChildren {
+    /// The effects of those children and their descendants. They are in doubt for the task and its new children.
+    #[prost(message, required, tag = "1")]
+    pub effects: EffectSet,
+    /// The start of the `body_hash` of each child that the task has not called again.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub unclaimed: Vec<u64>,
+    /// True if `unclaimed` does not list all of the children.
+    #[prost(bool, tag = "3")]
+    pub has_unclaimable: bool,
+    /// True if the task has forgotten its steps since the children were dropped.
+    #[prost(bool, tag = "4")]
+    pub is_forgotten: bool,
 }
 
 /// A set of effects. A set that grows too large becomes less exact, and then also matches effects that were never added.

@@ -44,7 +44,7 @@ pub use budget::{
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use conversation::{ConversationRow, ConversationUsageRow};
 pub use document::DocumentRow;
-pub use effect::{EffectName, EffectSet, UnlistedEffects};
+pub use effect::{DroppedChildren, EffectName, EffectSet, UnlistedEffects};
 pub use encoder::{Encoder, encode};
 pub use event::{Event, EventKind, EventRow, EventRowBuilder, TimelineEvent};
 pub use holding::{Holding, WantedLock};

@@ -102,8 +102,10 @@ pub const IDLE_SEARCH_US: u64 = 5_000_000;
 pub const EFFECT_SET_BYTES_MAX: usize = 1_024;
 /// Maximum number of rows that a retry or fork reads to find the effects of the children that it drops. `DROPPED_BYTES_READ_MAX`
 /// limits their total size. Beyond either limit, the effects of all the task's descendants are in doubt.
-pub const DROPPED_ROWS_READ_MAX: u64 = 2_000;
+pub const DROPPED_ROWS_READ_MAX: usize = 2_000;
 pub const DROPPED_BYTES_READ_MAX: u64 = 8 << 20;
+/// Maximum number of dropped children that a task can recognise when it calls them again. They are stored in the task's row.
+pub const DROPPED_CHILDREN_MAX: usize = 128;
 /// Maximum number of agents that one task excludes. When the list is full, the oldest entry is dropped.
 pub const EXCLUDED_AGENTS_MAX: usize = 256;
 /// Time within which an agent must pick up an assignment, in microseconds of cluster time.

@@ -13,9 +13,9 @@ use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
 use crate::core::state_context::StateContext;
-use crate::steps::effects;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
 use crate::steps::rows::{has_room, in_state};
+use crate::steps::{dropped_children, effects};
 use crate::tasks::attempts::AttemptRef;
 use crate::tasks::submit::Shape;
 use crate::tasks::task::{parent_of, status_of};
@@ -88,6 +88,7 @@ impl ApplyContext<'_> {
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
                     let (call, effects) = (Some(step.clone().into()), effects::inherited(self.task(id)?, may_repeat));
                     let row = TaskRow { call, body_hash, submit_position, effects, ..inheritance.child(spec) };
+                    dropped_children::claim(self.task(id)?, &row);
                     self.insert(child, row, &spec.payload)?;
                     added.push(child);
                 }

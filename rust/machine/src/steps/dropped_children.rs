@@ -1,14 +1,17 @@
 //! Remembers the effects of the children that a retry from a step or a fork leaves behind.
 //!
-//! The task's function calls such a child anew, and the new child has an empty journal. Until the task forgets its steps, each of
-//! its new children therefore starts with those effects in doubt (invariants.md: effect-needs-decision).
+//! The task's function starts such a child anew, and the new child has an empty journal. Those effects are therefore in doubt for
+//! the task and its new children (invariants.md: effect-needs-decision).
+//!
+//! A new child with the same spec *claims* a dropped one. Once all are claimed, only the effects with a key stay in doubt, so
+//! that the later items of a loop need no decision. The doubts end when the task forgets its steps for the second time.
 
 use codec::TaskId;
 use codec::command::StepState;
-use codec::row::{EffectSet, TaskRow, UnlistedEffects};
+use codec::row::{Cf, DroppedChildren, EffectSet, TaskRow, UnlistedEffects, index};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
-use crate::core::limits::{DROPPED_BYTES_READ_MAX, DROPPED_ROWS_READ_MAX};
+use crate::core::limits::{DROPPED_BYTES_READ_MAX, DROPPED_CHILDREN_MAX, DROPPED_ROWS_READ_MAX};
 use crate::steps::effects::{has_unlisted_work, insert, insert_all, name_of, started_by};
 
 /// How much of the dropped children's journals a command has read.
@@ -28,47 +31,67 @@ impl Read {
     }
 
     fn is_too_much(&self) -> bool {
-        self.rows > DROPPED_ROWS_READ_MAX || self.bytes > DROPPED_BYTES_READ_MAX
+        self.rows > DROPPED_ROWS_READ_MAX as u64 || self.bytes > DROPPED_BYTES_READ_MAX
+    }
+}
+
+/// Returns the value by which a new child claims a dropped one. Only an awaited child has one.
+fn mark_of(child: &TaskRow) -> Option<u64> {
+    child.call.as_ref().and(child.body_hash.first_chunk()).map(|bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Records that the task has called this new child, which may claim a dropped one.
+pub(super) fn claim(parent: &mut TaskRow, child: &TaskRow) {
+    let Some(dropped) = parent.effects.as_mut().and_then(|effects| effects.dropped.as_mut()) else { return };
+    let Some(at) = dropped.unclaimed.iter().position(|mark| Some(*mark) == mark_of(child)) else { return };
+    dropped.unclaimed.remove(at);
+    if dropped.unclaimed.is_empty() && !dropped.has_unclaimable {
+        dropped.effects.has_all = false;
+        dropped.effects.names.retain(|effect| effect.key.as_ref().is_some_and(|key| !key.is_empty()));
+    }
+}
+
+/// Records that the task forgets its steps.
+pub(super) fn age(row: &mut TaskRow) {
+    let Some(effects) = &mut row.effects else { return };
+    effects.dropped.take_if(|dropped| dropped.is_forgotten);
+    if let Some(dropped) = &mut effects.dropped {
+        dropped.is_forgotten = true;
     }
 }
 
 impl ApplyContext<'_> {
-    /// Puts the effects of these children of the task, and of their descendants, in doubt for the task's new children.
-    pub(super) fn doubt_dropped_children(&mut self, id: TaskId, children: &[TaskId]) -> ApplyResult {
-        if !self.state.doubts_dropped_children() || children.is_empty() {
+    /// Drops these awaited children of the task, and those that its function has added with `expand`.
+    pub(super) fn drop_rewound_children(&mut self, id: TaskId, awaited: &[TaskId]) -> ApplyResult {
+        if !self.state.doubts_dropped_children() {
             return Ok(());
         }
-        let started = started_by(self.task(id)?);
-        if started == EffectSet::default() {
-            return Ok(());
-        }
-        let dropped = self.effects_of_children(id, children)?.unwrap_or(started);
-        self.note_dropped(id, &dropped)
+        self.doubt_children(id, Some(awaited))?;
+        let added = self.added_children(id)?;
+        self.doubt_children(id, added.as_deref())
     }
 
     /// Gives a new fork the effects that its original remembers. Call it before the fork's steps are rewound.
     pub(super) fn copy_unlisted_effects(&mut self, id: TaskId, original: &TaskRow) -> ApplyResult {
         let has_effects = original.effects.is_some() || has_unlisted_work(original);
-        if !self.state.doubts_dropped_children() || !has_effects {
-            return Ok(());
+        if self.state.doubts_dropped_children() && has_effects {
+            let remembered = original.effects.as_deref().cloned().unwrap_or_default();
+            self.task(id)?.effects = Some(UnlistedEffects { started: started_by(original), ..remembered }.into());
         }
-        let started = started_by(original);
-        let remembered = original.effects.as_deref().cloned().unwrap_or_default();
-        let effects = UnlistedEffects { started: started.clone(), ..remembered };
-        self.task(id)?.effects = Some(effects.into());
-        // The children that `expand` has added have no steps, so the fork adds all of them again.
-        if original.children > 0 { self.note_dropped(id, &started) } else { Ok(()) }
+        Ok(())
     }
 
-    /// Drops the children that a new fork cannot continue, because they belong to its original: those that are still running, and
-    /// those that a retry would run again.
-    pub(super) fn doubt_unfinished_children(&mut self, id: TaskId, original: TaskId) -> ApplyResult {
+    /// Drops the children that a new fork cannot continue, because they belong to its original: those that are still running,
+    /// those that a retry would run again, and those that `expand` has added.
+    pub(super) fn drop_children_of_original(&mut self, id: TaskId, original: TaskId) -> ApplyResult {
         if !self.state.doubts_dropped_children() {
             return Ok(());
         }
-        let mut children = self.children_in_state(original, StepState::Called)?;
-        children.extend(self.children_in_state(id, StepState::Retried)?);
-        self.doubt_dropped_children(id, &children)
+        let mut unfinished = self.children_in_state(original, StepState::Called)?;
+        unfinished.extend(self.children_in_state(id, StepState::Retried)?);
+        self.doubt_children(id, Some(&unfinished))?;
+        let added = self.added_children(original)?;
+        self.doubt_children(id, added.as_deref())
     }
 
     fn children_in_state(&self, id: TaskId, state: StepState) -> ApplyResult<Vec<TaskId>> {
@@ -79,10 +102,55 @@ impl ApplyContext<'_> {
         Ok(children)
     }
 
-    /// Returns exactly the effects of these children, or `None` if one has been deleted or their journals are too large to read.
-    fn effects_of_children(&mut self, parent: TaskId, children: &[TaskId]) -> ApplyResult<Option<EffectSet>> {
+    /// Returns the children that the task has added with `expand`, or `None` if one has been deleted or there are too many.
+    fn added_children(&mut self, id: TaskId) -> ApplyResult<Option<Vec<TaskId>>> {
+        let parent = self.task(id)?.clone();
+        let mut children = Vec::new();
+        if parent.children > 0 {
+            let prefix = index::by_parent_prefix(id);
+            let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, DROPPED_ROWS_READ_MAX)?;
+            for child in stored.iter().filter_map(|(key, _)| index::plain_id_at_end(key)) {
+                if self.find_task(child)?.is_some_and(|edit| parent.joins(&edit.row)) {
+                    children.push(child);
+                }
+            }
+        }
+        Ok((children.len() >= parent.children as usize).then_some(children))
+    }
+
+    /// Puts the effects of these children of the task in doubt. If the children are unknown or cannot be read, the effects of all
+    /// its descendants are in doubt.
+    fn doubt_children(&mut self, id: TaskId, children: Option<&[TaskId]>) -> ApplyResult {
+        let started = started_by(self.task(id)?);
+        if started == EffectSet::default() {
+            return Ok(());
+        }
+        let exact = match children {
+            Some(children) => self.read_children(id, children)?,
+            None => None,
+        };
+        let new = exact.unwrap_or(DroppedChildren { effects: started, has_unclaimable: true, ..DroppedChildren::default() });
+        if new.effects == EffectSet::default() {
+            return Ok(());
+        }
+        self.track_effects(id)?;
+        let (row, state) = self.task_and_state(id)?;
+        row.revision = state.revision;
+        let dropped = row.effects.get_or_insert_default().dropped.get_or_insert_default();
+        insert_all(&mut dropped.effects, &new.effects);
+        // A child that is dropped twice, as by a second retry before it was called again, needs only one claim.
+        let known = dropped.unclaimed.clone();
+        dropped.unclaimed.extend(new.unclaimed.iter().filter(|mark| !known.contains(mark)));
+        dropped.has_unclaimable |= new.has_unclaimable || dropped.unclaimed.len() > DROPPED_CHILDREN_MAX;
+        dropped.unclaimed.truncate(DROPPED_CHILDREN_MAX);
+        dropped.is_forgotten = false;
+        Ok(())
+    }
+
+    /// Returns the effects of these children and their descendants, or `None` if one has been deleted or they are too large.
+    fn read_children(&mut self, parent: TaskId, children: &[TaskId]) -> ApplyResult<Option<DroppedChildren>> {
         let tenant = self.task(parent)?.tenant.clone();
-        let mut effects = EffectSet::default();
+        let mut dropped = DroppedChildren::default();
         let mut read = Read::default();
         for child in children {
             let Some(edit) = self.find_task(*child)?.filter(|edit| edit.row.tenant == tenant) else { return Ok(None) };
@@ -90,27 +158,24 @@ impl ApplyContext<'_> {
             if read.is_too_much() {
                 return Ok(None);
             }
-            insert_all(&mut effects, &started_by(&edit.row));
+            let mark = mark_of(&edit.row);
+            let mut effects = started_by(&edit.row);
+            // The child may have claimed an earlier one, and be dropped before it has reached that one's effects.
+            if let Some(inherited) = &edit.row.effects {
+                insert_all(&mut effects, &inherited.in_doubt);
+            }
             for index in self.all_steps(*child)? {
                 let step = self.step_row(*child, index.number)?;
                 if step.is_effect {
                     insert(&mut effects, &name_of(&step));
                 }
             }
+            if effects != EffectSet::default() {
+                insert_all(&mut dropped.effects, &effects);
+                dropped.unclaimed.extend(mark);
+                dropped.has_unclaimable |= mark.is_none();
+            }
         }
-        Ok(Some(effects))
-    }
-
-    fn note_dropped(&mut self, id: TaskId, dropped: &EffectSet) -> ApplyResult {
-        if *dropped == EffectSet::default() {
-            return Ok(());
-        }
-        self.track_effects(id)?;
-        let (row, state) = self.task_and_state(id)?;
-        if let Some(effects) = &mut row.effects {
-            insert_all(effects.dropped.get_or_insert_default(), dropped);
-            row.revision = state.revision;
-        }
-        Ok(())
+        Ok(Some(dropped))
     }
 }

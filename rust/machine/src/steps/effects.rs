@@ -76,7 +76,7 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<Unlist
         put_in_doubt(&mut effects);
     }
     if let Some(dropped) = effects.dropped.take() {
-        insert_all(&mut effects.in_doubt, &dropped);
+        insert_all(&mut effects.in_doubt, &dropped.effects);
     }
     effects.started = EffectSet::default();
     Some(effects).filter(|effects| effects.in_doubt != EffectSet::default())

@@ -74,7 +74,7 @@ impl ApplyContext<'_> {
         }
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
-        self.doubt_unfinished_children(id, original_id)?;
+        self.drop_children_of_original(id, original_id)?;
         self.check_own_results(id)?;
         let row = self.task(id)?;
         let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(row) + row.checkpoint_bytes;

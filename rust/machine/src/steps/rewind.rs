@@ -200,7 +200,7 @@ impl ApplyContext<'_> {
             outlines.iter().filter(|o| deleted.contains(&o.index.number) || around.contains(&o.index.number)).collect();
         affected.sort_by_key(|outline| outline.position());
         let children: Vec<TaskId> = affected.iter().filter_map(|outline| outline.child).collect();
-        self.doubt_dropped_children(id, &children)?;
+        self.drop_rewound_children(id, &children)?;
         let mut kept = StepOutcome::default();
         for outline in affected {
             self.rewind_entry(id, outline.index, around.contains(&outline.index.number), &mut kept)?;

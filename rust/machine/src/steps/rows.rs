@@ -220,9 +220,7 @@ impl ApplyContext<'_> {
                 self.note_unlisted_effect(id, &step)?;
             }
         }
-        if let Some(effects) = &mut self.task(id)?.effects {
-            effects.dropped = None;
-        }
+        super::dropped_children::age(self.task(id)?);
         self.steps_of(id)?.reads_from_number = 0;
         Ok(())
     }

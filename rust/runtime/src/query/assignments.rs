@@ -51,7 +51,7 @@ pub(super) fn write_assignment(
         object.boolean("has_steps", true);
     }
     if let Some(effects) = &task.effects {
-        effects_in_doubt(object.value("effects_in_doubt"), &effects.in_doubt);
+        effects_in_doubt(object.value("effects_in_doubt"), effects);
     }
     if task.is_being_cancelled() {
         object.boolean("cancel_requested", true);
@@ -84,11 +84,12 @@ pub(super) fn write_assignment(
 }
 
 /// Writes the effects as a JSON array of `{name, key}` objects. A missing field matches any value, so `[{}]` means all effects.
-fn effects_in_doubt(out: &mut Vec<u8>, set: &codec::row::EffectSet) {
-    if set.has_all {
+fn effects_in_doubt(out: &mut Vec<u8>, effects: &codec::row::UnlistedEffects) {
+    let sets = || std::iter::once(&effects.in_doubt).chain(effects.dropped.iter().map(|dropped| &dropped.effects));
+    if sets().any(|set| set.has_all) {
         return out.extend(b"[{}]");
     }
-    super::json::array(out, &set.names, |out, effect| {
+    super::json::array(out, sets().flat_map(|set| &set.names), |out, effect| {
         let mut object = Object::new(out);
         object.text("name", &effect.name);
         effect.key.iter().for_each(|key| object.text("key", key));

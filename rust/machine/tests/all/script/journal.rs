@@ -3,6 +3,7 @@
 use codec::command::*;
 use codec::row::{self, Cf, StateRead, StepRow, ValueKind, WarningsRow, key};
 
+use super::steps::step_id;
 use super::{Scenario, Words};
 use crate::common::steps;
 
@@ -12,10 +13,6 @@ const STATES: [StepState; 9] = {
 };
 const KINDS: [StepKind; 6] =
     [StepKind::Step, StepKind::Effect, StepKind::Sleep, StepKind::Child, StepKind::Question, StepKind::Signal];
-
-fn step_id(name: &str) -> StepId {
-    StepId { name: name.into(), ..StepId::default() }
-}
 
 fn number(words: &Words<'_>, key: &str) -> Option<u32> {
     words.number(key).map(|number| number as u32)

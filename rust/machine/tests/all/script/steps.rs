@@ -8,8 +8,10 @@ use super::tasks::cost;
 use super::{Scenario, Words};
 use crate::common::{budgets, steps};
 
-fn step_id(name: &str) -> StepId {
-    StepId { name: name.into(), ..StepId::default() }
+/// Parses `NAME` or `NAME@KEY`.
+pub(super) fn step_id(name: &str) -> StepId {
+    let (name, key) = name.split_once('@').unwrap_or((name, ""));
+    StepId { name: name.into(), key: key.into(), ..StepId::default() }
 }
 
 fn amounts(words: &Words<'_>, option: &str) -> Vec<Amount> {

@@ -44,7 +44,11 @@ impl Scenario {
             // `doubts TASK` prints the effects that the task may not call without a decision.
             "doubts" => {
                 let task = self.task(words.at(1));
-                let set = self.cluster.row(task).unwrap_or_default().effects.unwrap_or_default().in_doubt;
+                let effects = self.cluster.row(task).unwrap_or_default().effects.unwrap_or_default();
+                let dropped = effects.dropped.unwrap_or_default().effects;
+                let mut set = effects.in_doubt;
+                set.names.extend(dropped.names);
+                set.has_all |= dropped.has_all;
                 let names =
                     set.names.iter().map(|one| format!("{}{}", one.name, if one.key.is_none() { " (any key)" } else { "" }));
                 Some(if set.has_all { "all".into() } else { format!("[{}]", names.collect::<Vec<_>>().join(", ")) })
