@@ -86,10 +86,11 @@ class KeptEffects:
         recovered = sum(entry is not None and "recovered" in entry.notes for entry in decided)
         if recovered >= len(namesakes):
             return None
-        shared = next(filter(None, map(own.shared_with, namesakes)), None)
-        if shared is not None:
-            self._decisions[call.name].append(call.id)
-        return shared
+        for other in namesakes:
+            if (shared := own.shared_with(other)) is not None:
+                self._decisions[call.name].append(call.id)
+                return shared
+        return None
 
     def notes_to_keep(self) -> TaskNotes:
         """Returns the notes by which the kept effects go on counting after `forget_steps`, until its next call."""
