@@ -263,7 +263,8 @@ class StepStore:
 
     def reopen(self, entry: EntryId, status: str | None = None) -> None:
         """Removes an entry's cancellation mark and error, so that it runs again. Passing `status` also removes its result."""
-        before, marks = self.rows[entry]["status"], ("cancelled_after", "reopens_at_retry", "rewound")
+        before = self.rows[entry]["status"]
+        marks = ("cancelled_after", "reopens_at_retry", "rewound")
         if status or before in ("failed", "asked") or entry in self._returned_signal:
             self._returned_signal.discard(entry)
             status = status or ("begun" if entry in self.effects else "open")

@@ -20,7 +20,8 @@ class InputChanges:
     """Compares the inputs of each step before and after its function runs."""
 
     def __init__(self, branches: Branches, warnings: WarningSink) -> None:
-        self._branches, self._warnings = branches, warnings
+        self._branches = branches
+        self._warnings = warnings
 
     @property
     def _digests(self) -> Digests:

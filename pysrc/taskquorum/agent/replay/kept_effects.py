@@ -38,7 +38,8 @@ class KeptEffects:
                 self._add(entry)
 
     def _add(self, entry: Entry) -> None:
-        name, notes = entry.id.name, entry.notes
+        name = entry.id.name
+        notes = entry.notes
         self._checkpoints[name].add(notes.get("checkpoint"))
         if "repeats" in notes:
             self._decisions[notes["repeats"][0] or name].append(entry.id)

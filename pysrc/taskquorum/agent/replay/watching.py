@@ -52,7 +52,8 @@ class Watching:
     """The watched values of one run of a task function."""
 
     def __init__(self, branches: Branches, warnings: WarningSink) -> None:
-        self._branches, self._warnings = branches, warnings
+        self._branches = branches
+        self._warnings = warnings
         self._groups: dict[tuple[int, DurableCall | None], _Group] = {}
 
     def _values(self, call: DurableCall) -> Iterator[tuple[str, Any, tuple[int, DurableCall | None]]]:
