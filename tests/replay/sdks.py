@@ -135,8 +135,10 @@ class Sdk:
 class _RecordSender:
     """Takes the place of the agent's `StepSender`."""
 
-    def __init__(self, link: Connection) -> None:
+    def __init__(self, link: Connection, errors: Any) -> None:
+        """`errors` is the module with the exception classes that `link` raises. Each release has its own."""
         self._link = link
+        self._failures = (errors.ProblemError, errors.ServerUnreachableError)
 
     def add(self, source: Any) -> None:
         spawn(self._link.loop, self._send(source))
@@ -145,7 +147,7 @@ class _RecordSender:
         if (body := source.take_records()) is not None:
             try:
                 response = await self._link.request("POST", f"/tasks/{source.task_id}/steps", body, {})
-            except (ProblemError, ServerUnreachableError):
+            except self._failures:
                 response = None
             source.on_response(response)
 
@@ -204,7 +206,7 @@ class CurrentSdk(Sdk):
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
         calls.machine_version, calls.has_stream = CONSTRAINTS_VERSION, False
-        calls.steps = _RecordSender(link) if self.has_record_sender else None
+        calls.steps = _RecordSender(link, self.modules.errors) if self.has_record_sender else None
         calls.emit = lambda *event: None  # Steps report their waits to followers.
         context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")
         context._state.fails_on_warnings = self._mode == "failing"
