@@ -333,3 +333,26 @@ def test_an_object_in_the_cause_of_an_error_is_reported():
         await ctx.sleep(60)
 
     assert "'reason' of the DeclinedError" in refusal(job, fail_on_warnings=True).message
+
+
+def test_a_branch_in_a_new_round_does_not_take_the_signal_of_the_last_round():
+    async def wait(ctx, number, names):
+        return [await ctx.wait_for_signal(name) for name in names]
+
+    async def job(ctx, data):
+        received = ctx.checkpoint or []
+        for number in range(len(received), 2):
+            await asyncio.gather(ctx.step("prepare", str, number))
+            [signal], _ = await asyncio.gather(wait(ctx, number, ["go"]), wait(ctx, number, []))
+            received.append(signal)
+            await ctx.save_checkpoint(received)
+            if ctx.attempt == 1:
+                raise ConnectionError
+        return received
+
+    task = TaskEnvironment(strict_replay=True)
+    task.signal("go", "first")
+    task.signal("go", "second")
+    with pytest.raises(ConnectionError):
+        task.run(job)
+    assert task.run(job) == ["first", "second"]

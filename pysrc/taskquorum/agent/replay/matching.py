@@ -284,6 +284,10 @@ class Matcher:
             return True
         if call.kind == "sleep":  # Sleeping again is less harmful than skipping a sleep.
             return bool(self._skipping) or ("in_loop" in entry.notes and not self._repeats_rounds)
+        # A wait for a signal has no inputs that could tell two rounds apart. Its branch can, once the round has made new calls.
+        is_new_round = "in_loop" in entry.notes and bool(self._skipping) and not self._repeats_rounds
+        if call.kind == "signal" and is_new_round and not _in(entry, call):
+            return True
         return call.branch in self._skipping and call.outer is None
 
     def _has_inputs(self, entry: Entry, call: DurableCall) -> bool:
