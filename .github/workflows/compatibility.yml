@@ -1,4 +1,5 @@
 # Compiles every earlier version, and tests its nodes together with this version. ci.yml compiles only the previous version.
+# It also repeats the tests of the SDK and of replay on the newest Python.
 name: compatibility
 on:
   schedule:
@@ -20,6 +21,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v3 # `make test-newest-python` installs that Python with it.
       - uses: actions/cache/restore@v5
         with:
           path: |
@@ -28,3 +30,5 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
           restore-keys: ${{ runner.os }}-
       - run: make test-compatibility test-replay-earlier EARLIER=all
+      - if: ${{ !cancelled() }}
+        run: make test-newest-python
