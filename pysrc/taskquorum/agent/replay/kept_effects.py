@@ -31,7 +31,10 @@ class KeptEffects:
         self._checkpoints: defaultdict[str, set[str | None]] = defaultdict(set)
         """The checkpoints after which each effect has been called."""
         self._decisions: defaultdict[str, list[StepId]] = defaultdict(list)
-        """The calls that have needed a decision because of a record, by that record's mark, or by its name if it is deleted."""
+        """The calls that have needed a decision because of a kept effect.
+
+        The key is the mark of that effect's record. If `forget_steps` has deleted the record, the key is the effect's name.
+        """
         self._outside_loops: list[Entry] = []
         for entry in history.entries.values():
             if entry.kind == "effect":
