@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
 import { z } from "zod";
 import { Agent, type Context, TaskFailed } from "../src/agent/index.ts";
 import { type RunOptions, TestEnvironment } from "../src/testing/index.ts";
@@ -98,6 +99,26 @@ test("crashes repeat a step, but neither an effect nor a change to the session",
     calls = { step: 0, effect: 0 };
   }
   assert.deepEqual(stepCounts, new Set([1, 2]));
+});
+
+test("an error stays after a crash, if a step that followed it was running and has no record", async () => {
+  let ran: string[] = [];
+  const work = (name: string, ms: number, failsOnce: boolean) => async () => {
+    const isFirst = !ran.includes(name);
+    ran.push(name);
+    await delay(ms);
+    if (isFirst && failsOnce) throw new Error(name);
+    return name;
+  };
+  const environment = new TestEnvironment().task("job", async (ctx) => {
+    const route = ctx.step("primary", work("primary", 0, true)).catch(() => ctx.step("fallback", work("fallback", 60, false)));
+    const [taken] = await Promise.all([route, ctx.step("other", work("other", 30, true))]);
+    return taken;
+  });
+  for await (const task of environment.crashEverywhere("job")) {
+    assert.equal(task.result, ran.includes("fallback") ? "fallback" : "primary", `crash at ${task.crashAt}`);
+    ran = [];
+  }
 });
 
 test("mistakes in a test are named", async () => {

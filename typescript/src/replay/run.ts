@@ -56,6 +56,11 @@ export class Run {
   #seenUntil = -1;
   /** The `order` of the last outcome after which an earlier attempt made or aborted a recorded call. */
   #actedUntil = 0;
+  /** The `order` of the last outcome that the journal had when this run began. */
+  #inheritedUntil = 0;
+  /** The `order` of the last outcome after which an earlier attempt may have started a step, and crashed before recording it. */
+  #mayHaveActedUntil = 0;
+  #callsSinceDelivery: Call[] = [];
   readonly #counts = new Map<string, { n: number; activation?: number }>();
   #byGist = new Map<unknown, Row[]>();
   /** After a retry or fork, effects can come in another order. Their records are then found by name, key and `match`. */
@@ -149,6 +154,7 @@ export class Run {
     this.#pending.set(call.id, call);
     if (kind === "sleep") this.#sleeps.add(call);
     this.#claim(call);
+    this.#callsSinceDelivery.push(call);
 
     const row = this.journal.rows.get(call.id);
     const hasIgnoredSignal = hints.hasOptionalSignal && row !== undefined && !row.notes?.follows_signal;
@@ -360,6 +366,7 @@ export class Run {
       this.#effectsByValues = Map.groupBy(effects, (row) => idOf({ ...row, n: 0 }) + row.notes?.fingerprint);
     }
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
+    this.#inheritedUntil = this.journal.outcomes.at(-1)?.order ?? 0;
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
     return this.#activate(async () => {
       this.#hasBegun = true;
@@ -421,6 +428,7 @@ export class Run {
   #deliver(call: Call, row: Row, order: number): Promise<void> {
     const { error, notes } = row;
     const result = notes?.packed ? unpack(row.result) : row.result;
+    this.#noteUnrecordedSteps();
     this.#cursor++;
     this.#delivered = order;
     this.#remove(call);
@@ -432,6 +440,14 @@ export class Run {
     return this.#activate(() =>
       error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
     );
+  }
+
+  /** A step has no record while it runs, so a replay cannot tell whether an earlier attempt has started it. */
+  #noteUnrecordedSteps(): void {
+    const isUnrecordedStep = (call: Call): boolean => call.entry.kind === "step" && this.#unstarted.has(call);
+    const isInherited = this.#delivered <= this.#inheritedUntil;
+    if (isInherited && this.#callsSinceDelivery.some(isUnrecordedStep)) this.#mayHaveActedUntil = this.#delivered;
+    this.#callsSinceDelivery = [];
   }
 
   #firstSleep(): { call: Call; untilUs: number } | undefined {
@@ -531,7 +547,8 @@ export class Run {
     const { journal, attempt } = this;
     if (journal.rows.size === 0 || attempt.isCancelled || this.#cursor < this.#outcomesUntil(this.#actedUntil)) return { error };
     const rows = [...journal.rows.values()];
-    const calledUntil = Math.max(...rows.map((row) => (row.reopened && row.order === undefined ? 0 : (row.called_after ?? 0))));
+    const recordedCalls = rows.map((row) => (row.reopened && row.order === undefined ? 0 : (row.called_after ?? 0)));
+    const calledUntil = Math.max(this.#mayHaveActedUntil, ...recordedCalls);
     const failed = rows.filter(
       (row) => row.error && isRetryable(row.error) && (row.order ?? 0) > calledUntil && row.kind !== "child",
     );
