@@ -10,7 +10,7 @@ import pytest
 
 from taskquorum import TaskFailed
 from taskquorum.agent.step_inputs.value_walk import Walk
-from taskquorum.testing import InputRequired, TaskEnvironment
+from taskquorum.testing import Crashed, InputRequired, TaskEnvironment
 
 
 def run(function, **options):
@@ -356,3 +356,36 @@ def test_a_branch_in_a_new_round_does_not_take_the_signal_of_the_last_round():
     with pytest.raises(ConnectionError):
         task.run(job)
     assert task.run(job) == ["first", "second"]
+
+
+@pytest.mark.parametrize("strict_replay", [False, True])
+def test_an_error_stays_after_a_crash_if_its_fallback_was_running_and_has_no_record(strict_replay):
+    calls = []
+
+    async def work(name, after=""):
+        calls.append(name)
+        while after and after not in calls:
+            await asyncio.sleep(0.01)
+        if name != "fallback" and calls.count(name) == 1:
+            calls.append(f"{name} failed")
+            raise ConnectionError(name)
+        await asyncio.sleep(0.05)
+        return name
+
+    async def route(ctx):
+        try:
+            return await ctx.step("primary", work, "primary")
+        except ConnectionError:
+            return await ctx.step("fallback", work, "fallback", "other failed")
+
+    async def job(ctx, data):
+        taken, _ = await asyncio.gather(route(ctx), ctx.step("other", work, "other", "fallback"))
+        return taken
+
+    task = TaskEnvironment(strict_replay=strict_replay)
+    with pytest.raises(Crashed):
+        task.run(job, crash_during="fallback")
+    with pytest.raises(ConnectionError, match="other"):
+        task.run(job)
+    assert task.run(job) == "fallback"
+    assert calls.count("primary") == 1

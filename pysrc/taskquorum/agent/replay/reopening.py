@@ -48,6 +48,7 @@ class Reopening:
         # This attempt may have failed before it repeated all recorded calls. Those calls may still depend on a step's error, so
         # note the position of the last one.
         self._unreached_after = max((entry.called_after for entry in ledger.matcher.unreached()), default=-1)
+        self._interrupted_after = max((call.called_after for call in ledger.calls if self._may_have_run(call)), default=-1)
 
         self._reopen_unseen_errors()
         reopened_orders = {outcome.order for outcome in reversed(errors) if self._decide_error(outcome)}
@@ -77,6 +78,13 @@ class Reopening:
                 found.add(entry.order)
         return found
 
+    def _may_have_run(self, call: DurableCall) -> bool:
+        """Whether an earlier attempt may have started this step, and crashed before recording it."""
+        is_unrecorded_step = call.kind == "step" and call.id not in self._recorded
+        follows_earlier_outcome = call.called_after <= self._ledger.recorded_until
+        had_time_to_start = call.called_after < self._ledger.delivered
+        return is_unrecorded_step and follows_earlier_outcome and had_time_to_start
+
     def _reopen_unseen_errors(self) -> None:
         """Marks failed steps to run again if the function never received their errors, for example because it had already
         finished.
@@ -90,7 +98,8 @@ class Reopening:
     def _decide_error(self, outcome: Outcome) -> bool:
         """Decides whether to remove one recorded error so that its step runs again, and returns True if so."""
         call, is_related = outcome.call, id(outcome.exception) in self._related
-        is_followed = next(self._later(outcome), None) is not None or self._unreached_after >= outcome.order
+        is_followed_earlier = max(self._unreached_after, self._interrupted_after) >= outcome.order
+        is_followed = is_followed_earlier or next(self._later(outcome), None) is not None
         responses = self._responses(outcome) if is_related else []
         is_repeated = any((one.group, one.fingerprint) == (call.group, call.fingerprint) for one in responses)
         is_reopened = not is_followed or (is_related and not responses and self._unreached_after != outcome.order)
