@@ -1,4 +1,4 @@
-// Tests an attempt that is revoked by mistake and delivered again, while a request of its first run is still on its way.
+// Tests an attempt that is revoked by mistake and delivered again.
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
@@ -99,3 +99,33 @@ test("the log keeps the lines of both runs", async (t) => {
   const { id } = await client.wait((await client.submit("talk")).id);
   assert.deepEqual(await linesOf(id), ["run 1", "run 2"]);
 });
+
+for (const turns of [0, 1, 2, 3]) {
+  test(`an attempt runs again if it is revoked ${turns} turns of the event loop after a step's record`, async (t) => {
+    let taskId = "";
+    let runs = 0;
+    async function revokeLater() {
+      for (let turn = 0; turn < turns; turn++) await new Promise(setImmediate);
+      revoke(taskId);
+    }
+    const revoke = tamper(t, async (body, send) => {
+      const response = await send();
+      if (runs > 1 || !body.includes('"name":"first"')) return response;
+      const buffered = new Response(await response.text(), response);
+      void revokeLater();
+      return buffered;
+    });
+
+    async function job(ctx: Context) {
+      taskId = ctx.taskId;
+      const run = ++runs;
+      await ctx.step("first", () => 1);
+      await ctx.step("second", () => until(() => run === 2 || ctx.signal.aborted));
+      return run;
+    }
+
+    startAgent(t, servers, { job });
+    const task = await client.wait((await client.submit("job")).id, { signal: AbortSignal.timeout(30_000) });
+    assert.deepEqual([task.result, task.attempts], [2, 1]);
+  });
+}

@@ -71,7 +71,7 @@ export class Run {
   readonly #pendingEffects = new Set<string>();
   readonly #unstarted = new Set<Call>();
   readonly #sleeps = new Set<Call>();
-  /** Resolves when the task function has ended, or is stuck because it made a durable call while the run was not active. */
+  /** Resolves when the task function has ended, or is stuck at a call that will never return. */
   readonly #halted = Promise.withResolvers<void>();
   readonly #locals: { settle?: () => void }[] = [];
 
@@ -394,12 +394,22 @@ export class Run {
     });
   }
 
+  /** Settles a promise that the function awaits. If the attempt is lost before that activation, the function is stuck there. */
+  async #resume(settle: () => void): Promise<void> {
+    let isSettled = false;
+    await this.#activate(() => {
+      isSettled = true;
+      settle();
+    });
+    if (!isSettled) this.#halted.resolve();
+  }
+
   /** Delivers the next outcome or the cancellation to the task function. Returns `undefined` if there is nothing to deliver. */
   #advance(): Promise<unknown> | undefined {
     const { journal, attempt } = this;
     const [local] = this.#locals;
     if (local?.settle !== undefined) this.#locals.shift();
-    if (local !== undefined) return local.settle === undefined ? attempt.wait() : this.#activate(local.settle);
+    if (local !== undefined) return local.settle === undefined ? attempt.wait() : this.#resume(local.settle);
     for (let next = journal.outcomes[this.#cursor]; next !== undefined; next = journal.outcomes[++this.#cursor]) {
       const [row, call] = [journal.rows.get(next.id), this.#pending.get(next.id)];
       if (row?.order !== next.order) continue;
@@ -437,7 +447,7 @@ export class Run {
       this.#noteOutcome(call, error !== undefined && notes?.failure !== "known");
       if (typeof notes?.repeats === "string") this.keptEffects.delete(notes.repeats);
     }
-    return this.#activate(() =>
+    return this.#resume(() =>
       error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
     );
   }
