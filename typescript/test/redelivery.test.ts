@@ -129,3 +129,47 @@ for (const turns of [0, 1, 2, 3]) {
     assert.deepEqual([task.result, task.attempts], [2, 1]);
   });
 }
+
+for (const [kind, options, isKnownToAgent] of [
+  ["step", {}, true],
+  ["effect", {}, true],
+  ["step", { estimate: { tokens: 5 } }, false],
+  ["effect", { verify: () => false as const }, false],
+] as const) {
+  const knower = isKnownToAgent ? "the agent" : "only the node";
+  test(`the ${kind} is not called again if ${knower} has the first run's late result`, async (t) => {
+    const isStarting = Promise.withResolvers<void>();
+    const isRecorded = Promise.withResolvers<void>();
+    const isReceived = Promise.withResolvers<void>();
+    let taskId = "";
+    let runs = 0;
+    let calls = 0;
+    const revoke = tamper(t, async (body, send) => {
+      if (runs === 1 && body.includes('"status":"completed"')) {
+        revoke(taskId);
+        await isStarting.promise;
+        return send().finally(isRecorded.resolve);
+      }
+      if (runs === 2 && body.includes('"begun":[{')) {
+        isStarting.resolve();
+        await (isKnownToAgent ? isReceived : isRecorded).promise;
+      }
+      return send();
+    });
+
+    async function order(ctx: Context) {
+      taskId = ctx.taskId;
+      runs++;
+      // An open wait makes the agent follow the journal.
+      if (isKnownToAgent) void ctx.waitForSignal("never");
+      const result = await ctx[kind]("pay", () => ++calls, options);
+      isReceived.resolve();
+      return result;
+    }
+
+    const type = `${kind}-${isKnownToAgent}`;
+    startAgent(t, servers, { [type]: order });
+    const task = await client.wait((await client.submit(type)).id, { signal: AbortSignal.timeout(30_000) });
+    assert.deepEqual([task.result, calls, runs], [1, 1, 2]);
+  });
+}

@@ -147,6 +147,7 @@ async function tryWork(
       if (round !== undefined) await reserve(run, call, round, options, withdrawn, outer);
       if (isEffect) await begin(run, call);
       withdrawn.throwIfAborted();
+      if (journal.rows.get(call.id)?.order !== undefined) throw alreadyRecorded(call);
       step.cost = {};
       outcome = { value: await invoke(run, step, (signal) => work({ signal }), options.timeoutMs, isEffect) };
       if (step.hidden) throw step.hidden.error;
@@ -176,6 +177,14 @@ async function tryWork(
     await attempt.clock.backOff(Math.max(retry_after_ms, backoffMs), withdrawn);
     await attempt.mayWork(withdrawn);
   }
+}
+
+/**
+ * Ends a call that has got an outcome while it waited to start. That happens when an attempt is delivered again, and a record of
+ * its first run arrives late. The task function receives that outcome and not this error, because an outcome is never replaced.
+ */
+function alreadyRecorded({ entry }: Call): TaskFailed {
+  return refusal("wrong_state", `${titleOf(entry)} already has an outcome`);
 }
 
 /** Runs a step inside another step. The inner step has its own retries and reservations, but its outcome is not recorded. */
@@ -261,6 +270,7 @@ async function reserve(
       if (error instanceof ProblemError && error.code === "stale_epoch") attempt.stop(error);
       throw error instanceof ProblemError ? refusal(error.code, error.problem.detail) : error;
     }
+    if (response.replayed) throw alreadyRecorded(call);
     if (response.held_back === null) return;
     if (response.held_back === "budget" && outer === undefined && !attempt.isCancelled) throw new NoBudget();
     if (response.held_back !== "quota" && ++polls > NESTED_POLLS_MAX) {
