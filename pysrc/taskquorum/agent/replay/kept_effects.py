@@ -31,7 +31,7 @@ class KeptEffects:
         self._checkpoints: defaultdict[str, set[str | None]] = defaultdict(set)
         """The checkpoints after which each effect has been called."""
         self._decisions: defaultdict[str, list[StepId]] = defaultdict(list)
-        """The calls that have needed a decision because of a kept effect.
+        """For each kept effect, the new calls that might have repeated it, so that `verify` or a person had to decide.
 
         The key is the mark of that effect's record. If `forget_steps` has deleted the record, the key is the effect's name.
         """

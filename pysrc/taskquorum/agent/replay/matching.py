@@ -284,7 +284,8 @@ class Matcher:
             return True
         if call.kind == "sleep":  # Sleeping again is less harmful than skipping a sleep.
             return bool(self._skipping) or ("in_loop" in entry.notes and not self._repeats_rounds)
-        # A wait for a signal has no inputs that could tell two rounds apart. Its branch can, once the round has made new calls.
+        # Waits for a signal look the same in every round of a loop, because they have no inputs. Once a round has made new calls,
+        # treat a wait that another branch has recorded as part of an earlier round.
         is_new_round = "in_loop" in entry.notes and bool(self._skipping) and not self._repeats_rounds
         if call.kind == "signal" and is_new_round and not _in(entry, call):
             return True
