@@ -23,10 +23,19 @@ if TYPE_CHECKING:
 
     class SyncSession(Session):
         @overload  # type: ignore[override,no-overload-impl]
-        def items(self, last: int | None = None, *, returns: type[T], with_changes: bool = False) -> T: ...
+        def items(
+            self,
+            last: int | None = None,
+            *,
+            starts_at: Callable[[Any], bool] | None = None,
+            returns: type[T],
+            with_changes: bool = False,
+        ) -> T: ...
 
         @overload
-        def items(self, last: int | None = None, *, with_changes: bool = False) -> list[Any]: ...
+        def items(
+            self, last: int | None = None, *, starts_at: Callable[[Any], bool] | None = None, with_changes: bool = False
+        ) -> list[Any]: ...
 
         @overload  # type: ignore[override,no-overload-impl]
         def state(self, *, returns: type[T], with_changes: bool = False) -> T | None: ...

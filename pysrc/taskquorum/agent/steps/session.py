@@ -12,6 +12,7 @@ from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.replay.call import Work, skippable
 from taskquorum.agent.runtime.callers import await_from, call_on
 from taskquorum.agent.steps import entries
+from taskquorum.agent.steps.session_window import Window
 from taskquorum.common import value_losses
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.offloading import load
@@ -56,35 +57,53 @@ class Session:
     # ---- reading ----------------------------------------------------------------------------------
 
     @overload
-    def items(self, last: int | None = None, *, returns: type[T], with_changes: bool = False) -> Coroutine[Any, Any, T]: ...
+    def items(
+        self,
+        last: int | None = None,
+        *,
+        starts_at: Callable[[Any], bool] | None = None,
+        returns: type[T],
+        with_changes: bool = False,
+    ) -> Coroutine[Any, Any, T]: ...
 
     @overload
-    def items(self, last: int | None = None, *, with_changes: bool = False) -> Coroutine[Any, Any, list[Any]]: ...
+    def items(
+        self, last: int | None = None, *, starts_at: Callable[[Any], bool] | None = None, with_changes: bool = False
+    ) -> Coroutine[Any, Any, list[Any]]: ...
 
-    def items(self, last: int | None = None, *, returns: Any = None, with_changes: bool = False) -> Any:
+    def items(
+        self,
+        last: int | None = None,
+        *,
+        starts_at: Callable[[Any], bool] | None = None,
+        returns: Any = None,
+        with_changes: bool = False,
+    ) -> Any:
         """Returns the items that the session had before this turn, oldest first.
 
         Args:
             last: The number of newest items to return. Without it, every turn copies the whole conversation into its journal.
+            starts_at: A function that takes an item as JSON and returns whether the list may start there, as at a user's prompt.
+                The list starts at the first such item among the `last` newest. If they have none, it extends back to the nearest
+                one, and is empty if the 1,000 items before them have none either. A session with fewer than `last` items is
+                returned whole.
             returns: The type to convert the list to, such as `list[Message]`.
             with_changes: Whether the list includes the changes that this turn has made so far.
 
         Raises:
             TaskFailed: The task is not a turn. The code is `no_session`.
         """
-        changes, convert = self._changes(with_changes), entries.converter_for(returns)
-        if last is not None:
-            changes.keep(item_count(last, "last"))
-        wanted = None if changes.keep_last is None else changes.keep_last + changes.drop_last
+        window = Window(self._changes(with_changes), last, starts_at)
+        convert = entries.converter_for(returns)
 
         async def read() -> Any:
-            return list(await read_items(lambda query: self._get("/items", query), wanted, 0))
+            return await window.read(self._read_newest)
 
-        def finish(earlier: list[Any], what: str) -> Any:
-            items = [*earlier[: max(0, len(earlier) - changes.drop_last)], *map(decode, changes.appended)]
+        def finish(stored: list[Any], what: str) -> Any:
+            items = window.select(stored)
             return items if convert is None else convert(items, "items")
 
-        return self._recorded("items", {"last": wanted}, read, finish)
+        return self._recorded("items", {"last": window.stored_count}, read, finish)
 
     @overload
     def state(self, *, returns: type[T], with_changes: bool = False) -> Coroutine[Any, Any, T | None]: ...
@@ -122,6 +141,9 @@ class Session:
     def _recorded(self, name: str, match: Any, read: Callable[[], Awaitable[Any]], finish: Callable[[Any, str], Any]) -> Any:
         call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read), is_constant=True)
         return entries.perform_one(self._attempt, call, finish)
+
+    async def _read_newest(self, count: int | None) -> list[Any]:
+        return list(await read_items(lambda query: self._get("/items", query), count, 0))
 
     async def _get(self, part: str, query: Mapping[str, str]) -> Mapping[str, Any]:
         attempt = self._attempt
