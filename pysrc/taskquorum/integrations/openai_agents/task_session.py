@@ -19,7 +19,8 @@ class TaskSession:
 
     Args:
         last: The number of newest items to give to the model. The history then starts at the first user message among them, so
-            that no tool result lacks its call. Without it, the model gets the whole conversation.
+            that no tool result lacks its call. If they have none, it extends back to one. Without `last`, the model gets the
+            whole conversation.
     """
 
     session_settings: SessionSettings | None = None
@@ -37,12 +38,12 @@ class TaskSession:
         raise AttributeError("the session of a turn is chosen when it is submitted. Write Task(..., session=NAME).")
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
-        """Returns the newest items, including those of this turn."""
+        """Returns the newest items, including those of this turn. The smaller of `limit` and `last` applies."""
+        session = current().session
         is_window = self._last is not None and (limit is None or limit > self._last)
-        items: list[Any] = await current().session.items(self._last if is_window else limit, with_changes=True)
-        if not is_window or len(items) != self._last:
-            return items
-        return items[next((at for at, item in enumerate(items) if item.get("role") == "user"), len(items)) :]
+        if not is_window:
+            return await session.items(limit, with_changes=True)
+        return await session.items(self._last, starts_at=_is_prompt, with_changes=True)
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         """Appends items to the session. They are committed with the turn's result."""
@@ -58,3 +59,7 @@ class TaskSession:
     async def clear_session(self) -> None:
         """Removes all items. The session's state is kept."""
         current().session.keep(0)
+
+
+def _is_prompt(item: Any) -> bool:
+    return isinstance(item, dict) and item.get("role") == "user"
