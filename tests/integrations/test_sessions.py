@@ -3,19 +3,24 @@
 import asyncio
 import contextlib
 import json
+from dataclasses import replace
 
 import agents
+import openai
 import pydantic_ai
 import pytest
 from langchain.agents import create_agent
-from langchain_core.messages import messages_from_dict, messages_to_dict, trim_messages
+from langchain_core.messages import messages_from_dict, messages_to_dict
 from langgraph.graph import START, MessagesState, StateGraph
+from pydantic_ai.capabilities import Hooks, ProcessHistory
+from pydantic_ai.messages import ModelMessagesTypeAdapter, ModelRequest, UserPromptPart
 
 import taskquorum
 from taskquorum import TaskFailed
 from taskquorum.integrations.langchain import DurableMiddleware, durable
 from taskquorum.integrations.openai_agents import TaskSession
 from taskquorum.integrations.pydantic_ai import SessionHistory, TaskquorumDurability
+from taskquorum.integrations.pydantic_ai.session_history import is_prompt
 from taskquorum.testing import MemorySession, TaskEnvironment
 from tests.integrations.fake_provider import TEXT, Request
 from tests.integrations.programs.langgraph import chat_model
@@ -56,8 +61,8 @@ def langchain(last):
     assistant = create_agent(chat_model(), [weather], system_prompt=RULE, middleware=[DurableMiddleware()])
 
     async def run(ctx, text):
-        earlier = messages_from_dict(await ctx.session.items(last=last, with_changes=True))
-        earlier = trim_messages(earlier, max_tokens=len(earlier), token_counter=len, start_on="human")
+        items = await ctx.session.items(last, starts_at=lambda item: item["type"] == "human", with_changes=True)
+        earlier = messages_from_dict(items)
         messages = (await assistant.ainvoke({"messages": [*earlier, text]}))["messages"]
         ctx.session.append(*messages_to_dict(messages[len(earlier) :]))
 
@@ -75,7 +80,7 @@ def tool_then_text(request: Request) -> Reply:
 
 
 @pytest.mark.parametrize("framework", [agents_sdk, streamed_agents_sdk, pydantic, langchain])
-@pytest.mark.parametrize(("last", "remembered"), [(None, [0, 1, 2, 3]), (6, [2, 3]), (2, [3])])
+@pytest.mark.parametrize(("last", "remembered"), [(None, [0, 1, 2, 3]), (6, [2, 3]), (2, [2, 3]), (0, [3])])
 def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider, monkeypatch, framework, last, remembered):
     monkeypatch.setattr(Request, "turn", property(lambda _: len(provider.requests)))  # This makes the calls' ids unique.
     run, session, provider.script = framework(last), MemorySession(), tool_then_text
@@ -105,7 +110,9 @@ def test_a_pydantic_agent_needs_a_session_only_inside_a_task(provider):
         TaskEnvironment().run(task, "Why?")
 
 
-@pytest.mark.parametrize(("ending", "kept"), [("break", ["user-prompt"]), ("error", ["user-prompt", "tool-call", "tool-return"])])
+@pytest.mark.parametrize(
+    ("ending", "kept"), [("break", ["user-prompt"]), ("error", ["user-prompt", *["tool-call", "tool-return"] * 2])]
+)
 def test_a_pydantic_run_that_ends_early_keeps_its_prompt_and_finished_tool_calls(provider, ending, kept):
     calls, session = iter([lambda: "sunny", lambda: 1 / 0]), MemorySession()
     assistant = pydantic_ai.Agent("openai-chat:gpt-4o", capabilities=[TaskquorumDurability(), SessionHistory()])
@@ -125,6 +132,268 @@ def test_a_pydantic_run_that_ends_early_keeps_its_prompt_and_finished_tool_calls
 
     TaskEnvironment(session=session).run(turn)
     assert [part["part_kind"] for item in session.items for part in item["parts"]] == kept
+
+
+@pytest.mark.parametrize(
+    ("stored", "change", "expected"),
+    [
+        ("AbcDe", None, "De"),
+        ("AbCdefghij", None, "Cdefghij"),
+        ("aB", None, "aB"),
+        ("abcd", None, ""),
+        pytest.param("A" + "b" * 1003, None, "", id="too far back"),
+        ("AbcdEf", ("drop_last", 2), "Abcd"),
+        ("Abcdef", ("keep", 4), ""),
+        ("Ab", ("append", *"Cdefg"), "Cdefg"),
+        ("Ab", ("append", *"cdefg"), "Abcdefg"),
+    ],
+)
+def test_a_window_finds_its_start_in_one_step(stored, change, expected):
+    session = MemorySession()
+    session.items.extend(stored)
+
+    async def turn(ctx, _):
+        if change:
+            getattr(ctx.session, change[0])(*change[1:])
+        return "".join(await ctx.session.items(3, starts_at=str.isupper, with_changes=True))
+
+    task = TaskEnvironment(session=session)
+    assert task.run(turn) == expected
+    assert len(task.steps) == 1
+
+
+@pytest.mark.parametrize("item", [None, 1, "text", [], {}, {"kind": "request"}, {"kind": "request", "parts": [1]}])
+def test_other_items_are_not_prompts(item):
+    assert not is_prompt(item)
+
+
+class Chat:
+    """A conversation with a Pydantic AI agent. Each turn catches errors, and is replayed once unless it is stopped."""
+
+    def __init__(self, provider, before=(), after=(), last=40):
+        provider.has_unique_call_ids = True
+        self.provider = provider
+        self.session = MemorySession()
+        self.agent = pydantic_ai.Agent(
+            "openai-chat:gpt-4o",
+            system_prompt=RULE,
+            tools=[weather],
+            output_type=[str, pydantic_ai.DeferredToolRequests],
+            capabilities=[*before, TaskquorumDurability(ask_approvals=False), SessionHistory(last), *after],
+        )
+
+    def turn(self, function):
+        async def catching(ctx, _):
+            ending = None
+            try:
+                await function()
+            except asyncio.CancelledError:
+                return "stopped"
+            except (ValueError, RuntimeError) as error:
+                ending = type(error).__name__
+            await ctx.sleep(60)
+            return ending
+
+        self.task = TaskEnvironment(session=self.session, strict_replay=True)
+        return self.task.run(catching)
+
+    def say(self, text, **options):
+        return self.turn(lambda: self.agent.run(text, **options))
+
+    async def stop(self):
+        self.task.cancel()
+        await asyncio.wait_for(asyncio.Event().wait(), 10)
+
+    def sent(self):
+        return [message["content"] for message in messages_of(self.provider.requests[-1]) if message.get("content")]
+
+    def remembered(self):
+        """Returns the history that the model gets in the next turn."""
+        assert self.say("Next") is None
+        return self.sent()[1 : self.sent().index("Next")]
+
+
+UNKNOWN = "The call was interrupted, so it may or may not have happened."
+
+
+@pytest.mark.parametrize("ending", ["limit", "break"])
+def test_results_that_were_never_sent_are_remembered(provider, ending):
+    chat = Chat(provider)
+
+    async def leave_before_second_request():
+        async with chat.agent.iter("Why?") as run:
+            async for node in run:
+                if chat.agent.is_model_request_node(node) and run.all_messages():
+                    break
+
+    if ending == "limit":
+        assert chat.say("Why?", usage_limits=pydantic_ai.UsageLimits(request_limit=1)) == "UsageLimitExceeded"
+    else:
+        assert chat.turn(leave_before_second_request) is None
+    assert chat.remembered() == ["Why?", "sunny"]
+
+
+@pytest.mark.parametrize("ending", ["stopped", "ValueError"])
+def test_an_unfinished_call_is_remembered_beside_a_finished_one(provider, ending):
+    has_weather = asyncio.Event()
+
+    async def note_result(ctx, *, result, **_):
+        has_weather.set()
+        return result
+
+    chat = Chat(provider, before=[Hooks(after_tool_execute=note_result)])
+
+    @chat.agent.tool_plain
+    async def refund() -> str:
+        await has_weather.wait()
+        if ending == "stopped":
+            await chat.stop()
+        raise ValueError("the connection was lost")
+
+    assert chat.say("Why?") == ending
+    assert sorted(chat.remembered()) == [UNKNOWN, "Why?", "sunny"]
+
+
+@pytest.mark.parametrize("place", ["read", "instructions"])
+def test_a_prompt_that_is_stopped_before_the_first_request_is_remembered(provider, place):
+    async def stop_during_read(ctx, *, handler):
+        if place == "read" and ctx.prompt == "Why?":
+            chat.task.cancel()
+        return await handler()
+
+    chat = Chat(provider, before=[Hooks(run=stop_during_read)])
+
+    async def instructions():
+        return await taskquorum.current().step("profile", chat.stop)
+
+    assert chat.say("Why?", instructions=instructions) == "stopped"
+    assert chat.remembered() == ["Why?"]
+
+
+def test_a_prompt_that_a_guardrail_blocks_is_not_remembered(provider):
+    async def guard(ctx, request_context):
+        if ctx.prompt == "Rude":
+            raise ValueError("blocked")
+        return request_context
+
+    chat = Chat(provider, before=[Hooks(before_model_request=guard)])
+    assert chat.say("Rude") == "ValueError"
+    assert chat.remembered() == []
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_refused_prompt_is_not_remembered(provider, is_streamed):
+    chat = Chat(provider)
+
+    async def stream():
+        async with chat.agent.run_stream("Too long") as result:
+            await result.get_output()
+
+    provider.refuse(400)
+    assert (chat.turn(stream) if is_streamed else chat.say("Too long")) == "ModelRequestRejectedError"
+    assert chat.remembered() == []
+
+
+def test_a_prompt_that_the_model_cannot_take_is_not_remembered(provider):
+    chat = Chat(provider)
+    assert chat.say(["Look", pydantic_ai.BinaryContent(b"film", media_type="video/mp4")]) is not None
+    assert chat.remembered() == []
+
+
+def test_refusals_move_the_window_past_a_turn_that_may_be_too_long(provider):
+    chat = Chat(provider, last=3)
+    chat.say("Why?")
+    provider.refuse(400)
+    chat.say("And?")
+    assert chat.remembered() == ["[A message was removed here, because the provider refused the request.]"]
+
+
+def test_a_turn_can_remove_a_refused_message_from_a_task_session(provider):
+    async def turn(ctx, text):
+        try:
+            await agents_sdk(40)(ctx, text)
+        except openai.BadRequestError:
+            return await TaskSession().pop_item()
+
+    session = MemorySession()
+    provider.refuse(400)
+    assert TaskEnvironment(session=session).run(turn, "Too long")["content"] == "Too long"
+    assert session.items == []
+
+
+def mask(messages):
+    def masked(part):
+        return replace(part, content="****") if getattr(part, "content", None) == "1234" else part
+
+    return [replace(message, parts=[masked(part) for part in message.parts]) for message in messages]
+
+
+def summarise(messages):
+    return [ModelRequest([UserPromptPart("Summary")]), messages[-1]] if len(messages) > 5 else messages
+
+
+@pytest.mark.parametrize(("processor", "history"), [(mask, [RULE, "****", "sunny", TEXT]), (summarise, ["Summary"])])
+def test_each_request_has_one_copy_of_the_processed_history(provider, processor, history):
+    provider.script = tool_then_text
+    chat = Chat(provider, after=[ProcessHistory(processor)])
+    chat.say("1234")
+    chat.say("Again")
+    assert chat.sent() == [*history, "Again", "sunny"]
+    assert len(chat.session.items) == 8
+    assert chat.task.warnings == []
+
+
+def test_a_processor_that_is_listed_first_causes_a_warning_and_loses_no_history(provider):
+    provider.script = tool_then_text
+    chat = Chat(provider, before=[ProcessHistory(lambda messages: [ModelRequest([UserPromptPart("Note")]), *messages])])
+    chat.say("Why?")
+    chat.say("Again")
+    assert chat.sent().count("Why?") == 1
+    assert [warning["code"] for warning in chat.task.warnings] == ["history_not_processed"]
+
+
+def test_a_result_has_only_the_messages_of_its_run(provider):
+    chat = Chat(provider)
+    chat.say("Why?")
+
+    async def run():
+        assert len((await chat.agent.run("Again")).all_messages()) == 2
+
+    assert chat.turn(run) is None
+
+
+@pytest.mark.parametrize("case", ["plain", "streamed", "with history", "refused", "stopped"])
+def test_the_next_turn_resumes_a_deferred_call(provider, case):
+    chat = Chat(provider, last=None)
+
+    @chat.agent.tool_plain(requires_approval=True)
+    async def refund() -> str:
+        if case == "stopped":
+            await chat.stop()
+        return "paid"
+
+    chat.say("Refund")
+    stored = ModelMessagesTypeAdapter.validate_python(chat.session.items)
+    results = pydantic_ai.DeferredToolResults(approvals={stored[1].tool_calls[1].tool_call_id: True})
+
+    unknown_call = pydantic_ai.DeferredToolResults(approvals={"unknown": True})
+    assert chat.say(None, deferred_tool_results=unknown_call) == "UserError"
+
+    async def resume():
+        if case == "streamed":
+            async with chat.agent.run_stream(deferred_tool_results=results) as result:
+                await result.get_output()
+        else:
+            await chat.agent.run(deferred_tool_results=results, message_history=stored if case == "with history" else None)
+
+    if case == "refused":
+        provider.refuse(400)
+    assert chat.turn(resume) == {"refused": "ModelRequestRejectedError", "stopped": "stopped"}.get(case)
+    if case != "stopped":
+        system = [] if case == "with history" else [RULE]
+        assert chat.sent() == [*system, "Refund", "sunny", "paid"]
+    ending = {"refused": ["paid"], "stopped": [UNKNOWN]}.get(case, ["paid", TEXT])
+    assert chat.remembered() == ["Refund", "sunny", *ending]
 
 
 def test_a_node_of_a_graph_cannot_change_the_session():

@@ -3,20 +3,42 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import Any
+from datetime import datetime
+from itertools import dropwhile, takewhile
+from typing import Any, Final
 
-from pydantic_ai import AgentRunResult, RunContext
-from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler
+from pydantic_ai import AgentRunResult, CallToolsNode, ModelRequestNode, RunContext, ToolDefinition, UserPromptNode
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    AgentNode,
+    Hooks,
+    NodeResult,
+    WrapModelRequestHandler,
+    WrapperCapability,
+    WrapRunHandler,
+    WrapToolExecuteHandler,
+)
+from pydantic_ai.exceptions import ContentFilterError, FallbackExceptionGroup, ModelRequestRejectedError, RunCancelled
 from pydantic_ai.messages import (
     ModelMessage,
     ModelMessagesTypeAdapter,
     ModelRequest,
+    ModelResponse,
+    RetryPromptPart,
     SystemPromptPart,
+    ToolCallPart,
+    ToolReturn,
+    ToolReturnPart,
     UserPromptPart,
 )
-from pydantic_ai.models import ModelRequestContext
+from pydantic_ai.models import Model, ModelRequestContext
 
-from taskquorum import current_or_none
+from taskquorum import Cancelled, current_or_none
+from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.steps.model_costs import warn
+
+_INTERRUPTED: Final = "The call was interrupted, so it may or may not have happened."
+_REFUSED: Final = "[A message was removed here, because the provider refused the request.]"
 
 
 @dataclass
@@ -33,13 +55,24 @@ class SessionHistory(AbstractCapability[Any]):
 
     Args:
         last: The number of newest messages to give to the model. The history then starts at the first user prompt among them, so
-            that no tool result lacks its call. Without it, the model gets the whole conversation.
+            that no tool result lacks its call. If they have none, it extends back to one. Without `last`, the model gets the
+            whole conversation.
     """
 
     last: int | None = None
     _earlier: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
-    _requested: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
-    """The run's messages at the time of its latest model request. They are stored in the session if the run raises an error."""
+    """The stored messages to add to each request. The list is emptied once the run's own history contains them."""
+    _history: list[ModelMessage] = field(default_factory=list, init=False, repr=False)
+    """The run's own history, which Pydantic AI changes in place."""
+    _unsent: ModelRequest | None = field(default=None, init=False, repr=False)
+    """The next request, from the time a node returns it until it is sent."""
+    _first: ModelMessage | None = field(default=None, init=False, repr=False)
+    """The first message of the run's own history when the stored messages were last added to a request."""
+    _outputs: dict[str, Any] = field(default_factory=dict, init=False, repr=False)
+    """The outputs of the latest response's finished calls, by id. After a stop, they reach the history too late to be stored."""
+    _has_started_tools: bool = field(default=False, init=False, repr=False)
+    """Whether any call of the latest response may have started."""
+    _has_requested: bool = field(default=False, init=False, repr=False)
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
         return replace(self)
@@ -47,27 +80,72 @@ class SessionHistory(AbstractCapability[Any]):
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if (task := current_or_none()) is None:
             return await handler()
+        if (processor := _processor_listed_earlier(ctx)) is not None:
+            message = f"{type(processor).__name__} does not see the stored messages. List it after SessionHistory."
+            warn(task, "history_not_processed", message)
         # If the caller has passed a message history, it already contains the messages of this turn's earlier agent runs. Read the
         # session without them, so that the model does not get them twice.
-        items = await task.session.items(self.last, with_changes=not ctx.messages)
-        self._earlier = ModelMessagesTypeAdapter.validate_python(items)
-        if len(items) == self.last:
-            del self._earlier[: next((at for at, one in enumerate(self._earlier) if _begins_run(one)), len(items))]
-        given = len(ctx.messages)
+        reading = task.session.items(self.last, starts_at=is_prompt, with_changes=not ctx.messages)
+        items: list[Any] = []
         try:
+            items = await reading
+            self._earlier = _not_given(ModelMessagesTypeAdapter.validate_python(items), ctx.messages)
             result = await handler()
-        except BaseException:
-            # Save the messages, because the task function may catch the error and complete the turn. Stop at the latest model
-            # request, because later messages could have a tool call without a result.
-            task.session.append(*_as_items(self._requested[given:]))
+        except BaseException as error:
+            # Save the messages, because the task function may catch the error and complete the turn.
+            task.session.append(*as_items(self._kept_after(error, ctx, has_stored_messages=bool(items))))
             raise
-        task.session.append(*_as_items(result.new_messages()))
+        task.session.append(*as_items(result.new_messages()))
         return result
 
+    async def before_node_run(self, ctx: RunContext[Any], *, node: AgentNode[Any]) -> AgentNode[Any]:
+        self._history = ctx.messages
+        if isinstance(node, CallToolsNode) and node.tool_call_results is None:
+            self._has_started_tools = bool(node.model_response.tool_calls)
+        resumes_calls = isinstance(node, UserPromptNode) and node.deferred_tool_results is not None
+        if resumes_calls and self._earlier and not ctx.messages:
+            # Pydantic AI looks for deferred calls in the run's own history, and adds no system prompt to a run that has one.
+            ctx.messages[:] = [*await _system_messages(ctx), *self._earlier]
+            self._earlier = []
+        return node
+
+    async def after_node_run(self, ctx: RunContext[Any], *, node: AgentNode[Any], result: NodeResult[Any]) -> NodeResult[Any]:
+        if isinstance(result, ModelRequestNode) and not isinstance(node, UserPromptNode):
+            self._unsent = result.request
+        return result
+
+    async def wrap_tool_execute(
+        self,
+        ctx: RunContext[Any],
+        *,
+        call: ToolCallPart,
+        tool_def: ToolDefinition,
+        args: dict[str, Any],
+        handler: WrapToolExecuteHandler,
+    ) -> Any:
+        self._has_started_tools = True
+        result = await handler(args)
+        self._outputs[call.tool_call_id] = result.return_value if isinstance(result, ToolReturn) else result
+        return result
+
+    async def wrap_model_request(
+        self, ctx: RunContext[Any], *, request_context: ModelRequestContext, handler: WrapModelRequestHandler
+    ) -> ModelResponse:
+        self._unsent = None
+        self._first = None
+        self._outputs = {}
+        self._has_started_tools = False
+        try:
+            return await handler(request_context)
+        finally:
+            self._notice_replaced_history()
+
     async def before_model_request(self, ctx: RunContext[Any], request_context: ModelRequestContext) -> ModelRequestContext:
-        self._requested = list(ctx.messages)
+        self._history = ctx.messages
+        self._has_requested = True
         if not self._earlier:
             return request_context
+        self._first = next(iter(ctx.messages), None)
         first, *rest = request_context.messages
         if isinstance(first, ModelRequest) and (system := [part for part in first.parts if isinstance(part, SystemPromptPart)]):
             others = [part for part in first.parts if not isinstance(part, SystemPromptPart)]
@@ -76,12 +154,122 @@ class SessionHistory(AbstractCapability[Any]):
             request_context.messages = [*self._earlier, first, *rest]
         return request_context
 
+    def _notice_replaced_history(self) -> None:
+        """Stops adding the stored messages once a later processor has made its version of them part of the run's history."""
+        if self._first is None or not self._history:
+            return
+        if _identity(self._history[0]) != _identity(self._first):
+            self._earlier = []
 
-def _begins_run(message: ModelMessage) -> bool:
-    return isinstance(message, ModelRequest) and bool(message.parts) and isinstance(message.parts[0], UserPromptPart)
+    def _kept_after(self, error: BaseException, ctx: RunContext[Any], *, has_stored_messages: bool) -> list[ModelMessage]:
+        """Returns the messages to store for a run that has ended early."""
+        own = list(dropwhile(lambda message: message.run_id != ctx.run_id, self._history))
+        own = self._with_results(own)
+        has_response = any(isinstance(message, ModelResponse) for message in own)
+        is_stopped = isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
+        if not self._has_requested and not is_stopped:
+            # The error may come from a guardrail, so the prompt must not reach the model in a later turn.
+            return _without_prompts(own)
+        if _is_refusal(error) and not has_response:
+            own = _without_prompts(own)
+            if has_stored_messages and self.last is not None:
+                # The stored messages may be the cause. Without a new prompt, the window would never move past them.
+                own.append(ModelRequest([UserPromptPart(_REFUSED)]))
+            return own
+        has_prompt = any(isinstance(part, UserPromptPart) for message in own for part in message.parts)
+        if ctx.prompt is None or has_prompt:
+            return own
+        prompt = ModelRequest([UserPromptPart(ctx.prompt)])
+        return [prompt, *own] if has_response else [*own, prompt]
+
+    def _with_results(self, own: list[ModelMessage]) -> list[ModelMessage]:
+        """Returns the run's messages with a result for every call. A final response whose calls never started is left out."""
+        ends_with_request = bool(own) and isinstance(own[-1], ModelRequest)
+        if self._unsent is not None:
+            return own if ends_with_request else [*own, self._unsent]
+        messages = [message for message in own if message.parts]
+        if self._has_started_tools and (calls := _calls_without_result(self._history)):
+            messages.append(ModelRequest([self._result_of(call) for call in calls]))
+        while messages and isinstance(messages[-1], ModelResponse):
+            messages.pop()
+        return messages
+
+    def _result_of(self, call: ToolCallPart) -> ToolReturnPart:
+        if call.tool_call_id in self._outputs:
+            return ToolReturnPart(call.tool_name, self._outputs[call.tool_call_id], call.tool_call_id)
+        return ToolReturnPart(call.tool_name, _INTERRUPTED, call.tool_call_id, outcome="interrupted")
 
 
-def _as_items(messages: list[ModelMessage]) -> list[Any]:
+def _processor_listed_earlier(ctx: RunContext[Any]) -> AbstractCapability[Any] | None:
+    capabilities: list[AbstractCapability[Any]] = []
+    if ctx.root_capability is not None:
+        ctx.root_capability.apply(capabilities.append)
+    # `Hooks` and wrappers define the method whether or not they have a processor.
+    neutral = (AbstractCapability.process_history, Hooks.process_history, WrapperCapability.process_history)
+    processor = None
+    for capability in capabilities:
+        if isinstance(capability, SessionHistory):
+            return processor
+        if type(capability).process_history not in neutral:
+            processor = capability
+    return None
+
+
+async def _system_messages(ctx: RunContext[Any]) -> list[ModelMessage]:
+    if ctx.agent is None:
+        return []
+    model = ctx.model if isinstance(ctx.model, Model) else None
+    parts = await ctx.agent.system_prompt_parts(deps=ctx.deps, model=model, prompt=ctx.prompt, usage=ctx.usage)
+    return [ModelRequest(parts)] if parts else []
+
+
+def _identity(message: ModelMessage) -> tuple[str, str | None, datetime | None]:
+    """Returns the fields that stay the same when a message is stored or its parts are changed."""
+    return message.kind, message.run_id, message.timestamp
+
+
+def _not_given(stored: list[ModelMessage], given: list[ModelMessage]) -> list[ModelMessage]:
+    """Returns the stored messages, without the newest ones if the caller has passed them as `message_history`."""
+    known = {_identity(message) for message in given if message.timestamp is not None}
+    responses = [message for message in stored if isinstance(message, ModelResponse)]
+    if responses and _identity(responses[-1]) not in known:
+        return stored
+    return list(takewhile(lambda message: _identity(message) not in known, stored))
+
+
+def _calls_without_result(history: list[ModelMessage]) -> list[ToolCallPart]:
+    """Returns the calls of the latest response that have no result in the history."""
+    finished: set[str] = set()
+    for message in reversed(history):
+        if isinstance(message, ModelResponse):
+            return [call for call in message.tool_calls if call.tool_call_id not in finished]
+        finished.update(part.tool_call_id for part in message.parts if isinstance(part, ToolReturnPart | RetryPromptPart))
+    return []
+
+
+def _without_prompts(messages: list[ModelMessage]) -> list[ModelMessage]:
+    """Returns only the tool results in the messages. A run that resumes deferred calls has these before its first response."""
+    results = [part for message in messages for part in message.parts if isinstance(part, ToolReturnPart | RetryPromptPart)]
+    return [ModelRequest(results)] if results else []
+
+
+def _is_refusal(error: BaseException) -> bool:
+    if isinstance(error, FallbackExceptionGroup):
+        return any(_is_refusal(cause) for cause in error.exceptions)
+    return isinstance(error, ModelRequestRejectedError | ContentFilterError) or provider_errors.is_final(error)
+
+
+def is_prompt(item: Any) -> bool:
+    """Returns whether a session's item, which can be any JSON value, is a request that starts with a user's prompt."""
+    match item:
+        case {"kind": "request", "parts": [{"part_kind": "user-prompt"}, *_]}:
+            return True
+        case _:
+            return False
+
+
+def as_items(messages: list[ModelMessage]) -> list[Any]:
+    """Converts messages to a session's items, leaving out system prompts and instructions."""
     stored = [
         replace(one, parts=[part for part in one.parts if not isinstance(part, SystemPromptPart)], instructions=None)
         if isinstance(one, ModelRequest)
