@@ -145,8 +145,8 @@ class JoinState(Struct):
 class StepSummary(Struct):
     """A summary of a task's steps.
 
-    `cost` is the total charged for steps. `cost_unrecorded` is the part of it that was charged by estimate, because the attempt
-    ended before the step was recorded.
+    `cost` is the total charged for steps. `cost_unrecorded` is the part of it that no step shows: the cost of calls that were
+    stopped, tried again, or lost with their attempt.
     """
 
     count: int

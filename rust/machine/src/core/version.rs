@@ -46,7 +46,7 @@ pub const CONSTRAINTS_VERSION: u32 = 11;
 const DOUBTS_VERSION: u32 = 12;
 /// First machine version in which a retry or fork from a step marks the effects that it keeps, and puts those of dropped children
 /// in doubt. It accepts warnings with a submit, gives automatic budgets a limit of their own and updates them in portions, and
-/// holds turns back while sessions are too large.
+/// holds turns back while sessions are too large. A stopped or retried call counts toward a task's unrecorded cost.
 const CUSTOMERS_VERSION: u32 = 13;
 
 impl Machine {
@@ -115,6 +115,10 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn bounds_sessions(&self) -> bool {
+        self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn shows_abandoned_costs(&self) -> bool {
         self.machine.meta().machine_version >= CUSTOMERS_VERSION
     }
 

@@ -118,6 +118,10 @@ impl ApplyContext<'_> {
     /// cost.
     pub(super) fn settle_step(&mut self, id: TaskId, step: &StepId, record: &StepRecord) -> ApplyResult<Vec<Amount>> {
         let cost = self.charge_record(id, step, record)?;
+        if record.state() == StepState::Abandoned && self.state.shows_abandoned_costs() {
+            let charged: Vec<Amount> = cost.iter().filter(|unit| unit.amount > 0).cloned().collect();
+            add_amounts(&mut self.steps_of(id)?.lost, &charged);
+        }
         let success = record.state().has_outcome().then(|| record.state() == StepState::Completed);
         let notes = record.entry.as_ref().map(|entry| entry.notes.clone()).unwrap_or_default();
         self.measure(id, crate::Measure::Step(crate::StepMeasure { success, cost: cost.clone(), notes }.into()))?;

@@ -270,6 +270,13 @@ fn an_old_log_does_not_doubt_the_effects_of_a_dropped_child() {
 }
 
 #[test]
+fn an_old_log_does_not_count_a_stopped_call_as_unrecorded() {
+    let lines = "agent a | submit t | assign t a | begin t one estimate=tokens:5 | step t one abandoned cost=tokens:3 | steps t";
+    assert!(last_output(12, lines).ends_with("spent=3 lost=0\n"));
+    assert!(last_output(13, lines).ends_with("spent=3 lost=3\n"));
+}
+
+#[test]
 fn an_old_log_starts_turns_however_large_the_sessions_are() {
     let lines = r#"agent a | submit t session=s | submit u session=other | assign t a | complete t append=11111111
                    | document tenant default {"max_bytes":1} | assign u a | show u"#;

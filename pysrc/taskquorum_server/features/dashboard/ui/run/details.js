@@ -167,6 +167,7 @@ function taskDetails(run, row, focus) {
         ["Type", h("bdi", null, task.task_type)],
         ["Cost", row.parent && quantities(row.cost, run.currency)],
         ["Cost without children", task.children?.length ? quantities(run.costs.get(task.id)?.own, run.currency) : null],
+        ["Cost of stopped, retried or lost calls", quantities(task.steps?.cost_unrecorded, run.currency)],
         ["Cost limit", quantities(task.max_cost, run.currency)],
         ["Budget", task.budget && h("a", { href: href("tasks", { budget: task.budget, tenant: task.tenant }) }, task.budget)],
         ["Priority", number(task.priority)],
