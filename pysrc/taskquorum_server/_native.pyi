@@ -492,7 +492,9 @@ class StateReader:
         """Lists budgets or quotas by name in the same way as `tasks`. `query` is {kind, tenant, limit, cursor?, count?}."""
     def session(self, tenant: str, id: str, with_state: bool) -> tuple[int, bytes | None]:
         """Returns the revision and a session as JSON, or None for an unknown session."""
-    def session_items(self, tenant: str, id: str, after: int, last: int | None, limit: int) -> tuple[int, bytes | None]:
+    def session_items(
+        self, tenant: str, id: str, between: tuple[int, int | None], last: int | None, limit: int
+    ) -> tuple[int, bytes | None]:
         """Returns the revision and a page of a session's items as JSON.
 
         Only items with a number above `after` are included. If `last` is given, they must also be among the session's newest

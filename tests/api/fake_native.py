@@ -361,7 +361,9 @@ class FakeNative:
     def session(self, tenant: str, id: str, with_state: bool) -> tuple[int, bytes | None]:
         return 1, None
 
-    def session_items(self, tenant: str, id: str, after: int, last: int | None, limit: int) -> tuple[int, bytes | None]:
+    def session_items(
+        self, tenant: str, id: str, between: tuple[int, int | None], last: int | None, limit: int
+    ) -> tuple[int, bytes | None]:
         return 1, None
 
     def sessions(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:

@@ -24,6 +24,9 @@ def test_tasks_with_warnings_are_found_and_counted(site):
     warned, clean = site.run(changing, 1), site.run(changing, 0)
     assert (len(warned.warnings), len(clean.warnings)) == (2, 0)
     assert [one.id for one in site.client.search(has_warnings=True, task_type=site.prefix + "changing")] == [warned.id]
+    for code, expected in ((warned.warnings[1]["code"], [warned.id]), ("another_code", [])):
+        assert [one.id for one in site.client.search(warning=code, task_type=site.prefix + "changing")] == expected
+        assert site.client.list(warning=code, task_type=site.prefix + "changing", count=True).count == len(expected)
     with urllib.request.urlopen(f"{site.cluster.url}/metrics") as response:
         lines = response.read().decode().splitlines()
     assert [one.split()[-1] for one in lines if "tasks_with_warnings_total" in one and site.prefix in one] == ["1"]

@@ -205,11 +205,11 @@ export class Client {
 
   /**
    * Returns a session's items, oldest first. Pass `last` to get only that many of the newest items. To get the items added since
-   * an earlier call, pass that call's `last_number` as `after`.
+   * an earlier call, pass that call's `last_number` as `after`. To page back, pass the number of its first item as `before`.
    */
   async sessionItems<Item = unknown>(
     name: string,
-    { signal, ...selection }: { last?: number; after?: number } & Abortable = {},
+    { signal, ...selection }: { last?: number; after?: number; before?: number } & Abortable = {},
   ): Promise<SessionItems<Item>> {
     return readItems(this.#link, describe("sessionItems", name, signal), name, selection);
   }

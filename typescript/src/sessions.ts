@@ -9,6 +9,17 @@ import type * as wire from "./wire.ts";
 export type Session<State = unknown> = Omit<wire.SessionShown, "state"> & { state: State | null };
 export type SessionItems<Item = unknown> = Omit<wire.SessionItems, "items" | "more"> & { items: Item[] };
 
+/** Selects the items whose numbers lie between `after` and `before`, or only the `last` newest of those. */
+export interface Selection {
+  last?: number;
+  after?: number;
+  before?: number;
+}
+
+export function firstNumberOf({ items, last_number }: SessionItems): number {
+  return last_number - items.length + 1;
+}
+
 async function read<Body>(link: Link, call: Call, route: string, query: Query = {}): Promise<Body | undefined> {
   try {
     return await exchange(link, call, { method: "GET", path: route, query: { ...query, tenant: call.tenant ?? link.tenant } });
@@ -26,12 +37,12 @@ export async function readItems<Item>(
   link: Link,
   call: Call,
   name: string,
-  { last, after }: { last?: number; after?: number },
+  { last, after, before }: Selection,
 ): Promise<SessionItems<Item>> {
   const route = path`/sessions/${name}/items`;
   let found: SessionItems<Item> | undefined;
   for (;;) {
-    const query = found === undefined ? { after, last } : { after: found.last_number };
+    const query = found === undefined ? { after, before, last } : { after: found.last_number, before };
     const page = await read<wire.SessionItems>(link, call, route, query);
     if (page === undefined) return { items: [], last_number: 0, dropped: 0 };
     if (found && (page.dropped !== found.dropped || page.last_number - page.items.length !== found.last_number)) {

@@ -946,10 +946,11 @@ export interface components {
         };
         /**
          * SessionShown
-         * @description A session. A list of sessions leaves out the states.
+         * @description A session. A list of sessions leaves out `state` and `recent_turns`.
          *
          *         Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
          *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended.
+         *         `recent_turns` has the ids of the last 100 turns that follow the newest completed one, oldest first.
          */
         SessionShown: {
             id: string;
@@ -967,6 +968,7 @@ export interface components {
             used_at: string;
             deleting: boolean;
             state?: unknown;
+            recent_turns?: string[];
         };
         /**
          * SessionUpdate
@@ -1138,8 +1140,8 @@ export interface components {
          * StepSummary
          * @description A summary of a task's steps.
          *
-         *         `cost` is the total charged for steps. `cost_unrecorded` is the part of it that was charged by estimate, because the attempt
-         *         ended before the step was recorded.
+         *         `cost` is the total charged for steps. `cost_unrecorded` is the part of it that no step shows: the cost of calls that were
+         *         stopped, tried again, or lost with their attempt.
          */
         StepSummary: {
             count: number;

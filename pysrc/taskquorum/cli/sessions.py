@@ -51,17 +51,18 @@ def items(
     name: SessionArgument,
     last: Annotated[int | None, typer.Option(min=0, help="Show only this many of the newest items.")] = None,
     after: Annotated[int, typer.Option(min=0, help="Show only the items that follow this number.")] = 0,
+    before: Annotated[int | None, typer.Option(min=0, help="Show only the items that precede this number.")] = None,
     tenant: TenantOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
     """Show a session's items, oldest first."""
     with Client(server, tenant=tenant) as client:
-        found = client.session_items(name, last=last, after=after)
+        found = client.session_items(name, last=last, after=after, before=before)
     if json:
         print_json({"items": list(found), "last_number": found.last_number, "dropped": found.dropped})
     else:
-        print_rows(("number", "item"), list(enumerate(map(stored_text, found), found.last_number - len(found) + 1)))
+        print_rows(("number", "item"), list(enumerate(map(stored_text, found), found.first_number)))
 
 
 @app.command()

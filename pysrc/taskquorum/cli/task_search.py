@@ -34,6 +34,7 @@ _OPTIONS: Final = {
     "top_level": ("--top-level", "Only tasks that have no parent."),
     "has_children": ("--has-children", "Only tasks that have children."),
     "has_warnings": ("--has-warnings", "Only tasks that have warnings."),
+    "warning": ("--warning", "Only tasks that have a warning with this code."),
     "charged_to": ("--charged-to", "Only tasks that are charged to this budget or to one below it."),
     "session": ("--session", "Only the turns of this session."),
 }

@@ -487,6 +487,7 @@ class AsyncClient(
         top_level: bool = False,
         has_children: bool = False,
         has_warnings: bool = False,
+        warning: str | None = None,
         budget: str | None = None,
         session: str | None = None,
         limit: int = 100,
@@ -513,6 +514,7 @@ class AsyncClient(
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
+            warning: Only tasks that have a warning with this code.
             budget: Only tasks that are charged to this budget or to one below it.
             session: Only the turns of this session.
             limit: The page size, at most 1,000.
@@ -534,6 +536,7 @@ class AsyncClient(
             "top_level": top_level,
             "has_children": has_children,
             "has_warnings": has_warnings,
+            "warning": warning,
             "budget": budget,
             "session": session,
         }

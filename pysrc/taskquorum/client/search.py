@@ -47,6 +47,8 @@ class TaskFilter(TypedDict, total=False):
     """Selects only tasks that have children."""
     has_warnings: bool
     """Selects only tasks that have warnings."""
+    warning: str
+    """The code of one of the task's warnings, such as `reply_failed`."""
     budget: str
     """The task's budget, or an ancestor of that budget."""
     session: str

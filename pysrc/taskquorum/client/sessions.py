@@ -22,20 +22,25 @@ class SessionCalls(ClientBase):
         """
         return await self._read_session(f"/sessions/{segment(session_id)}", {})
 
-    async def session_items(self, session_id: str, *, last: int | None = None, after: int = 0) -> SessionItems:
+    async def session_items(
+        self, session_id: str, *, last: int | None = None, after: int = 0, before: int | None = None
+    ) -> SessionItems:
         """Returns a session's items as a list, oldest first.
 
         Args:
             session_id: The session's name.
             last: Return at most this many of the newest items.
             after: Return only the items that follow this number, such as the `last_number` of an earlier list.
+            before: Return only the items that precede this number, such as the `first_number` of an earlier list. `last` then
+                counts back from there.
 
         Raises:
             NotFoundError: The session has had no turn, or has been deleted.
         """
         path = f"/sessions/{segment(session_id)}/items"
         last = None if last is None else item_count(last, "last")
-        return await read_items(lambda query: self._read_session(path, query), last, item_count(after, "after"))
+        before = None if before is None else item_count(before, "before")
+        return await read_items(lambda query: self._read_session(path, query), last, item_count(after, "after"), before)
 
     async def sessions(self) -> AsyncIterator[Mapping[str, Any]]:
         """Yields all sessions in the order of their names, without their states. Pages are requested as they are needed."""

@@ -463,8 +463,8 @@ class Client(SyncBase):
     def history(self, task_id: str) -> TaskHistory:
         """Returns everything that a local replay of a task needs (see docs/guides/replay.md).
 
-        That is the task's data, checkpoint and steps, the results of its dependencies, the keys that its steps depend on, and up
-        to 128 MiB of the blobs that these values refer to.
+        That is the task's data, checkpoint and steps, the results of its dependencies, the keys and the session's items that
+        its steps depend on, and up to 128 MiB of the blobs that these values refer to.
 
         Raises:
             NotFoundError: The task does not exist.
@@ -912,18 +912,22 @@ class Client(SyncBase):
         """
         return self._run(self.aio.session(session_id))
 
-    def session_items(self, session_id: str, *, last: int | None = None, after: int = 0) -> SessionItems:
+    def session_items(
+        self, session_id: str, *, last: int | None = None, after: int = 0, before: int | None = None
+    ) -> SessionItems:
         """Returns a session's items as a list, oldest first.
 
         Args:
             session_id: The session's name.
             last: Return at most this many of the newest items.
             after: Return only the items that follow this number, such as the `last_number` of an earlier list.
+            before: Return only the items that precede this number, such as the `first_number` of an earlier list. `last` then
+                counts back from there.
 
         Raises:
             NotFoundError: The session has had no turn, or has been deleted.
         """
-        return self._run(self.aio.session_items(session_id, last=last, after=after))
+        return self._run(self.aio.session_items(session_id, last=last, after=after, before=before))
 
     def sessions(self) -> Iterator[Mapping[str, Any]]:
         """Yields all sessions in the order of their names, without their states. Pages are requested as they are needed."""
@@ -1298,6 +1302,7 @@ class Client(SyncBase):
         top_level: bool = False,
         has_children: bool = False,
         has_warnings: bool = False,
+        warning: str | None = None,
         budget: str | None = None,
         session: str | None = None,
         limit: int = 100,
@@ -1324,6 +1329,7 @@ class Client(SyncBase):
             top_level: Only tasks that have no parent.
             has_children: Only tasks that have children.
             has_warnings: Only tasks that have warnings.
+            warning: Only tasks that have a warning with this code.
             budget: Only tasks that are charged to this budget or to one below it.
             session: Only the turns of this session.
             limit: The page size, at most 1,000.
@@ -1346,6 +1352,7 @@ class Client(SyncBase):
                 top_level=top_level,
                 has_children=has_children,
                 has_warnings=has_warnings,
+                warning=warning,
                 budget=budget,
                 session=session,
                 limit=limit,

@@ -23,6 +23,11 @@ class SessionItems(list[Any]):
     last_number: int = 0
     dropped: int = 0
 
+    @property
+    def first_number(self) -> int:
+        """The number of the first item. Pass it as `before` to get the earlier items."""
+        return self.last_number - len(self) + 1
+
 
 def item_count(count: int, name: str) -> int:
     """Returns `count`, capped at the API's maximum. Raises TypeError or ValueError unless it is a non-negative integer."""
@@ -33,11 +38,15 @@ def item_count(count: int, name: str) -> int:
     return min(index(count), _COUNT_MAX)
 
 
-async def read_items(get: Callable[[dict[str, str]], Awaitable[Mapping[str, Any]]], last: int | None, after: int) -> SessionItems:
+async def read_items(
+    get: Callable[[dict[str, str]], Awaitable[Mapping[str, Any]]], last: int | None, after: int, before: int | None = None
+) -> SessionItems:
     """Returns the selected items. `get` requests one page with the given query parameters."""
     found = SessionItems()
     while True:
         query = {"after": str(found.last_number if found else after)}
+        if before is not None:
+            query["before"] = str(before)
         if last is not None:
             query |= {"limit": str(min(last - len(found), LIST_LIMIT_MAX))} if found else {"last": str(last)}
         page = await get(query)

@@ -319,11 +319,11 @@ impl StateReader {
         py: Python<'py>,
         tenant: &str,
         id: &str,
-        after: u64,
+        between: (u64, Option<u64>),
         last: Option<u64>,
         limit: usize,
     ) -> PyResult<Found<'py>> {
-        self.found(py, |rows| query::conversation_items(rows, (tenant, id), after, last, limit))
+        self.found(py, |rows| query::conversation_items(rows, (tenant, id), between, last, limit))
     }
 
     fn sessions<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {

@@ -39,7 +39,8 @@ def get(call: Call) -> None:
 
 def items(call: Call) -> None:
     """Returns a page of a session's items, oldest first."""
-    selection = call.query.get("after", 0), call.query.get("last"), call.query.get("limit", LIST_LIMIT_MAX)
+    between = call.query.get("after", 0), call.query.get("before")
+    selection = between, call.query.get("last"), call.query.get("limit", LIST_LIMIT_MAX)
     _answer(call, lambda tenant, name: call.state.session_items(tenant, name, *selection))
 
 

@@ -13,7 +13,8 @@ from taskquorum_server.http.route_table import OF_TENANT, PAGE, queries, route
 
 _SELECTION: Final = (
     query.integer("after", 0, INTEGER_MAX, "Return only the items that follow the item with this number."),
-    query.integer("last", 0, INTEGER_MAX, "Return only items that are among this many newest ones."),
+    query.integer("before", 0, INTEGER_MAX, "Return only the items that precede the item with this number."),
+    query.integer("last", 0, INTEGER_MAX, "Return only this many of the newest items. With `before`, it counts back from there."),
     query.integer("limit", 1, LIST_LIMIT_MAX, "Number of items per page. Defaults to the maximum."),
 )
 

@@ -28,10 +28,11 @@ class SessionUpdate(Struct, forbid_unknown_fields=True):
 
 
 class SessionShown(Struct, kw_only=True):
-    """A session. A list of sessions leaves out the states.
+    """A session. A list of sessions leaves out `state` and `recent_turns`.
 
     Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
     `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended.
+    `recent_turns` has the ids of the last 100 turns that follow the newest completed one, oldest first.
     """
 
     id: str
@@ -47,6 +48,7 @@ class SessionShown(Struct, kw_only=True):
     used_at: datetime
     deleting: bool
     state: Any = UNSET
+    recent_turns: list[str] | UnsetType = UNSET
 
 
 class SessionItems(Struct):

@@ -49,6 +49,7 @@ FILTERS: Final = (
     query.boolean("top_level", "Return only tasks that have no parent."),
     query.boolean("has_children", "Return only tasks that have children."),
     query.boolean("has_warnings", "Return only tasks that have warnings."),
+    query.text("warning", 255, "Return only tasks that have a warning with this code."),
     query.TENANT,
     query.CREATED_AFTER,
     query.Query(
@@ -85,6 +86,7 @@ class TaskFilter(Struct, forbid_unknown_fields=True):
     has_warnings: bool = False
     budget: Name | UnsetType = UNSET
     session: Name | UnsetType = UNSET
+    warning: Name | UnsetType = UNSET
 
 
 class FailureExample(Struct):

@@ -1,12 +1,16 @@
 //! Reads users' sessions and their items.
 
+use codec::TaskId;
 use codec::command::ConversationUpdate;
-use codec::row::{self, Cf, ConversationRow, StateRead, TaskRow, key};
+use codec::row::{self, Cf, ConversationRow, StateRead, Status, TaskRow, index, key};
 
 use super::json::{self, Object};
 use super::list::Page;
 use super::named::{NameQuery, by_name};
+use super::task_filter::Searched;
 use super::{Result, get, limits};
+
+const RECENT_TURNS_MAX: usize = 100;
 
 fn find(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<ConversationRow>> {
     if tenant.len().max(id.len()) > machine::limits::NAME_BYTES_MAX {
@@ -23,9 +27,30 @@ pub fn conversation(rows: &dyn StateRead, tenant: &str, id: &str, with_state: bo
     fields(&mut object, tenant, id, &row);
     if with_state {
         object.raw_or_null("state", rows.get(Cf::Key, &key::conversation_value(tenant, id, ConversationRow::STATE))?.as_deref());
+        object.ids("recent_turns", recent_turns(rows, tenant, id)?.iter().map(|turn| &turn.0[..]));
     }
     object.end();
     Ok(Some(out))
+}
+
+/// Returns the turns that were submitted after the newest completed one, oldest first.
+fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Vec<TaskId>> {
+    let prefix = index::by_conversation_prefix(tenant, id);
+    let mut newest = Vec::new();
+    index::scan_keys(rows, &prefix, &prefix, &mut |key| {
+        newest.extend(index::id_at_end(key));
+        newest.len() < RECENT_TURNS_MAX
+    })?;
+    let mut recent = Vec::new();
+    for turn in newest {
+        match get::<Searched>(rows, Cf::Task, &turn.0)? {
+            Some(task) if task.status() == Status::Completed => break,
+            Some(_) => recent.push(turn),
+            None => {}
+        }
+    }
+    recent.reverse();
+    Ok(recent)
 }
 
 /// Returns one page of sessions without their states, ordered by name.
@@ -57,19 +82,20 @@ fn fields(object: &mut Object<'_>, tenant: &str, id: &str, row: &ConversationRow
     object.boolean("deleting", row.is_deleting);
 }
 
-/// Returns one page of a session's items, or `None` if the session does not exist. `after` skips the items up to that number, and
-/// `last` keeps only that many of the newest.
+/// Returns one page of a session's items, or `None` if the session does not exist. It selects the items whose numbers lie
+/// between `after` and `before`, and `last` keeps only that many of the newest among them.
 pub fn conversation_items(
     rows: &dyn StateRead,
     (tenant, id): (&str, &str),
-    after: u64,
+    (after, before): (u64, Option<u64>),
     last: Option<u64>,
     limit: usize,
 ) -> Result<Option<Vec<u8>>> {
     let Some(row) = find(rows, tenant, id)? else { return Ok(None) };
-    let first = row.first_item.max(after.saturating_add(1)).max(row.next_item.saturating_sub(last.unwrap_or(u64::MAX)));
-    let (mut next, mut out) = (first.min(row.next_item), Vec::new());
-    let until = row.next_item.min(next + limit.clamp(1, limits::PAGE_ITEMS_MAX) as u64);
+    let end = before.unwrap_or(u64::MAX).clamp(1, row.next_item);
+    let first = row.first_item.max(after.saturating_add(1)).max(end.saturating_sub(last.unwrap_or(u64::MAX)));
+    let (mut next, mut out) = (first.min(end), Vec::new());
+    let until = end.min(next + limit.clamp(1, limits::PAGE_ITEMS_MAX) as u64);
     let mut object = Object::new(&mut out);
     let items = object.value("items");
     items.push(b'[');
@@ -85,7 +111,7 @@ pub fn conversation_items(
     items.push(b']');
     object.number("last_number", next - 1);
     object.number("dropped", row.dropped);
-    object.boolean("more", next < row.next_item);
+    object.boolean("more", next < end);
     object.end();
     Ok(Some(out))
 }

@@ -19,6 +19,7 @@ use store::live;
 use super::budget::budgets_within;
 use super::children::has_children;
 use super::list::{CURSOR_END, after_cursor, cursor_at, foreign_cursor};
+use super::task::has_warning;
 use super::task_filter::{Filter, Searched};
 use super::{Result, limits, meta};
 
@@ -58,6 +59,8 @@ pub struct TaskQuery {
     pub top_level: bool,
     pub has_children: bool,
     pub has_warnings: bool,
+    /// The code of one of the task's warnings.
+    pub warning: Option<String>,
     /// Leaves out tasks that are cancelled but still have to run their cleanup.
     pub skip_cancel_requested: bool,
     /// Exclusive bounds on the wall time of creation, in µs.
@@ -324,6 +327,15 @@ impl<'a> Search<'a> {
             let names = found.iter().map(|(_, task)| task.budget()).collect();
             let charged = budgets_within(self.rows, &self.query.tenant, names, wanted)?;
             found.retain(|(_, task)| charged.contains(task.budget()));
+        }
+        if let Some(code) = &self.query.warning {
+            let mut warned = Vec::new();
+            for (at, task) in found {
+                if task.has_warnings && has_warning(self.rows, self.id_at(&positions[at]), code)? {
+                    warned.push((at, task));
+                }
+            }
+            found = warned;
         }
         if !self.query.has_children {
             return Ok(found);

@@ -132,6 +132,11 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     result_fields(object, rows, id, task, detail)
 }
 
+pub(super) fn has_warning(rows: &dyn StateRead, id: TaskId, code: &str) -> Result<bool> {
+    let Some(value) = task_value(rows, id, ValueKind::Warnings)? else { return Ok(false) };
+    Ok(row::decode::<row::WarningsRow>(&value)?.warnings.iter().any(|warning| warning.code == code))
+}
+
 /// Writes the `warnings` field, if the task has any warnings.
 pub(super) fn warnings(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<()> {
     let Some(value) = (if task.has_warnings { task_value(rows, id, ValueKind::Warnings)? } else { None }) else { return Ok(()) };

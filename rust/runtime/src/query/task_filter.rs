@@ -58,6 +58,7 @@ impl<'q> Filter<'q> {
         texts.iter().all(|text| text.is_none())
             && query.label.is_none()
             && query.session.is_none()
+            && query.warning.is_none()
             && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
             && (query.task_type.is_none() || query.status.is_none())
     }
@@ -66,7 +67,7 @@ impl<'q> Filter<'q> {
         self.id.as_ref().is_none_or(|part| part.matches(id))
     }
 
-    /// Checks the filters on a task's row. `has_children` and `budget` also need other rows, which the search reads.
+    /// Checks the filters on a task's row. `has_children`, `budget` and `warning` also need other rows, which the search reads.
     pub fn matches(&self, id: TaskId, task: &Searched) -> bool {
         let has_text = |(text, part): &(String, Option<IdPart>)| {
             part.as_ref().is_some_and(|part| part.matches(id))

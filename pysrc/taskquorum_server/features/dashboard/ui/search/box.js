@@ -17,6 +17,7 @@ const FILTERS = new Map([
   ["name", ["name", "", 'A part of the name. Put "several words" in quotes.']],
   ["label", ["label", "", "A label, as key=value"]],
   ["error", ["error_code", "", "The exact error code"]],
+  ["warning", ["warning", "", "The exact code of a warning"]],
   ["message", ["error_message", "", "The exact error message"]],
   ["budget", ["budget", "", "A budget, including the budgets below it"]],
   ["session", ["session", "", "The turns of a session"]],

@@ -26,6 +26,7 @@ const LABELS = {
   budget: "Budget",
   session: "Session",
   has_warnings: "Has warnings",
+  warning: "Warning",
   parent: "Parent",
   created_after: "Submitted after",
   created_before: "Submitted before",
