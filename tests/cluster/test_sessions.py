@@ -78,6 +78,48 @@ def test_a_client_reads_the_state_and_the_new_items(site, name):
     assert name in [one["id"] for one in site.client.sessions()]
 
 
+def test_a_client_pages_back(site, name):
+    async def fill(ctx, first):
+        ctx.session.append(*range(first, first + 1000))
+        ctx.session.keep(1990)
+
+    for first in (1, 1001):
+        site.run(fill, first, session=name)
+    page = site.client.session_items(name, last=1500, before=1900)
+    assert (page, page.first_number) == (list(range(400, 1900)), 400)
+    assert site.client.session_items(name, before=1500) == list(range(11, 1500))
+    assert site.client.session_items(name, after=20, before=23) == [21, 22]
+    for before, expected in ((0, []), (5, []), (12, [11]), (9999, [1999, 2000])):
+        assert site.client.session_items(name, last=2, before=before) == expected
+
+
+def test_a_session_lists_the_turns_after_its_newest_completed_one(site, name):
+    site.run(chat, "a", session=name)
+    assert site.client.session(name)["recent_turns"] == []
+    ids = [site.client.submit(Task("without-agent", session=name)).id for _ in range(2)]
+    site.client.cancel(ids[0])
+    assert site.client.session(name)["recent_turns"] == ids
+
+
+def test_an_export_has_the_items_that_were_not_copied_until_they_change(site, name, tmp_path):
+    def count(ctx, data):
+        return len(ctx.session.items(last=1, copy=False)[0])
+
+    async def edit(ctx, data):
+        ctx.session.drop_last()
+        ctx.session.append("other")
+
+    site.serve(chat, count, edit)
+    site.run(chat, "marker", session=name)
+    turn = site.run(count, session=name)
+    assert result_of(turn) == 7 and "marker" not in str(site.client.steps(turn.id))
+    site.client.history(turn.id).save(tmp_path / "turn.json")
+    site.run(edit, session=name)
+    assert replay(tmp_path / "turn.json", count).verdict == "same"
+    report = replay(site.client.history(turn.id), count)
+    assert report.verdict == "incomplete" and "items 2 to 2, which have been edited" in report.summary
+
+
 def test_a_plain_function_converts_the_items_and_the_state(site, name):
     @dataclasses.dataclass
     class Note:

@@ -30,11 +30,17 @@ if TYPE_CHECKING:
             starts_at: Callable[[Any], bool] | None = None,
             returns: type[T],
             with_changes: bool = False,
+            copy: bool = True,
         ) -> T: ...
 
         @overload
         def items(
-            self, last: int | None = None, *, starts_at: Callable[[Any], bool] | None = None, with_changes: bool = False
+            self,
+            last: int | None = None,
+            *,
+            starts_at: Callable[[Any], bool] | None = None,
+            with_changes: bool = False,
+            copy: bool = True,
         ) -> list[Any]: ...
 
         @overload  # type: ignore[override,no-overload-impl]

@@ -49,6 +49,8 @@ def history(
     """Export a task's data and recorded steps as JSON, for `replay` and for tests."""
     with Client(server) as client:
         found = client.history(whole_id(client, task_id))
+    for description in found.missing:
+        say(f"the history does not contain {description}")
     if output is None:
         print_text(found.to_json().decode())
         return

@@ -10,12 +10,14 @@ from typing import Any, Final
 from taskquorum.client.base import ClientBase
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.task import MaxCost, max_cost_to_wire
+from taskquorum.common import session_ranges
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import TooLargeError, decode, encode
-from taskquorum.common.offloading import BlobAccess, blobs_in, offload, offload_member
+from taskquorum.common.offloading import BlobAccess, blobs_in, load, offload, offload_member
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.common.rewind import REPLACEMENT_BYTES_MAX, entry_id, is_detail_row, is_input_row
+from taskquorum.common.session_items import read_items
 from taskquorum.common.task_history import BLOB_BYTES_MAX, TaskHistory
 from taskquorum.common.urls import segment, state_path
 from taskquorum.common.wrapped_floats import encode_wrapped
@@ -168,8 +170,8 @@ class StepCalls(ClientBase):
     async def history(self, task_id: str) -> TaskHistory:
         """Returns everything that a local replay of a task needs (see docs/guides/replay.md).
 
-        That is the task's data, checkpoint and steps, the results of its dependencies, the keys that its steps depend on, and up
-        to 128 MiB of the blobs that these values refer to.
+        That is the task's data, checkpoint and steps, the results of its dependencies, the keys and the session's items that
+        its steps depend on, and up to 128 MiB of the blobs that these values refer to.
 
         Raises:
             NotFoundError: The task does not exist.
@@ -194,7 +196,31 @@ class StepCalls(ClientBase):
                 keys[key] = await self._value(state_path(key), params, "value") if revision else None
         journal["items"] = [row for row in journal["items"] if not is_input_row(row) or is_detail_row(row)]
         shown = {name: task[name] for name in _TASK_FIELDS if name in task}
-        return TaskHistory(shown, journal, inputs, keys, await self._contents([shown, journal, inputs, keys], task["tenant"]))
+        items, missing = await self._session_items_of(task, journal["items"])
+        blobs = await self._contents([shown, journal, inputs, keys, items], task["tenant"])
+        return TaskHistory(shown, journal, inputs, keys, blobs, items, tuple(missing))
+
+    async def _session_items_of(
+        self, task: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]
+    ) -> tuple[dict[str, Any], list[str]]:
+        """Returns the items to which a turn's steps refer, by number, and descriptions of those that have changed."""
+        found: dict[str, Any] = {}
+        missing: list[str] = []
+
+        async def get_page(query: Mapping[str, str]) -> Any:
+            name = task.get("session") or task["forked_session"]
+            return await self._value(f"/sessions/{segment(name)}/items", {**query, "tenant": task["tenant"]})
+
+        for row in filter(session_ranges.is_range_row, rows):
+            recorded = await load(self._blobs(task["tenant"]), row["result"])
+            items: list[Any] = []
+            with contextlib.suppress(NotFoundError):
+                items = await read_items(get_page, None, recorded["after"], recorded["before"])
+            if session_ranges.digest_of(items) == recorded["digest"]:
+                found |= {str(number): item for number, item in enumerate(items, recorded["after"] + 1)}
+            else:
+                missing.append(session_ranges.describe_change(recorded))
+        return found, missing
 
     async def _task(self, task_id: str) -> Mapping[str, Any]:
         task: Mapping[str, Any] = await self._value(f"/tasks/distributed/{segment(task_id)}", {})

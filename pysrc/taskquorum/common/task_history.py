@@ -44,6 +44,8 @@ class TaskHistory:
         inputs: The results of the task's dependencies.
         keys: The values of the keys that the recorded steps depend on.
         blobs: The content of the blobs that these values refer to, by SHA-256.
+        session_items: The items that the turn has read without copying them into its journal, by their numbers.
+        missing: Descriptions of the session's items that could not be included, because they have changed since.
     """
 
     task: Mapping[str, Any]
@@ -51,6 +53,8 @@ class TaskHistory:
     inputs: Mapping[str, Any] = field(default_factory=dict)
     keys: Mapping[str, Any] = field(default_factory=dict)
     blobs: Mapping[str, bytes] = field(default_factory=dict)
+    session_items: Mapping[str, Any] = field(default_factory=dict)
+    missing: Sequence[str] = ()
 
     def __repr__(self) -> str:
         return f"<TaskHistory of the {self.task['status']} task {self.task['id']} with {len(self.journal['items'])} rows>"
@@ -62,7 +66,10 @@ class TaskHistory:
 
     def to_json(self) -> bytes:
         """Returns the content of a history file."""
-        body = encode({"task": self.task, "journal": self.journal, "inputs": self.inputs, "keys": self.keys}, "history")
+        values: dict[str, Any] = {"task": self.task, "journal": self.journal, "inputs": self.inputs, "keys": self.keys}
+        if self.session_items or self.missing:
+            values |= {"session_items": self.session_items, "missing": list(self.missing)}
+        body = encode(values, "history")
         # The field that marks a blob reference must not be one that the task's own values use.
         member = "$blob"
         while f'"{member}"'.encode() in body:
@@ -115,11 +122,14 @@ class TaskHistory:
         _check(whole["task"], "/task", dict.fromkeys(("id", "task_type", "status"), (str,)), {"attempts": _NUMBER})
         _check(whole["journal"], "/journal", {"items": (list,), "cluster_us": _NUMBER}, {"notes": (dict,), "generation": _NUMBER})
         _check_rows(whole["journal"]["items"])
-        values = revived({name: whole.get(name, {}) for name in ("task", "journal", "inputs", "keys")}, whole["blob_member"])
+        _check(whole, "", {}, {"missing": (list,)})
+        names = ("task", "journal", "inputs", "keys", "session_items")
+        values = revived({name: whole.get(name, {}) for name in names}, whole["blob_member"])
+        values["missing"] = tuple(whole.get("missing", ()))
         return cls(**values, blobs={sha256: _content(sha256, text) for sha256, text in whole.get("blobs", {}).items()})
 
 
-_PARTS: Final = ("inputs", "keys", "blobs")
+_PARTS: Final = ("inputs", "keys", "blobs", "session_items")
 
 
 def _check(value: Any, at: str, required: Mapping[str, tuple[type]], optional: Mapping[str, tuple[type]]) -> None:

@@ -140,7 +140,7 @@ class _Run:
         self._history, self._function, self._status = history, function, history.task["status"]
         self._environment = TaskEnvironment()
         self._environment._restore(history)
-        self._missing: list[str] = []
+        self._missing: list[str] = list(history.missing)
         self._stack: TracebackType | None = None
 
     def to_end(self) -> ReplayReport:

@@ -179,6 +179,10 @@ class MemoryAttempt:
                 "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
             )
         if path.startswith("/sessions/"):
+            history = self.environment._history
+            is_recorded_range = "before" in query and "last" not in query
+            if is_recorded_range and history is not None and (history.session_items or history.missing):
+                return memory_session.read_exported(history.session_items, query)
             if self.environment.session is None:
                 reason = "the history has no record of this read. Pass session=MemorySession(...) to from_history."
                 raise TaskFailed("no_session", reason, retryable=False)

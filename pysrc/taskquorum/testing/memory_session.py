@@ -31,9 +31,17 @@ class MemorySession:
 
 def read(session: MemorySession, query: Mapping[str, str]) -> Any:
     """Answers a request for the session or for its items, which always fit into one page."""
-    items = session.items[max(0, len(session.items) - int(query.get("last", len(session.items)))) :]
-    page = {"items": items, "last_number": len(session.items), "dropped": 0, "more": False}
+    end = min(len(session.items), int(query.get("before", len(session.items) + 1)) - 1)
+    start = max(int(query.get("after", 0)), end - int(query.get("last", end)))
+    page = {"items": session.items[start:end], "last_number": end, "dropped": 0, "more": False}
     return decode(encode({"id": session.id, "state": session.state, **page}, "session"))
+
+
+def read_exported(items: Mapping[str, Any], query: Mapping[str, str]) -> Any:
+    """Answers a request for a range of items from the `session_items` of an exported history."""
+    numbers = range(int(query["after"]) + 1, int(query["before"]))
+    found = [items[str(number)] for number in numbers[: len(items)] if str(number) in items]
+    return decode(encode({"items": found, "last_number": numbers.stop - 1, "dropped": 0, "more": False}, "session"))
 
 
 def apply(session: MemorySession, update: Mapping[str, Any]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 
 from taskquorum.agent.attempt.state import AttemptState
+from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.memory_blobs import MemoryBlobs
 from taskquorum.testing.memory_session import MemorySession
 from taskquorum.testing.memory_task import MemoryTask
@@ -27,6 +28,7 @@ class Scenario(Protocol):
     checkpoint: Any
     blobs: MemoryBlobs
     session: MemorySession | None
+    _history: TaskHistory | None
     attempts: int
     logs: list[str]
     progress: list[tuple[float, str | None]]

@@ -1,12 +1,14 @@
 // A turn's view of its session. Reads are steps, and changes are committed together with the turn's result.
 
+import { shared } from "../copies.ts";
 import { encode, type Raw } from "../json.ts";
 import { orRefusal, scope } from "../replay/call.ts";
 import { refusal } from "../replay/failures.ts";
 import type { Run } from "../replay/run.ts";
 import { startWork } from "../replay/steps.ts";
-import { readItems, readSession } from "../sessions.ts";
+import { readItems, readSession, type SessionItems } from "../sessions.ts";
 import type * as wire from "../wire.ts";
+import { recordRange, sessionOf } from "./ranges.ts";
 
 const ITEMS_MAX = 1_000;
 /**
@@ -14,6 +16,13 @@ const ITEMS_MAX = 1_000;
  * cluster's limit of 1 MiB for one turn's changes.
  */
 const CHANGES_BYTES_MAX = 512 << 10;
+
+const changesByRun = shared("session.changes", () => new WeakMap<Run, SessionChanges>());
+
+export function hasChangedItems(run: Run): boolean {
+  const changes = changesByRun.get(run);
+  return changes !== undefined && (changes.append.length > 0 || changes.dropLast > 0 || changes.keepLast !== undefined);
+}
 
 export class TurnSession {
   readonly #run: Run;
@@ -33,13 +42,18 @@ export class TurnSession {
   /**
    * Returns the session's items as they were before this turn, oldest first. `last` limits them to that many of the newest. The
    * read is recorded as a step, so without `last` every turn stores a copy of the whole history.
+   *
+   * With `copy: false`, the step has only the items' numbers and a digest. A fork or an exported history of the turn then works
+   * only while the session still has those items.
    */
-  items<Item = unknown>({ last }: { last?: number } = {}): Promise<Item[]> {
+  items<Item = unknown>({ last, copy = true }: { last?: number; copy?: boolean } = {}): Promise<Item[]> {
     if (last !== undefined) checkCount(last);
-    return this.#read("session.items", last, async (name) => {
-      const { link, call } = this.#run.attempt;
-      return (await readItems<Item>(link, call, name, { last })).items;
-    });
+    const run = this.#run;
+    const read = (name: string): Promise<SessionItems<Item>> => readItems(run.attempt.link, run.attempt.call, name, { last });
+    if (copy || scope.getStore()?.step) return this.#read("session.items", last, async (name) => (await read(name)).items);
+    const items = recordRange(run, last, async (name) => [await read(name), null]).then(([found]) => found as Item[]);
+    items.catch(() => {}); // Like any durable call, it may fail while the function awaits another one.
+    return items;
   }
 
   /** Returns the state as it was before this turn. It is null at first. */
@@ -82,8 +96,7 @@ export class TurnSession {
   #read<T>(name: string, match: unknown, read: (session: string) => Promise<T>): Promise<T> {
     const run = this.#run;
     const work = (): Promise<T> => {
-      const { session } = run.attempt.assignment;
-      if (session === undefined) throw refusal("no_session", "the task is not a turn of a session. Submit it with session");
+      const session = sessionOf(run);
       return run.attempt.persist(() => read(session));
     };
     if (scope.getStore()?.step) return work();
@@ -98,6 +111,7 @@ export class TurnSession {
       throw error;
     }
     this.#changes.isChanged = true;
+    changesByRun.set(this.#run, this.#changes);
     return this.#changes;
   }
 
@@ -127,7 +141,7 @@ export class SessionChanges {
   }
 }
 
-function checkCount(count: number): number {
+export function checkCount(count: number): number {
   if (Number.isSafeInteger(count) && count >= 0) return count;
   throw refusal("invalid_count", `the number of items must be a non-negative integer, got ${count}`);
 }

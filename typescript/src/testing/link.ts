@@ -53,10 +53,11 @@ export class MemoryLink extends Link {
   }
 
   /** Responds for both the session and its items, which always fit into one page. */
-  #readSession(name: string, { last }: Query): object {
+  #readSession(name: string, { last, after, before }: Query): object {
     const { items, state } = this.session(name);
-    const first = Math.max(0, items.length - Number(last ?? Infinity));
-    return { state, items: items.slice(first), last_number: items.length, dropped: 0, more: false };
+    const end = Math.min(items.length, Number(before ?? Infinity) - 1);
+    const first = Math.max(Number(after ?? 0), end - Number(last ?? Infinity));
+    return { state, items: items.slice(first, end), last_number: end, dropped: 0, more: false };
   }
 
   #startUpload({ sha256, bytes }: { sha256: string; bytes: number }): object {

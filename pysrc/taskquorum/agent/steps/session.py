@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
-from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.replay.call import Work, skippable
-from taskquorum.agent.runtime.callers import await_from, call_on
+from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.steps import entries
+from taskquorum.agent.steps.session_reads import SessionReads
 from taskquorum.agent.steps.session_window import Window
 from taskquorum.common import value_losses
 from taskquorum.common.json_values import decode, encode_bounded
-from taskquorum.common.offloading import load
 from taskquorum.common.protocol import JSON_DEPTH_MAX, OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
-from taskquorum.common.session_items import item_count, read_items
-from taskquorum.common.urls import segment
+from taskquorum.common.session_items import SessionItems, item_count
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -31,7 +29,6 @@ _NOT_A_TURN: Final = (
     "the task is not a turn of a session. Submit it with Task(..., session=NAME). A child task has no session, so pass it the "
     "items that it needs."
 )
-_FORKED: Final = "a fork cannot read its session, except by replaying a read that the turn has recorded. Fork from a later step."
 
 
 class Session:
@@ -43,6 +40,7 @@ class Session:
 
     def __init__(self, state: AttemptState, current_task: Callable[[], object | None]) -> None:
         self._attempt, self._current_task = state, current_task
+        self._reads = SessionReads(state)
 
     def __bool__(self) -> bool:
         return self.id is not None
@@ -64,11 +62,17 @@ class Session:
         starts_at: Callable[[Any], bool] | None = None,
         returns: type[T],
         with_changes: bool = False,
+        copy: bool = True,
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
     def items(
-        self, last: int | None = None, *, starts_at: Callable[[Any], bool] | None = None, with_changes: bool = False
+        self,
+        last: int | None = None,
+        *,
+        starts_at: Callable[[Any], bool] | None = None,
+        with_changes: bool = False,
+        copy: bool = True,
     ) -> Coroutine[Any, Any, list[Any]]: ...
 
     def items(
@@ -78,6 +82,7 @@ class Session:
         starts_at: Callable[[Any], bool] | None = None,
         returns: Any = None,
         with_changes: bool = False,
+        copy: bool = True,
     ) -> Any:
         """Returns the items that the session had before this turn, oldest first.
 
@@ -89,6 +94,8 @@ class Session:
                 returned whole.
             returns: The type to convert the list to, such as `list[Message]`.
             with_changes: Whether the list includes the changes that this turn has made so far.
+            copy: Whether the journal gets a copy of the items. With False, it gets only their numbers and a digest. A fork or
+                an exported history of the turn then works only while the session still has those items.
 
         Raises:
             TaskFailed: The task is not a turn. The code is `no_session`.
@@ -97,13 +104,17 @@ class Session:
         convert = entries.converter_for(returns)
 
         async def read() -> Any:
-            return await window.read(self._read_newest)
+            return list(await window.read(self._reads.newest))
 
-        def finish(stored: list[Any], what: str) -> Any:
+        async def choose() -> tuple[SessionItems, None]:
+            return await window.read(self._reads.newest), None
+
+        def finish(stored: list[Any], _: object) -> Any:
             items = window.select(stored)
             return items if convert is None else convert(items, "items")
 
-        return self._recorded("items", {"last": window.stored_count}, read, finish)
+        match = {"last": window.stored_count}
+        return self._recorded("items", match, read, finish) if copy else self._reads.record_range(match, choose, finish)
 
     @overload
     def state(self, *, returns: type[T], with_changes: bool = False) -> Coroutine[Any, Any, T | None]: ...
@@ -124,7 +135,7 @@ class Session:
         changes, convert = self._changes(with_changes), entries.converter_for(returns)
 
         async def read() -> Any:
-            return (await self._get("", {}))["state"]
+            return (await self._reads.session())["state"]
 
         def finish(earlier: Any, what: str) -> Any:
             state = earlier if changes.state is None else decode(changes.state)
@@ -141,22 +152,6 @@ class Session:
     def _recorded(self, name: str, match: Any, read: Callable[[], Awaitable[Any]], finish: Callable[[Any, str], Any]) -> Any:
         call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read), is_constant=True)
         return entries.perform_one(self._attempt, call, finish)
-
-    async def _read_newest(self, count: int | None) -> list[Any]:
-        return list(await read_items(lambda query: self._get("/items", query), count, 0))
-
-    async def _get(self, part: str, query: Mapping[str, str]) -> Mapping[str, Any]:
-        attempt = self._attempt
-        if "session" not in attempt.assignment:
-            raise TaskFailed("no_session", _FORKED, retryable=False)
-        path = f"/sessions/{segment(attempt.assignment['session'])}{part}"
-        query = {**query, "tenant": attempt.tenant}
-
-        async def get() -> Mapping[str, Any]:
-            body: Mapping[str, Any] = await load(attempt.blobs, await attempt.requests.request("GET", path, None, query))
-            return body
-
-        return await await_from(attempt.requests.loop, for_attempt(attempt, get))
 
     # ---- changing ---------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ from typing import Any
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.common.json_values import decode
 from taskquorum.common.protocol import TURN_ITEMS_MAX
-from taskquorum.common.session_items import item_count
+from taskquorum.common.session_items import SessionItems, item_count
 
 
 class Window:
@@ -26,7 +26,7 @@ class Window:
         """The number of stored items that fill the window unless it extends back, or None for all of them."""
         return self._stored_count_for(self._last)
 
-    async def read(self, read_newest: Callable[[int | None], Awaitable[list[Any]]]) -> list[Any]:
+    async def read(self, read_newest: Callable[[int | None], Awaitable[SessionItems]]) -> SessionItems:
         """Returns the stored items that `select` needs."""
         stored = await read_newest(self.stored_count)
         if self._starts_at is None or not self._last:
@@ -42,7 +42,8 @@ class Window:
             extended = await read_newest(self._stored_count_for(size))
             items = self._with_changes(extended)
             if starts := self._starts(items):
-                return extended[starts[-1] :]
+                del extended[: starts[-1]]
+                return extended
         return stored
 
     def select(self, stored: list[Any]) -> list[Any]:
