@@ -1,8 +1,9 @@
-"""Measures the wrapped `openai` client against a fake provider: `python -m bench.model_calls rate|overhead|storage`.
+"""Measures the wrapped `openai` client against a fake provider: `python -m bench.model_calls rate|overhead|storage|chat`.
 
 * `rate`: twenty agents share a quota of 60 requests a minute, and the provider notes when each request arrives.
 * `overhead`: the time that the wrapper adds to a call with a quota and a budget, compared with one durable write.
 * `storage`: the size of the journal after a tool loop of 50 turns and of 500 turns.
+* `chat`: the growth of the Raft log for a turn of Pydantic AI's `chat_turn` with 20 earlier turns and 2,200 bytes of new text.
 
 The command enters a network namespace that has only loopback. `python -m tests.integrations.kills` measures crashes.
 """
@@ -13,19 +14,25 @@ import contextlib
 import itertools
 import json
 import os
+import random
 import statistics
 import sys
 import time
+import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from taskquorum import Agent, AsyncClient, Context, Task, TaskState
 from tests.integrations.fake_provider import OPENAI_MODEL, FakeProvider
+from tests.integrations.wire_formats import Reply
 from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.seaweedfs import is_isolated, isolated
 
 AGENTS, REQUESTS_PER_MINUTE = 20, 60
 TIMEOUT_S = 900
+CHAT_TURNS = 20
+PROMPT_BYTES = 200
+REPLY_BYTES = 2_000
 QUESTION: Any = {"model": OPENAI_MODEL, "messages": [{"role": "user", "content": "Why do bees dance?"}]}
 
 
@@ -134,10 +141,46 @@ class Bench:
                 size = len(json.dumps(steps, separators=(",", ":")))
                 print(f"{turns} turns: {len(steps)} steps, {size:,} bytes as JSON, {size // turns:,} for each turn")
 
+    async def chat(self) -> None:
+        import pydantic_ai
+
+        from taskquorum.integrations.ai_sdk import submit_chat
+        from taskquorum.integrations.pydantic_ai import TaskquorumDurability, chat_turn
+
+        os.environ.update(self.provider.environment)
+        assistant = pydantic_ai.Agent(f"openai-chat:{OPENAI_MODEL}", capabilities=[TaskquorumDurability(stream=True)])
+        self.provider.script = lambda _: Reply(random_text(REPLY_BYTES))
+
+        async def reply(ctx: Context, data: Any) -> Any:
+            return await chat_turn(ctx, data, assistant)
+
+        async def run_turns(first: int) -> None:
+            for number in range(first, first + CHAT_TURNS):
+                message = {"id": f"{number:016}", "role": "user", "parts": [{"type": "text", "text": random_text(PROMPT_BYTES)}]}
+                turn_id = await submit_chat(self.client, "bench", {"message": message}, session="ann/1", budget="bench")
+                turn = await self.client.wait(turn_id, timeout_s=TIMEOUT_S)
+                assert len(turn.result["parts"][0]["text"]) == REPLY_BYTES, turn.warnings
+
+        async with self.agents(reply):
+            await run_turns(0)
+            before = self.logged_bytes()
+            await run_turns(CHAT_TURNS)
+            each = (self.logged_bytes() - before) / CHAT_TURNS
+        print(f"a turn adds {each:,.0f} bytes to the log, which is {each / (PROMPT_BYTES + REPLY_BYTES):.2f} times its new text")
+
+    def logged_bytes(self) -> float:
+        with urllib.request.urlopen(f"{self.servers.split(',')[0]}/api/v1/metrics") as response:
+            lines = response.read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith("taskquorum_log_batch_bytes_sum"))
+
+
+def random_text(size: int) -> str:
+    return "".join(f" {random.getrandbits(12):03x}" for _ in range(size // 4))
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("figure", choices=["rate", "overhead", "storage"])
+    parser.add_argument("figure", choices=["rate", "overhead", "storage", "chat"])
     for option, default in (("--nodes", 3), ("--minutes", 3), ("--rounds", 200)):
         parser.add_argument(option, type=int, default=default)
     parser.add_argument("--no-tokens", action="store_true", help="do not stream the generated text to watchers")

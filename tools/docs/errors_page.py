@@ -385,6 +385,11 @@ TASK_ERRORS: Final = {
         "no",
         "Another member of the task's gang ended before the gang could start. Retry the graph, or each member outside a graph.",
     ),
+    "invalid_data": ("no", "The task's data lacks the message that `chat_turn` needs. Submit the task with `submit_chat`."),
+    "invalid_option": (
+        "no",
+        "`chat_turn` was called with options that it cannot use. Correct the call as the message describes.",
+    ),
     "no_bids": (
         "no",
         "No agent [bid](../guides/negotiation.md) for the task, and `otherwise` is `fail`. Start an agent that bids, or "
@@ -412,6 +417,10 @@ TASK_ERRORS: Final = {
         "no",
         "With strict replay: the function took a different path than its [journal](../guides/replay.md) records. Base "
         "decisions only on the task's data and the results of steps.",
+    ),
+    "session_changed": (
+        "no",
+        "A fork needs items that its turn read without a copy, and they have been edited or deleted since. Submit a new turn.",
     ),
     "session_in_checkpoint": (
         "no",
@@ -542,6 +551,10 @@ WARNINGS: Final = {
         "With `check_replay`, a test replay of the finished run behaved differently. Correct the line that the message names. "
         "With `fail_on_warnings`, this fails the task."
     ),
+    "reply_failed": (
+        "The reply of a [chat turn](../guides/chat.md#when-a-reply-ends-early) has ended with an error or an exhausted budget. "
+        "The task's log has the traceback."
+    ),
     "session_not_changed": "The task is a fork of a turn, so its changes to the session were dropped.",
     "step_ambiguous": (
         "Identical calls have no fixed order, so a replay may swap their results. Pass `key`. With `fail_on_warnings`, this "
@@ -625,8 +638,9 @@ def _codes_of_tasks() -> set[str]:
         constants = dict(re.findall(r'const (\w+): &str = "(\w+)"', source))
         for literal, constant in re.findall(r'(?:TaskError \{ code: |[ (]error\()(?:"(\w+)"|([A-Z_]+)\b)', source):
             found.add(literal or constants[constant])
-    for path in (ROOT / "pysrc" / "taskquorum" / "agent").rglob("*.py"):
-        found.update(_FAILS_TASK.findall(path.read_text(encoding="utf-8")))
+    for folder in ("agent", "integrations/chat"):
+        for path in (ROOT / "pysrc" / "taskquorum" / folder).rglob("*.py"):
+            found.update(_FAILS_TASK.findall(path.read_text(encoding="utf-8")))
     return {re.sub(r"{.*}", "*", code) for code in found}
 
 

@@ -110,12 +110,12 @@ class ToolStep:
                 )
 
 
-def tool_names(tools: Collection[Any]) -> frozenset[str]:
-    """Returns the names in the option `unrecorded_tools`, which also accepts functions and the tool objects of frameworks."""
+def tool_names(tools: Collection[Any], option: str = "unrecorded_tools") -> frozenset[str]:
+    """Returns the names in an option that lists tools. It also accepts functions and the tool objects of frameworks."""
     given = [tools] if isinstance(tools, str) or not isinstance(tools, list | tuple | set | frozenset) else list(tools)
     names = [one if isinstance(one, str) else getattr(one, "name", None) or getattr(one, "__name__", None) for one in given]
     if not all(isinstance(name, str) for name in names):
-        raise TypeError(f"unrecorded_tools must be a list of tools or of their names, got {tools!r:.100}")
+        raise TypeError(f"{option} must be a list of tools or of their names, got {tools!r:.100}")
     return frozenset(map(str, names))
 
 

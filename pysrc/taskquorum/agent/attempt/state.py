@@ -238,6 +238,10 @@ class AttemptState:
         return self.replay is not None and self.replay.is_replaying
 
     @property
+    def keeps_partial_work(self) -> bool:
+        return self.replay is not None and self.replay.finishing is not None
+
+    @property
     def is_suspending(self) -> bool:
         return self.replay is not None and isinstance(self.replay.ledger.ending, Suspended)
 
@@ -385,7 +389,7 @@ class AttemptState:
 
     def enforce_budget(self, error: BaseException) -> None:
         """Ends the attempt if the error reports an exhausted budget inside a `ctx.enforce_budget` block. Thread-safe."""
-        if not (enforces_budget.get() and is_budget_exhausted(error)):
+        if not (enforces_budget.get() and is_budget_exhausted(error)) or self.keeps_partial_work:
             return
         # The step's function may catch the budget error and return a result anyway. That result must not be recorded.
         if (step := self.step) is not None:
@@ -424,7 +428,7 @@ class AttemptState:
         if self.is_interrupted:
             return
         self.is_cancel_pending = True
-        if self.replay is not None and self.replay.is_replaying:
+        if self.replay is not None and (self.replay.is_replaying or self.keeps_partial_work):
             self.replay.wake()
         else:
             self.deliver_cancel()
@@ -435,7 +439,7 @@ class AttemptState:
             return
         self.is_cancel_pending, self.is_cancelled = False, True
         self._note_stop()
-        if self.root is not None and not self.watches_cancel:
+        if self.root is not None and (self.keeps_partial_work or not self.watches_cancel):
             self.root.cancel()
         elif (
             self.replay is not None
@@ -469,7 +473,7 @@ class AttemptState:
 
     def check(self) -> None:
         self.hold.check_lease()
-        if self.is_cancel_pending and not self.is_replaying:
+        if self.is_cancel_pending and not self.is_replaying and not self.keeps_partial_work:
             call_on(self.requests.loop, self.deliver_cancel)
         if self.is_cancelled:
             self._has_raised_cancel = True

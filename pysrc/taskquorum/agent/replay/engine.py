@@ -37,6 +37,7 @@ from taskquorum.agent.replay.delivery import Delivery
 from taskquorum.agent.replay.divergence import Divergence
 from taskquorum.agent.replay.doubts import Doubts
 from taskquorum.agent.replay.execution import Execution
+from taskquorum.agent.replay.finishing import Finishing
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.host import Holding, Host
 from taskquorum.agent.replay.input_changes import InputChanges
@@ -74,6 +75,8 @@ class Replay:
     """The size of the results that the function has received from blobs."""
     notes_lines = False
     """Whether each call notes the line that has made it."""
+    finishing: Finishing | None = None
+    """Set while the function runs a block whose unfinished work it will store, such as a chat turn's reply."""
 
     def __init__(self, state: Host, hold: Holding, costs: Costs, checkpoints: Checkpoints) -> None:
         self.state, self.loop = state, state.requests.loop
@@ -560,8 +563,7 @@ class Replay:
         if has_matched:
             return 0
         if self.state.is_cancel_pending and (self.ledger.pending or not self.is_replaying):
-            self.state.deliver_cancel()
-            return 0
+            return self._cancel_function(now)
         if self._barriers:
             return None
         if self.delivery.unmatched or self._startable:
@@ -573,6 +575,16 @@ class Replay:
                 self._start(call)
             self.ledger.moved_at = now
         return None if self.ledger.ending is not None else self.waits.suspend_if_idle(now)
+
+    def _cancel_function(self, now: float) -> float:
+        """Delivers the task's cancellation, or returns the seconds for which it may still wait for running effects."""
+        if self.finishing is None or not (wait_s := self.finishing.wait_s(now)):
+            self.state.deliver_cancel()
+            return 0
+        for call in sorted((*self.delivery.unmatched, *self._startable), key=_SEQUENCE):
+            if self.finishing.needs(call) and not self._barriers:
+                self._start(call)
+        return wait_s
 
     # ---- new work -------------------------------------------------------------------------------
 

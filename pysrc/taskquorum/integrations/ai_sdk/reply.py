@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from taskquorum.client.follow import TaskEvent
 from taskquorum.integrations.ai_sdk.parts import Chunk, Part, as_part, chunks_of, is_tool, key_of
+from taskquorum.integrations.chat.records import FOR_PAGE
 
-FOR_PAGE: Final = "ui:"
-"""The prefix of the names of questions that the chat page shows. Other questions are for operators."""
+_FAILURES: Final = ("failed", "refused", "budget_exhausted")
 
 
 @dataclass(slots=True)
@@ -37,9 +37,11 @@ class Reply:
         self._questions: dict[int, dict[str, Any]] = {}
         self._ids = count(1)
         self._has_gap = False
+        self._message_id = ""
 
     def start(self, message_id: str) -> list[Chunk]:
         """Returns the chunks that begin the message. They include a reset, because a page that reconnects still has old parts."""
+        self._message_id = message_id.lower()
         return [{"type": "start", "messageId": message_id, "messageMetadata": {"waiting": None}}, {"type": "reset-step"}]
 
     def take(self, event: TaskEvent) -> list[Chunk]:
@@ -48,6 +50,8 @@ class Reply:
                 return self._text(event.step, event.text)
             case "custom":
                 kind, value = event["kind"], event["value"]
+                if kind == "ui" and _is_reasoning_delta(value):
+                    return self._text(event.step, value["text"], "reasoning")
                 return self._add(event.step, as_part(value) if kind == "ui" else {"type": f"data-{kind}", "data": value})
             case "discard":
                 earlier, self._entries = self._entries, [entry for entry in self._entries if entry.step != event.step]
@@ -71,12 +75,12 @@ class Reply:
     def _entry(self, step: str, part: Part) -> _Entry:
         return _Entry(step, part, str(next(self._ids)))
 
-    def _text(self, step: str, text: str) -> list[Chunk]:
-        if (entry := self._open.get(step)) is not None:
+    def _text(self, step: str, text: str, kind: str = "text") -> list[Chunk]:
+        if (entry := self._open.get(step)) is not None and entry.part["type"] == kind:
             entry.pieces.append(text)
-            return [{"type": "text-delta", "id": entry.id, "delta": text}]
-        ended = self._close([""])
-        entry = self._open[step] = self._entry(step, {"type": "text"})
+            return [{"type": f"{kind}-delta", "id": entry.id, "delta": text}]
+        ended = self._close(["", step])
+        entry = self._open[step] = self._entry(step, {"type": kind})
         entry.pieces.append(text)
         self._entries.append(entry)
         return ended + self._chunks(entry)
@@ -88,7 +92,8 @@ class Reply:
         return self._again(self._shown()) if is_asked_about else ended + self._chunks(entry)
 
     def _close(self, steps: Iterable[str]) -> list[Chunk]:
-        return [{"type": "text-end", "id": self._open.pop(step).id} for step in steps if step in self._open]
+        entries = [self._open.pop(step) for step in steps if step in self._open]
+        return [{"type": f"{entry.part['type']}-end", "id": entry.id} for entry in entries]
 
     def _chunks(self, entry: _Entry) -> list[Chunk]:
         part = {**entry.part, "text": "".join(entry.pieces)} if entry.pieces else entry.part
@@ -104,6 +109,8 @@ class Reply:
         for question in self._questions.values():
             question_id, key = f"{question['task_id']}:{question['question']}", f"tool {question['name']}"
             is_yes_or_no = not isinstance(question["schema"], dict) or question["schema"].get("type") == "boolean"
+            if key not in shown and key_of(carried := _carried_part(question["schema"])) == key:
+                shown[key] = self._entry("", carried)
             if is_yes_or_no and key in shown and shown[key].part.get("state") != "approval-requested":
                 approval = {"id": question_id, "requestReason": question["prompt"]}
                 shown[key] = replace(shown[key], part={**shown[key].part, "state": "approval-requested", "approval": approval})
@@ -138,9 +145,22 @@ class Reply:
             others = [entry for entry in entries if entry.part["type"] != "text"]
             if self._has_gap or len(others) == len(entries):
                 entries = [*others, self._entry("", {"type": "text", "text": result})]
-        if status in ("completed", "cancelled"):
+        if metadata.get("ended") in _FAILURES and result.get("id") == self._message_id:
+            error = {"code": metadata["ended"], "message": "the reply has ended early", "retryable": False}
+            last = {"type": "error", "errorText": self._error_text(replace(end, data={**end.data, "error": error}))}
+        elif status in ("completed", "cancelled"):
             last = {"type": "finish" if status == "completed" else "abort"}
         else:
             last = {"type": "error", "errorText": self._error_text(end)}
         update = {"type": "message-metadata", "messageMetadata": {**metadata, "waiting": None, "status": status}}
         return [*self._again(entries, with_steps=True), update, last]
+
+
+def _is_reasoning_delta(value: Any) -> bool:
+    return isinstance(value, dict) and value.get("type") == "reasoning-delta" and isinstance(value.get("text"), str)
+
+
+def _carried_part(schema: Any) -> Part:
+    """Returns the tool call that a chat turn puts into the schema of its approval, in case the streamed output is lost."""
+    examples = schema.get("examples") if isinstance(schema, dict) else None
+    return as_part(examples[0] if isinstance(examples, list) and examples else None)

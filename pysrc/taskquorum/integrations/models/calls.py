@@ -19,6 +19,7 @@ from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
+from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
@@ -240,7 +241,7 @@ class LiveCall:
                 raise
 
     def emit(self, text: str) -> None:
-        """Streams generated text to the task's watchers, unless `emit_tokens` is off."""
+        """Streams generated text to the task's watchers, unless `emit_tokens` is off or the call is part of `chat_turn`."""
         if text and self._emits_tokens:
             self._ctx.emit(text)
 
@@ -268,6 +269,23 @@ def note_added_usage() -> None:
     """Notes that an adapter has added `include_usage` to the request, so that it can be removed if the provider rejects it."""
     if (meter := current_meter.get()) is not None:
         meter.adds_usage = True
+
+
+def note_streamed(text: str) -> None:
+    """Counts the text of a stream, in case it is stopped and its response does not pass through httpx."""
+    if (meter := current_meter.get()) is not None:
+        meter.note_streamed(text)
+
+
+@contextlib.contextmanager
+def sending_through_httpx() -> Iterator[None]:
+    """Marks a block whose requests all pass through httpx. In a chat turn, an error before the first one then costs nothing."""
+    try:
+        yield
+    except Exception:
+        if (meter := current_meter.get()) is not None and current_draft.get() is not None:
+            meter.charge_nothing_if_unsent()
+        raise
 
 
 def continues_old_run() -> bool:
@@ -298,7 +316,7 @@ class _Work(ModelWork):
         self, calls: ModelCalls, ctx: Context, request: ModelRequest, function: Callable[[LiveCall], Any], channel: Channel | None
     ) -> None:
         self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
-        self._live = LiveCall(ctx, calls.emit_tokens, channel)
+        self._live = LiveCall(ctx, calls.emit_tokens and current_draft.get() is None, channel)
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens)
         self.estimate, self.gist = self._meter.estimate, conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
@@ -368,8 +386,12 @@ class _Work(ModelWork):
         try:
             yield
         except asyncio.CancelledError:
-            with contextlib.suppress(TaskFailed):
-                self._meter.settle(None)
+            draft = current_draft.get()
+            if draft is not None and not draft.stop_charges_estimate and self._meter.has_open_stream:
+                self._meter.settle_stopped()
+            else:
+                with contextlib.suppress(TaskFailed):
+                    self._meter.settle(None)
             raise
         finally:
             current_meter.reset(token)

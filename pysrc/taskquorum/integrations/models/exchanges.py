@@ -32,7 +32,7 @@ _CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "M
 _OUTPUTS: Final = ("choices", "candidates", "content", "data", "output", "steps")
 _ERROR_STATUSES: Final = {"server_error": 500, "rate_limit_exceeded": 429, "rate_limit_error": 429, "overloaded_error": 529}
 _NOT_GENERATED: Final = frozenset({"type", "role", "id", "signature", "thoughtSignature", "audio", "inlineData"})
-_RECEIVED_BYTES_PER_TOKEN: Final = 4
+RECEIVED_BYTES_PER_TOKEN: Final = 4
 
 
 def api_of(path: str) -> str | None:
@@ -104,7 +104,7 @@ class Exchange:
 
     @property
     def received_tokens(self) -> int:
-        return max(self._deltas, self._generated_bytes // _RECEIVED_BYTES_PER_TOKEN)
+        return max(self._deltas, self._generated_bytes // RECEIVED_BYTES_PER_TOKEN)
 
     def reading(self) -> Reading | None:
         """Returns the reported usage. The streams of Anthropic and Google report a preliminary one before their end."""

@@ -18,7 +18,7 @@ from taskquorum.integrations.models import estimates, refusals
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count
 from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
-from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.exchanges import RECEIVED_BYTES_PER_TOKEN, Exchange, parsed
 from taskquorum.integrations.models.http_hook import Handling, follow, with_body
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
@@ -28,6 +28,8 @@ LIMIT_MIN: Final = 16
 """The smallest limit on output that all providers accept."""
 ENVELOPE_TOKENS: Final = 300
 """A reservation allows for this much input, and for a tenth more, that a framework or a provider adds to a request."""
+STOP_MARGIN_TOKENS: Final = 50
+"""The output that a provider is assumed to generate between a stop and the moment at which it notices the disconnect."""
 LONG_RESPONSE_TOKENS: Final = 8_000
 """Parallel model calls split a budget into equal shares only if each share pays for at least this many output tokens. A call
 whose share would be smaller waits for more budget.
@@ -55,6 +57,8 @@ class Meter:
             self._expected if self._has_own_limit else (estimates.output_maximum(request.model) or OUTPUT_TOKENS_MAX) * choices
         )
         self._sent: list[_Sent] = []
+        self._latest: _Sent | None = None
+        self._streamed_bytes: int | None = None
         self._counted: dict[bytes, int] = {}
         self._refusal: BudgetExhausted | None = None
         self._told_limit: int | None = None
@@ -109,7 +113,8 @@ class Meter:
                     self._counted[http_request.content] = count(parsed(counted.content), "input_tokens")
                 given.tokens = self._counted[http_request.content] or given.tokens
             limit = self._fit(exchange, request, given, is_signed)
-        response, limit = yield from self._send(http_request, _Sent(exchange, request, given, limit), is_signed)
+        self._latest = _Sent(exchange, request, given, limit)
+        response, limit = yield from self._send(http_request, self._latest, is_signed)
         if response.is_success:
             follow(response, exchange)
             if (status := exchange.error_status) is not None:
@@ -219,16 +224,54 @@ class Meter:
 
     def _spent(self, result: ModelResult | None) -> Counter[str]:
         total = Counter[str]()
-        for exchange, request, given, limit in self._sent:
+        for sent in self._sent:
+            exchange, request, _, limit = sent
             if (reading := exchange.reading()) is not None:
                 total.update(cost_of_reading(self._ctx, reading, request, exchange, self._prices))
             elif result is None or result.usage is None:
                 output_tokens = max(self._expected, exchange.received_tokens, self.cut_at or 0)
                 output_tokens = min(output_tokens, limit or (self._expected if self._has_own_limit else output_tokens))
-                inputs = given if given is not None and given.needs_counting else Input(self._request.estimate_input_tokens())
-                tier = Input.of({name: exchange.body.get(name) for name in ("service_tier", "speed")})
-                total.update(self._cost(request, dataclasses.replace(tier, tokens=inputs.tokens), output_tokens))
+                total.update(self._cost(request, self._unreported_input(sent), output_tokens))
         return total
+
+    def _unreported_input(self, sent: _Sent) -> Input:
+        given = sent.input
+        tokens = given.tokens if given is not None and given.needs_counting else self._request.estimate_input_tokens()
+        tier = Input.of({name: sent.exchange.body.get(name) for name in ("service_tier", "speed")})
+        return dataclasses.replace(tier, tokens=tokens)
+
+    def note_streamed(self, text: str) -> None:
+        self._streamed_bytes = (self._streamed_bytes or 0) + len(text.encode(errors="replace"))
+
+    def charge_nothing_if_unsent(self) -> None:
+        if not self._has_asked:
+            self._ctx.add_cost(**dict.fromkeys(self.estimate, 0))
+
+    @property
+    def has_open_stream(self) -> bool:
+        """Whether the call has asked for a stream that ends with its connection, and has not got its usage yet."""
+        if self._latest is None:
+            return self._streamed_bytes is not None
+        exchange = self._latest.exchange
+        return exchange.asks_for_stream and not exchange.body.get("background") and exchange.reading() is None
+
+    def settle_stopped(self) -> None:
+        """Charges an open stream that the agent has closed for its input, the received output and a margin."""
+        if (latest := self._latest) is None:
+            request = self._request
+            given = Input(request.estimate_input_tokens())
+            received_tokens = (self._streamed_bytes or 0) // RECEIVED_BYTES_PER_TOKEN
+        else:
+            request = latest.request
+            given = self._unreported_input(latest)
+            received_tokens = latest.exchange.received_tokens
+            self._sent = [sent for sent in self._sent if sent.exchange is not latest.exchange]
+        limit = (latest.limit if latest else None) or self._told_limit or self._most
+        output_tokens = min(received_tokens + STOP_MARGIN_TOKENS, limit)
+        cost = self._spent(None)
+        cost.update(self._cost(request, given, output_tokens))
+        self._ctx.add_cost(**cost)
+        self._ctx.log(f"a stopped call of {request.model} was charged {given.tokens} input and {output_tokens} output tokens")
 
     def settle(self, result: ModelResult | None, *, is_free: bool = False) -> Usage | None:
         """Charges one call of the adapter's function, which has returned `result` or has raised an error. Returns the usage.
@@ -266,6 +309,7 @@ class Meter:
         if cut_at is not None:
             self._after_cut(cut_at)
         refusal, self._refusal, self._sent, self._has_asked, self._reached = self._refusal, None, [], False, None
+        self._latest = self._streamed_bytes = None
         if refusal is not None:
             raise refusal
         return usage

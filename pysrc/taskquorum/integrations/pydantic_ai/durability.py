@@ -21,14 +21,16 @@ from pydantic_ai.durable_exec import (
     durable_unit_scope,
     replay_scope,
 )
-from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, UserPromptPart
+from pydantic_ai.messages import AgentStreamEvent, TextPart, ToolCallPart, UserPromptPart
 from pydantic_ai.models import Model
 from pydantic_ai.output import OutputContext
 
 from taskquorum import Suspended, TaskFailed, current, current_or_none
 from taskquorum.integrations.agent_runs import begin_run, is_approved
+from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.models import ModelCalls, ModelOptions
-from taskquorum.integrations.models.calls import continues_old_run
+from taskquorum.integrations.models.calls import continues_old_run, note_streamed
+from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, delta_of, speaker_of
 from taskquorum.integrations.pydantic_ai.operations import StepBackend
 from taskquorum.integrations.pydantic_ai.run_state import call_output_function, output_function_named
 
@@ -126,9 +128,14 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
         if (task := current_or_none()) is None or not self._asks_approvals or not requests.approvals:
             return None
         calls = requests.approvals
-        answers = await asyncio.gather(
-            *(is_approved(task, call.tool_name, call.args_as_json_str(), f"{ctx.run_step}/{call.tool_call_id}") for call in calls)
-        )
+        speaker = speaker_of(ctx)
+
+        def ask(call: ToolCallPart) -> Awaitable[bool]:
+            if speaker is not None:
+                return speaker.approve(call)
+            return is_approved(task, call.tool_name, call.args_as_json_str(), f"{ctx.run_step}/{call.tool_call_id}")
+
+        answers = await asyncio.gather(*map(ask, calls))
         return requests.build_results(approvals={call.tool_call_id: answer for call, answer in zip(calls, answers, strict=True)})
 
     async def get_run_start_time(self, run_id: str) -> datetime | None:
@@ -143,11 +150,13 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
     def _model_stream_event_handler(self) -> EventStreamHandler[Any] | None:
         """Returns the consumer of a live model stream, which also passes the text to the task's watchers."""
         handler = super()._model_stream_event_handler()
-        if not self._calls.emit_tokens:
+        is_in_chat_turn = current_draft.get() is not None
+        if not self._calls.emit_tokens and not is_in_chat_turn:
             return handler
 
         async def emit_and_handle(ctx: RunContext[Any], events: AsyncIterable[AgentStreamEvent]) -> None:
-            emitted = _emitting(events)
+            speaker = speaker_of(ctx) if self._calls.emit_tokens else None
+            emitted = _replying(events, speaker) if is_in_chat_turn else _emitting(events)
             if handler is not None:
                 await handler(ctx, emitted)
             async for _ in emitted:
@@ -158,10 +167,21 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
 
 async def _emitting(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterator[AgentStreamEvent]:
     async for event in events:
-        if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
-            current().emit(event.part.content)
-        elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
-            current().emit(event.delta.content_delta)
+        if (delta := delta_of(event)) is not None and delta[0] == "text":
+            current().emit(delta[1])
+        yield event
+
+
+async def _replying(events: AsyncIterable[AgentStreamEvent], speaker: Speaker | None) -> AsyncIterator[AgentStreamEvent]:
+    """Follows a stream within a chat turn. Only the text of the turn's own agent reaches the page."""
+    note_streamed("")
+    if speaker is not None:
+        speaker.draft.begin_stream()
+    async for event in events:
+        if (delta := delta_of(event)) is not None:
+            note_streamed(delta[1])
+            if speaker is not None:
+                speaker.draft.stream(*delta)
         yield event
 
 

@@ -170,7 +170,7 @@ class SessionHistory(AbstractCapability[Any]):
         if not self._has_requested and not is_stopped:
             # The error may come from a guardrail, so the prompt must not reach the model in a later turn.
             return _without_prompts(own)
-        if _is_refusal(error) and not has_response:
+        if is_refusal(error) and not has_response:
             own = _without_prompts(own)
             if has_stored_messages and self.last is not None:
                 # The stored messages may be the cause. Without a new prompt, the window would never move past them.
@@ -253,9 +253,9 @@ def _without_prompts(messages: list[ModelMessage]) -> list[ModelMessage]:
     return [ModelRequest(results)] if results else []
 
 
-def _is_refusal(error: BaseException) -> bool:
+def is_refusal(error: BaseException) -> bool:
     if isinstance(error, FallbackExceptionGroup):
-        return any(_is_refusal(cause) for cause in error.exceptions)
+        return any(is_refusal(cause) for cause in error.exceptions)
     return isinstance(error, ModelRequestRejectedError | ContentFilterError) or provider_errors.is_final(error)
 
 

@@ -1,0 +1,59 @@
+"""Gives a chat turn the access to its attempt that `Context` does not offer."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from taskquorum.agent.context import Context
+from taskquorum.agent.replay.finishing import Finishing
+from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.steps.session_reads import SessionReads
+
+
+@contextlib.contextmanager
+def keeping_partial_work(context: Context) -> Iterator[None]:
+    """Marks a block whose caller stores unfinished work.
+
+    A cancellation first lets running effects finish, and then always interrupts the block. An exhausted budget is an ordinary
+    exception, even inside `ctx.enforce_budget`.
+    """
+    replay = context._state.ensure_replay()
+    replay.finishing = Finishing(replay.ledger)
+    try:
+        yield
+    finally:
+        replay.finishing = None
+
+
+def session_reads(context: Context) -> SessionReads:
+    return SessionReads(context._state)
+
+
+def has_changed_items(context: Context) -> bool:
+    changes = context._state.session_changes
+    return changes is not None and bool(changes.appended or changes.drop_last or changes.keep_last is not None)
+
+
+def is_stopped(context: Context) -> bool:
+    """Returns whether the task's cancellation has reached the function. Unlike reading `ctx.cancelled`, it changes nothing."""
+    return context._state.is_cancelled
+
+
+def is_attempt_ending(context: Context) -> bool:
+    """Returns whether the attempt cannot return a result, for example because it must wait, has timed out or was revoked."""
+    state = context._state
+    return bool(state.hold.lost_reason) or state.ensure_replay().ledger.ending is not None
+
+
+def unreported_effects(context: Context) -> list[str]:
+    """Returns the names of the effects that have completed inside a step that has not."""
+    history = context._state.ensure_replay().history
+    effects = [entry for entry in history.entries.values() if entry.kind == "effect" and entry.status == "completed"]
+    return [effect.id.name for effect in effects if _outermost(history, effect).status != "completed"]
+
+
+def _outermost(history: History, entry: Entry) -> Entry:
+    while entry.parent is not None and entry.parent in history.entries:
+        entry = history.entries[entry.parent]
+    return entry

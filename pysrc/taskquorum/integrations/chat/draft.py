@@ -1,0 +1,197 @@
+"""Builds a turn's reply from an adapter's reports, and shows it to the page as it grows. A replay builds it again."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from taskquorum import Context
+from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED
+from taskquorum.integrations.chat.records import FOR_PAGE, Json
+
+TextKind = Literal["text", "reasoning"]
+
+LIVE_CHARACTERS_MAX: Final = 7_000
+"""A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB."""
+PROMPT_CHARACTERS_MAX: Final = 900
+
+current_draft: ContextVar[Draft | None] = ContextVar("taskquorum_draft", default=None)
+"""The reply of the chat turn in which the caller runs. While it is set, model calls emit no text of their own."""
+
+
+@dataclass(eq=False)
+class ToolCall:
+    id: str
+    """The call's id on the page. Unlike the provider's id, it is unique within the reply."""
+    tool: str
+    input: Any
+    state: Literal["requested", "asking", "running", "completed", "failed", "denied"] = "requested"
+    output: Any = None
+    result: str = ""
+    """The outcome as the model gets it."""
+
+    @property
+    def is_open(self) -> bool:
+        return self.state in ("requested", "asking", "running")
+
+
+class Draft:
+    """The reply so far. The arguments are those of `chat_turn`."""
+
+    def __init__(self, ctx: Context, outputs: Collection[str], asks_page: Collection[str], stop_charges_estimate: bool) -> None:
+        self.stop_charges_estimate = stop_charges_estimate
+        self.has_called_model = False
+        self._ctx = ctx
+        self._outputs = outputs
+        self._asks_page = asks_page
+        self._entries: list[Json | ToolCall] = []
+        self._response_start = 0
+        self._streamed: list[tuple[TextKind, list[str]]] = []
+        self._ids: set[str] = set()
+
+    # ---- a response that is not recorded yet -------------------------------------------------------
+
+    def begin_stream(self) -> None:
+        """Drops the text of an earlier try of the same request."""
+        self._streamed.clear()
+
+    def stream(self, kind: TextKind, delta: str) -> None:
+        """Shows a piece of text or reasoning. Call it inside the model call's step."""
+        if not delta:
+            return
+        if not self._streamed or self._streamed[-1][0] != kind:
+            self._streamed.append((kind, []))
+        self._streamed[-1][1].append(delta)
+        if kind == "text":
+            self._ctx.emit(delta)
+        else:
+            self._ctx.emit({"type": "reasoning-delta", "text": delta}, kind="ui")
+
+    def streamed(self) -> list[tuple[TextKind, str]]:
+        return [(kind, "".join(pieces)) for kind, pieces in self._streamed]
+
+    # ---- recorded responses and results ------------------------------------------------------------
+
+    def begin_response(self) -> None:
+        self._streamed.clear()
+        self._response_start = len(self._entries)
+
+    def add_text(self, kind: TextKind, text: str) -> None:
+        if text:
+            self._entries.append({"type": kind, "text": text, "state": "done"})
+
+    def withdraw_text(self) -> None:
+        """Removes the text of the latest response, because the program has rejected or replaced it."""
+        latest = self._entries[self._response_start :]
+        self._entries[self._response_start :] = [
+            entry for entry in latest if isinstance(entry, ToolCall) or entry["type"] != "text"
+        ]
+
+    def add_output(self, value: Any) -> None:
+        """Adds the run's structured output."""
+        self._entries.append({"type": "data-output", "data": value})
+
+    def add_call(self, call_id: str, tool: str, arguments: Any) -> ToolCall:
+        while call_id in self._ids:
+            call_id = f"{call_id}-{len(self._ids) + 1}"
+        self._ids.add(call_id)
+        call = ToolCall(call_id, tool, arguments)
+        self._entries.append(call)
+        self._show(call)
+        return call
+
+    async def approve(self, call: ToolCall) -> bool:
+        """Asks a person whether the call may run."""
+        prompt = f"Call {call.tool} with {_cut(json.dumps(call.input, ensure_ascii=False), PROMPT_CHARACTERS_MAX)}?"
+        name = f"approve {call.tool}"
+        schema: Json = {"type": "boolean"}
+        if call.tool in self._asks_page:
+            name = FOR_PAGE + call.id
+            # Streamed output is lost with the leader. The question is durable, so it carries the call for the page.
+            schema["examples"] = [self._live_part(call)]
+        call.state = "asking"
+        is_approved = await self._ctx.ask(prompt, name=name, schema=schema, key=call.id) is True
+        call.state = "requested"
+        if not is_approved:
+            self.deny(call)
+        return is_approved
+
+    def complete(self, call: ToolCall, output: Any, result: str) -> None:
+        call.state = "completed"
+        call.output = output if call.tool in self._outputs else None
+        call.result = result
+        self._show(call)
+
+    def fail(self, call: ToolCall, result: str = MAY_HAVE_HAPPENED) -> None:
+        call.state = "failed"
+        call.result = result
+        self._show(call)
+
+    def deny(self, call: ToolCall) -> None:
+        call.state = "denied"
+        self._show(call)
+
+    def _show(self, call: ToolCall) -> None:
+        self._ctx.emit(self._live_part(call), kind="ui")
+
+    def _live_part(self, call: ToolCall) -> Json:
+        part = _part(call, "input-available") if call.is_open else _final_part(call)
+        return part | {name: _shortened(part[name]) for name in ("input", "output") if name in part}
+
+    # ---- the finished reply ------------------------------------------------------------------------
+
+    def shown_parts(self) -> list[Json]:
+        return self._parts(_final_part)
+
+    def remembered_parts(self, remark: str) -> list[Json]:
+        """Returns the parts with the results that the model gets. `remark` follows the error of each unfinished call."""
+        return self._parts(lambda call: _remembered_part(call, remark))
+
+    def _parts(self, part_of: Callable[[ToolCall], Json]) -> list[Json]:
+        parts: list[Json] = []
+        for entry in self._entries:
+            if isinstance(entry, ToolCall):
+                parts.append(part_of(entry))
+                continue
+            if parts and "toolCallId" in parts[-1]:
+                parts.append({"type": "step-start"})
+            parts.append(entry)
+        return parts
+
+
+def _part(call: ToolCall, state: str, **fields: Any) -> Json:
+    return {"type": f"tool-{call.tool}", "toolCallId": call.id, "state": state, "input": call.input, **fields}
+
+
+def _final_part(call: ToolCall) -> Json:
+    match call.state:
+        case "completed":
+            return _part(call, "output-available", output=call.output)
+        case "denied" | "asking":
+            return _part(call, "output-denied", approval={"id": call.id, "approved": False})
+        case "failed":
+            return _part(call, "output-error", errorText="The tool has failed.")
+        case "running":
+            return _part(call, "output-error", errorText="The call was interrupted, but it may have happened.")
+        case "requested":
+            return _part(call, "output-error", errorText="The call was interrupted before it started.")
+
+
+def _remembered_part(call: ToolCall, remark: str) -> Json:
+    if call.state == "completed":
+        return _part(call, "output-available", output=call.result)
+    if call.state in ("failed", "running"):
+        return _part(call, "output-error", errorText=(call.result or MAY_HAVE_HAPPENED) + remark)
+    return _final_part(call)
+
+
+def _shortened(value: Any) -> Any:
+    text = json.dumps(value, ensure_ascii=False)
+    return value if len(text) <= LIVE_CHARACTERS_MAX else _cut(text, LIVE_CHARACTERS_MAX)
+
+
+def _cut(text: str, characters_max: int) -> str:
+    return text if len(text) <= characters_max else f"{text[:characters_max]}… (cut)"

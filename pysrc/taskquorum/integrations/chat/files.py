@@ -1,0 +1,73 @@
+"""Keeps a conversation's files in blobs, so that each is stored once. In a record, `{"$file": BLOB}` stands for the bytes."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Protocol
+from urllib.parse import unquote_to_bytes
+
+from taskquorum.common.blob import Blob
+
+_FILE: Final = "$file"
+
+
+class BlobStore(Protocol):
+    def upload_blob(self, source: bytes, /) -> Awaitable[Blob]: ...
+    def read_blob(self, blob: Blob, /) -> Awaitable[bytes]: ...
+
+
+class Files:
+    """Moves the bytes in JSON values into blobs and back. Each file is transferred once."""
+
+    def __init__(self, store: BlobStore) -> None:
+        self._store = store
+        self._known: dict[str, tuple[Blob, bytes]] = {}
+
+    async def store(self, value: Any) -> Any:
+        return await _replaced(value, lambda part: isinstance(part, bytes), self._upload)
+
+    async def load(self, value: Any) -> Any:
+        return await _replaced(value, _is_reference, self._download)
+
+    async def _upload(self, content: bytes) -> dict[str, Blob]:
+        sha256 = hashlib.sha256(content).hexdigest()
+        if sha256 not in self._known:
+            self._known[sha256] = await self._store.upload_blob(content), content
+        return {_FILE: self._known[sha256][0]}
+
+    async def _download(self, reference: dict[str, Blob]) -> bytes:
+        blob = reference[_FILE]
+        if blob.sha256 not in self._known:
+            self._known[blob.sha256] = blob, await self._store.read_blob(blob)
+        return self._known[blob.sha256][1]
+
+
+def _is_reference(value: Any) -> bool:
+    return isinstance(value, dict) and isinstance(value.get(_FILE), Blob)
+
+
+async def _replaced(value: Any, is_wanted: Callable[[Any], bool], replace: Callable[[Any], Awaitable[Any]]) -> Any:
+    if is_wanted(value):
+        return await replace(value)
+    if isinstance(value, dict):
+        return {name: await _replaced(part, is_wanted, replace) for name, part in value.items()}
+    if isinstance(value, list):
+        return [await _replaced(part, is_wanted, replace) for part in value]
+    return value
+
+
+def content_of_url(url: Any) -> bytes | None:
+    """Returns the bytes of a valid `data:` URL, and None for any other value."""
+    if not isinstance(url, str) or not url.startswith("data:") or "," not in url:
+        return None
+    header, _, text = url.partition(",")
+    try:
+        return base64.b64decode(text, validate=True) if header.endswith(";base64") else unquote_to_bytes(text)
+    except ValueError:
+        return None
+
+
+def url_of_content(content: bytes, media_type: str) -> str:
+    return f"data:{media_type};base64,{base64.b64encode(content).decode()}"

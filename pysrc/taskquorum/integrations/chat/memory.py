@@ -1,0 +1,159 @@
+"""Derives the model's history from a session's items, and decides what the model remembers of a new turn. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
+
+from taskquorum.common.json_values import encode
+from taskquorum.integrations.chat.files import content_of_url
+from taskquorum.integrations.chat.records import Json, is_message, is_record
+
+T = TypeVar("T")
+
+FORGOTTEN: Final = {"format": "none"}
+"""The memory of a turn whose first request was refused."""
+DECLINED: Final = "The call was not approved, so it did not happen."
+MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
+
+
+class File(NamedTuple):
+    data: bytes
+    media_type: str
+
+
+class Call(NamedTuple):
+    id: str
+    tool: str
+    input: Any
+    result: str
+
+
+class Format(Protocol):
+    """A framework's format of messages and errors. Its items are JSON values that may contain bytes."""
+
+    name: str
+
+    def is_item(self, item: Any) -> bool: ...
+    def is_prompt(self, item: Any) -> bool: ...
+    def is_refusal(self, error: BaseException) -> bool: ...
+    def of_prompt(self, content: list[str | File]) -> list[Any]: ...
+    def of_response(self, texts: list[str], calls: list[Call]) -> list[Any]: ...
+
+
+class Remembered(NamedTuple):
+    """A part of the history: a `UIMessage` that has yet to be converted, or one of the framework's items."""
+
+    value: Any
+    is_message: bool
+
+
+def as_messages(messages: list[Json]) -> Json:
+    """Returns a memory that every adapter can read."""
+    return {"format": "ui", "items": messages}
+
+
+def begins_turn(item: Any, form: Format) -> bool:
+    if is_record(item) or form.is_prompt(item):
+        return True
+    message = _as_message(item)
+    return message is not None and message["role"] == "user"
+
+
+def remembered_of(items: Sequence[Any], form: Format) -> list[Remembered]:
+    history: list[Remembered] = []
+    for item in items:
+        if is_record(item):
+            _add_record(history, item, form)
+        elif form.is_item(item):
+            history.append(Remembered(item, is_message=False))
+        elif (message := _as_message(item)) is not None:
+            history.append(Remembered(message, is_message=True))
+    return history
+
+
+def _add_record(history: list[Remembered], record: Json, form: Format) -> None:
+    memory = record.get("memory") or {}
+    if memory == FORGOTTEN:
+        # An unanswered prompt before the refused one may have caused the refusal.
+        del history[len(history) - len(unanswered_prompts(history)) :]
+    elif memory.get("format") == form.name:
+        if memory.get("restarts"):
+            history.clear()
+        history += [Remembered(item, is_message=False) for item in memory["items"]]
+    else:
+        messages = memory["items"] if memory.get("format") == "ui" else record["messages"]
+        history += [Remembered(message, is_message=True) for message in messages if message["parts"]]
+
+
+def unanswered_prompts(history: Sequence[Remembered]) -> list[Json]:
+    prompts = []
+    for entry in reversed(history):
+        if not entry.is_message or entry.value["role"] != "user":
+            break
+        prompts.append(entry.value)
+    return prompts
+
+
+def _as_message(item: Any) -> Json | None:
+    """Converts an item that a program has stored before it used `chat_turn`."""
+    if is_message(item):
+        return dict(item)
+    if isinstance(item, dict) and "role" in item and isinstance(item.get("content"), str):
+        return {"role": item["role"], "parts": [{"type": "text", "text": item["content"]}]}
+    return None
+
+
+def converted(message: Json, form: Format) -> list[Any]:
+    """Converts a `UIMessage`, whose files have been loaded, to the framework's items."""
+    parts = [part for part in message["parts"] if part["type"] != "text" or part.get("text")]
+    if message["role"] == "user":
+        content = [_content_of(part) for part in parts if part["type"] in ("text", "file")]
+        return form.of_prompt(content) if content else []
+    if message["role"] != "assistant":
+        return []
+    responses: list[tuple[list[str], list[Call]]] = [([], [])]
+    for part in parts:
+        is_call = "toolCallId" in part
+        if not is_call and responses[-1][1]:
+            responses.append(([], []))
+        texts, calls = responses[-1]
+        if is_call:
+            calls.append(_call_of(part))
+        elif part["type"] == "text":
+            texts.append(part["text"])
+    return [item for texts, calls in responses if texts or calls for item in form.of_response(texts, calls)]
+
+
+def _content_of(part: Json) -> str | File:
+    if part["type"] == "text":
+        return str(part["text"])
+    data = part["data"] if isinstance(part.get("data"), bytes) else content_of_url(part.get("url"))
+    if data is None:
+        return "(An attached file is not available.)"
+    return File(data, part.get("mediaType") or "application/octet-stream")
+
+
+def _call_of(part: Json) -> Call:
+    tool = part.get("toolName") or part["type"].removeprefix("tool-")
+    return Call(part["toolCallId"], tool, part.get("input"), _result_of(part))
+
+
+def _result_of(part: Json) -> str:
+    if part.get("state") == "output-denied":
+        return DECLINED
+    if part.get("state") != "output-available":
+        return part.get("errorText") or MAY_HAVE_HAPPENED
+    output = part.get("output")
+    if output is None:
+        return "The call has completed."
+    return output if isinstance(output, str) else encode(output, "a tool's output").decode()
+
+
+def new_part(given_count: int, final: list[T], is_given: Callable[[T], bool]) -> tuple[list[T], bool]:
+    """Returns the messages to remember, and whether they replace all earlier ones because a processor has rewritten those."""
+    kept_count = sum(map(is_given, final))
+    has_lost_all = given_count > 0 and kept_count == 0
+    if has_lost_all or not all(map(is_given, final[:kept_count])):
+        return final, True
+    return final[kept_count:], False

@@ -1,0 +1,111 @@
+"""Defines a turn's data and its record, and finds records in a session. Both agents and web servers use it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final, Literal, NamedTuple
+
+from taskquorum.common.session_items import SessionItems
+
+Json = dict[str, Any]
+Ended = Literal["stopped", "failed", "refused", "budget_exhausted"]
+"""The reason why a reply has ended early."""
+ReadItems = Callable[[int, int | None], Awaitable[SessionItems]]
+"""Takes `last` and `before`, and returns those items of a session."""
+
+FOR_PAGE: Final = "ui:"
+"""The prefix of the names of questions that the chat page shows. Other questions are for operators."""
+ITEMS_MIN: Final = 20
+"""The number of newest items among which the record of the latest turn is looked for."""
+PAGE_ITEMS: Final = 50
+"""The number of items that a search through a session reads at a time."""
+_ENDED_STATUSES: Final = ("failed", "cancelled", "skipped")
+
+
+def is_message(value: Any) -> bool:
+    """Returns whether a value has the form of the AI SDK's `UIMessage`."""
+    if not isinstance(value, dict) or "role" not in value or not isinstance(value.get("parts"), list):
+        return False
+    return all(isinstance(part, dict) and isinstance(part.get("type"), str) for part in value["parts"])
+
+
+def is_record(item: Any) -> bool:
+    if not isinstance(item, dict) or item.get("chat") != 1:
+        return False
+    return isinstance(item.get("messages"), list) and all(map(is_message, item["messages"]))
+
+
+def is_chat_data(data: Any) -> bool:
+    """Returns whether a task's data has a user's message, as `submit_chat` sends it."""
+    return isinstance(data, Mapping) and is_message(data.get("message")) and data["message"]["role"] == "user"
+
+
+def new_record(turn_id: str, messages: list[Json], memory: Json | None = None) -> Json:
+    record: Json = {"chat": 1, "turn": turn_id, "messages": messages}
+    if memory is not None:
+        record["memory"] = memory
+    return record
+
+
+def new_reply(turn_id: str, parts: list[Json], ended: Ended | None) -> Json:
+    reply: Json = {"id": turn_id, "role": "assistant", "parts": parts}
+    if ended is not None:
+        reply["metadata"] = {"ended": ended}
+    return reply
+
+
+def unrecorded_turns(recent_turns: Sequence[str], items: Sequence[Any]) -> Sequence[str]:
+    """Returns those of a session's `recent_turns` that follow the newest record."""
+    recorded = [item.get("turn") for item in items if is_record(item)]
+    count = max((position + 1 for position, turn_id in enumerate(recent_turns) if turn_id in recorded), default=0)
+    return recent_turns[count:]
+
+
+def ending_of(task: Mapping[str, Any]) -> Ended | None:
+    """Returns why a turn has ended without a result, or None if it has not."""
+    if task["status"] not in _ENDED_STATUSES:
+        return None
+    if task["status"] == "cancelled":
+        return "stopped"
+    return "budget_exhausted" if (task["error"] or {}).get("code") == "budget_exhausted" else "failed"
+
+
+def messages_of_task(task: Mapping[str, Any]) -> list[Json]:
+    """Returns the messages of a turn that has stored no record. An edit that has ended like that replaces nothing."""
+    data = task["task_data"]
+    ended = ending_of(task)
+    if ended is None:
+        return [data["message"]]
+    return [] if data.get("replaces") else [data["message"], new_reply(task["id"], [], ended)]
+
+
+class Cut(NamedTuple):
+    """The place at which an edit or a regenerated reply cuts a conversation."""
+
+    before: int | None
+    """The number of the first stored item to remove, or None to keep all of them."""
+    following: list[Json]
+    """The records that follow the remaining items, and are not stored yet."""
+
+
+async def cut_at(prompt_id: str, read: ReadItems, items: SessionItems, following: list[Json]) -> Cut:
+    """Finds a prompt in `following`, in the newest `items` or before them. An unknown prompt cuts nothing."""
+    if (found := _find_prompt(prompt_id, following)) is not None:
+        position, head = found
+        return Cut(None, following[:position] + head)
+    while items:
+        if (found := _find_prompt(prompt_id, items)) is not None:
+            position, head = found
+            return Cut(items.first_number + position, head)
+        items = await read(PAGE_ITEMS, items.first_number)
+    return Cut(None, following)
+
+
+def _find_prompt(prompt_id: str, items: Sequence[Any]) -> tuple[int, list[Json]] | None:
+    """Returns the position of a prompt's record. If an import has put earlier messages there, it adds a record of those."""
+    for position in reversed(range(len(items))):
+        messages = items[position]["messages"] if is_record(items[position]) else []
+        for count, message in enumerate(messages):
+            if message["role"] == "user" and message.get("id") == prompt_id:
+                return position, [{"chat": 1, "messages": messages[:count]}] if count else []
+    return None

@@ -1,0 +1,182 @@
+"""The capability that reports the responses, tool results and approvals of a chat turn's own agent to the turn's reply."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+
+from pydantic_ai import AgentRunResult, ApprovalRequired, CallDeferred, DeferredToolRequests, RunContext, UserError
+from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapModelRequestHandler, WrapToolExecuteHandler
+from pydantic_ai.messages import (
+    AgentStreamEvent,
+    BaseToolCallPart,
+    BaseToolReturnPart,
+    ModelMessage,
+    ModelResponse,
+    PartDeltaEvent,
+    PartStartEvent,
+    RetryFeedbackPart,
+    TextPart,
+    TextPartDelta,
+    ThinkingPart,
+    ThinkingPartDelta,
+    ToolCallPart,
+    ToolReturn,
+    ToolReturnPart,
+)
+from pydantic_ai.models import ModelRequestContext
+from pydantic_ai.tools import ToolDefinition
+from pydantic_core import to_jsonable_python
+
+from taskquorum import current
+from taskquorum.integrations.chat.draft import Draft, TextKind, ToolCall
+
+_current_speaker: ContextVar[Speaker | None] = ContextVar("taskquorum_speaker", default=None)
+
+
+def speaker_of(run: RunContext[Any]) -> Speaker | None:
+    """Returns None outside a chat turn, and for any other agent within it, such as a delegate or a summariser."""
+    speaker = _current_speaker.get()
+    return speaker if speaker is not None and run.run_id == current().task_id else None
+
+
+def delta_of(event: AgentStreamEvent) -> tuple[TextKind, str] | None:
+    """Returns the text or reasoning that an event adds to a response."""
+    if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart | ThinkingPart):
+        return _kind_of(event.part), event.part.content
+    if isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta | ThinkingPartDelta):
+        return _kind_of(event.delta), event.delta.content_delta or ""
+    return None
+
+
+def _kind_of(part: object) -> TextKind:
+    return "text" if isinstance(part, TextPart | TextPartDelta) else "reasoning"
+
+
+@dataclass
+class Speaker(AbstractCapability[Any]):
+    draft: Draft
+    _calls: dict[str, ToolCall] = field(default_factory=dict)
+    _running_count: int = 0
+    _tools_ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def get_ordering(self) -> CapabilityOrdering:
+        # The page must get responses and results as the other capabilities have left them, for example without secrets.
+        return CapabilityOrdering(position="outermost")
+
+    @contextlib.contextmanager
+    def speaking(self) -> Iterator[None]:
+        _current_speaker.set(self)
+        try:
+            yield
+        finally:
+            _current_speaker.set(None)
+
+    def stream_whole(self, response: ModelResponse) -> None:
+        self.draft.begin_stream()
+        for part in response.parts:
+            if isinstance(part, TextPart | ThinkingPart):
+                self.draft.stream(_kind_of(part), part.content)
+
+    async def wrap_model_request(
+        self, ctx: RunContext[Any], *, request_context: ModelRequestContext, handler: WrapModelRequestHandler
+    ) -> ModelResponse:
+        self._take_requests(request_context.messages)
+        response = await handler(request_context)
+        output_tools = {tool.name for tool in request_context.model_request_parameters.output_tools}
+        self.draft.begin_response()
+        for part in response.parts:
+            if isinstance(part, TextPart | ThinkingPart):
+                self.draft.add_text(_kind_of(part), part.content)
+            elif isinstance(part, BaseToolCallPart) and part.tool_name not in output_tools:
+                call = self.draft.add_call(part.tool_call_id, part.tool_name, _as_json(part.args_as_dict()))
+                if isinstance(part, ToolCallPart):
+                    part.tool_call_id = call.id  # Pydantic AI refuses parallel calls with the same id.
+                self._calls[part.tool_call_id] = call
+            elif isinstance(part, BaseToolReturnPart):
+                self._take_result(part)
+        return response
+
+    async def approve(self, call: ToolCallPart) -> bool:
+        if call.tool_call_id not in self._calls:  # A tool has made this call, and not the model.
+            self._calls[call.tool_call_id] = self.draft.add_call(call.tool_call_id, call.tool_name, _as_json(call.args_as_dict()))
+        return await self.draft.approve(self._calls[call.tool_call_id])
+
+    async def wrap_tool_execute(
+        self, ctx: RunContext[Any], *, call: ToolCallPart, tool_def: ToolDefinition, args: Any, handler: WrapToolExecuteHandler
+    ) -> Any:
+        shown = self._calls.get(call.tool_call_id)
+        if shown is None:
+            return await handler(args)
+        shown.state = "running"
+        try:
+            with self._counting():
+                result = await handler(args)
+        except (ApprovalRequired, CallDeferred):
+            shown.state = "requested"
+            raise
+        except Exception:
+            self.draft.fail(shown)
+            # Pydantic AI cancels the other tools when it gets the error, which would interrupt their effects.
+            if current().step_position is None:
+                await self._tools_ended.wait()
+            raise
+        value = result.return_value if isinstance(result, ToolReturn) else result
+        self._take_result(ToolReturnPart(call.tool_name, value, call.tool_call_id))
+        return result
+
+    @contextlib.contextmanager
+    def _counting(self) -> Iterator[None]:
+        self._running_count += 1
+        self._tools_ended.clear()
+        try:
+            yield
+        finally:
+            self._running_count -= 1
+            if self._running_count == 0:
+                self._tools_ended.set()
+
+    def finish(self, result: AgentRunResult[Any]) -> None:
+        """Ends the reply with the run's output, which a validator or an output function may have changed."""
+        self._take_requests(result.all_messages())
+        output = result.output
+        if isinstance(output, DeferredToolRequests):
+            raise UserError("chat_turn cannot leave tool calls to a later turn. Use requires_approval, or ctx.ask in the tool.")
+        if output is None or (isinstance(output, str) and output == result.response.text):
+            return
+        if not result.response.tool_calls:
+            self.draft.withdraw_text()
+        if isinstance(output, str):
+            self.draft.add_text("text", output)
+        else:
+            self.draft.add_output(_as_json(output))
+
+    def _take_requests(self, messages: Sequence[ModelMessage]) -> None:
+        """Reads the messages after the latest response. They have the outcomes of calls that never reached their tools."""
+        for message in reversed(messages):
+            if isinstance(message, ModelResponse):
+                return
+            for part in message.parts:
+                if isinstance(part, BaseToolReturnPart):
+                    self._take_result(part)
+                elif isinstance(part, RetryFeedbackPart):
+                    self.draft.withdraw_text()
+
+    def _take_result(self, part: BaseToolReturnPart[Any, Any]) -> None:
+        call = self._calls.get(part.tool_call_id)
+        if call is None or call.state in ("completed", "denied"):
+            return
+        if part.outcome == "success":
+            self.draft.complete(call, _as_json(part.content), part.model_response_str())
+        elif part.outcome == "denied":
+            self.draft.deny(call)
+        else:
+            self.draft.fail(call, part.model_response_str())
+
+
+def _as_json(value: Any) -> Any:
+    return to_jsonable_python(value, fallback=str, bytes_mode="base64", inf_nan_mode="null")
