@@ -13,7 +13,7 @@ const VALUE_BYTES_MAX = 64 << 20;
 const LOADED_BYTES_MAX = 1 << 30;
 const COPIED_BYTES_PER_MS_MIN = 1_000;
 
-async function sha256Of(bytes: Uint8Array<ArrayBuffer>): Promise<string> {
+export async function sha256Of(bytes: Uint8Array<ArrayBuffer>): Promise<string> {
   const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
   return Array.from(digest, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -6,6 +6,8 @@ import { FOR_PAGE } from "../chat/reply.ts";
 import { HINTS } from "../replay/call.ts";
 import { refusal } from "../replay/failures.ts";
 import { pack } from "../replay/values.ts";
+import { cut } from "../turns/draft.ts";
+import { jsonOf } from "../turns/memory.ts";
 
 const PROMPT_CHARACTERS_MAX = 1_000;
 const DECLINED = "The user has declined this call.";
@@ -39,12 +41,16 @@ export async function refusalOf(
   tools: ToolSet,
   call: ToolCall,
   settings: ApprovalOptions,
+  ask: (reason?: string) => Promise<unknown>,
 ): Promise<string | undefined> {
   const status = await statusOf(ctx, tools, call, settings);
   const { type, reason } = typeof status === "object" ? status : { type: status, reason: undefined };
   if (type === "denied") return reason ?? "This call is not allowed.";
   if (type === undefined || type === "approved" || type === "not-applicable") return undefined;
+  return (await ask(reason)) ? undefined : DECLINED;
+}
 
+export function askPerson(ctx: Context, call: ToolCall, settings: ApprovalOptions, reason?: string): Promise<unknown> {
   const { name, input, shownId, written, signal } = call;
   const key = call.options.toolCallId;
   const prompt = `Call ${name} with ${shown(input)}?${reason ? ` ${reason}` : ""}`;
@@ -55,13 +61,12 @@ export async function refusalOf(
   };
   const question = { name: settings.asksPage ? FOR_PAGE + key : name, key, match: pack(input), schema: { type: "boolean" } };
   const options = { ...question, signal, [HINTS]: hints };
-  return (await ctx.ask(prompt, options)) ? undefined : DECLINED;
+  return ctx.ask(prompt, options);
 }
 
 /** Returns a tool's input as a question shows it. */
 export function shown(input: unknown): string {
-  const text = JSON.stringify(input, (_key, item) => (typeof item === "bigint" ? String(item) : item)) ?? "";
-  return text.length > PROMPT_CHARACTERS_MAX ? `${text.slice(0, PROMPT_CHARACTERS_MAX)}… (cut)` : text;
+  return input === undefined ? "" : cut(jsonOf(input), PROMPT_CHARACTERS_MAX);
 }
 
 /** Applies the same precedence as the AI SDK. A function runs as a step, because it may do I/O. */

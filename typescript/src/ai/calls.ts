@@ -2,7 +2,8 @@
 
 import type { Context } from "../agent/context.ts";
 import { shared } from "../copies.ts";
-import { scope } from "../replay/call.ts";
+import { expose, scope } from "../replay/call.ts";
+import { currentDraft } from "../turns/draft.ts";
 
 export interface Calls {
   /** The number of pending model calls, by a hash of their messages. */
@@ -42,6 +43,13 @@ export function noteRequested(ctx: Context, call: { toolCallId: string; toolName
     `the model has called the tool ${JSON.stringify(call.toolName)}, which has not run, and nobody was asked about it. ` +
     "If it needs an approval, pass toolApproval to durableTools instead of the AI SDK.";
   scope.getStore()?.run.warningsAtEnd.set(call.toolCallId, { code: "tool_not_called", message });
+}
+
+/** Fails the current step, chat reply or attempt with an error that the AI SDK would swallow. */
+export function exposeError(error: unknown): void {
+  const draft = scope.getStore()?.step ? undefined : currentDraft.getStore();
+  if (draft === undefined) expose(error);
+  else draft.hidden ??= { error };
 }
 
 export function noteHandled(toolCallId: string): void {

@@ -1,9 +1,10 @@
 // Estimates and charges the cost of a model's request, and recognizes the refusals that cost nothing.
 
-import { APICallError } from "ai";
+import { APICallError, UnsupportedFunctionalityError } from "ai";
 import type { Context } from "../agent/context.ts";
 import { type Amounts, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
+import { currentDraft } from "../turns/draft.ts";
 
 /**
  * The number of bytes per token that is assumed when estimating a prompt's cost. Ordinary text has about four, so the estimate
@@ -83,17 +84,22 @@ export class Meter {
       throw refusal("price_unknown", `the task's money is limited, so the model ${this.#model.modelId} needs a price`);
     }
     const tokens = mostTokens();
-    const uncached = this.#cost(tokens);
-    const cached = this.#cost({ ...tokens, cacheWrite: tokens.input });
+    const uncached = this.costOf(tokens);
+    const cached = this.costOf({ ...tokens, cacheWrite: tokens.input });
     return (cached.money ?? 0) > (uncached.money ?? 0) ? cached : uncached;
   }
 
   charge(tokens: Tokens): void {
-    this.#ctx.addCost(this.#cost(tokens));
+    this.#ctx.addCost(this.costOf(tokens));
   }
 
   /** Returns the error with which a failed request's step fails, and charges nothing for a request that was refused. */
   failure(error: unknown): unknown {
+    // A provider throws this error for a file of an unknown type, before it sends anything.
+    if (UnsupportedFunctionalityError.isInstance(error) && currentDraft.getStore() !== undefined) {
+      this.charge({ input: 0, output: 0 });
+      return refusal("model_error", error.message);
+    }
     // The AI Gateway wraps the error of its own request.
     const isFromGateway = error instanceof Error && error.name.startsWith("Gateway");
     const original = isFromGateway ? error.cause : error;
@@ -106,7 +112,7 @@ export class Meter {
     return Object.assign(failure, { name: error.name, status: original.statusCode });
   }
 
-  #cost(tokens: Tokens): Amounts {
+  costOf(tokens: Tokens): Amounts {
     const money = this.#money(tokens);
     const cost: Amounts = { tokens: tokens.input + tokens.output };
     // Remove floating-point error before rounding up. Otherwise, 100 tokens at a price of 1.1 would cost 111 millionths instead

@@ -2,22 +2,40 @@
 
 import { type LanguageModelMiddleware, NoObjectGeneratedError, wrapLanguageModel } from "ai";
 import type { Context } from "../agent/context.ts";
-import { expose, fingerprint, HINTS, type Hints } from "../replay/call.ts";
+import { shared } from "../copies.ts";
+import { type Amounts, fingerprint, HINTS, type Hints, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
 import { pack } from "../replay/values.ts";
-import { callsOf, noteHandled, noteRequested } from "./calls.ts";
+import { currentDraft } from "../turns/draft.ts";
+import { callsOf, exposeError, noteHandled, noteRequested } from "./calls.ts";
 import { Meter, type ModelName, type RequestOptions, type Tokens, tokensIn } from "./costs.ts";
 import { checkModel, runRequest, type Send } from "./requests.ts";
 
 type Arguments = Parameters<NonNullable<LanguageModelMiddleware["wrapGenerate"]>>[0];
 type Params = Arguments["params"];
 type Generated = Awaited<ReturnType<Arguments["doGenerate"]>>;
-type StreamPart = Awaited<ReturnType<Arguments["doStream"]>>["stream"] extends ReadableStream<infer Part> ? Part : never;
+export type Model = Parameters<typeof wrapLanguageModel>[0]["model"];
+export type StreamPart = Awaited<ReturnType<Arguments["doStream"]>>["stream"] extends ReadableStream<infer Part> ? Part : never;
 type Part = Generated["content"][number] | StreamPart;
 
 const FILE_TOKENS = 2_000;
 /** The number of output tokens to reserve in a quota for a call without `maxOutputTokens`. */
 const OUTPUT_TOKENS = 1_000;
+
+/** The output that a provider is assumed to generate between a stop and the moment at which it notices the disconnect. */
+const STOP_MARGIN_TOKENS = 50;
+const RECEIVED_BYTES_PER_TOKEN = 4;
+
+/** The arguments from which each durable model was made. */
+export const wrappedModels = shared("ai.models", () => new WeakMap<object, { model: Model; options: ModelOptions }>());
+
+/** Follows the streams of a chat turn's own model. Only `onResponse` is called again in a replay. */
+export interface Listener {
+  isStructured: boolean;
+  onRequest(): void;
+  onPart(part: StreamPart): void;
+  onResponse(parts: StreamPart[]): void;
+}
 
 export interface ModelOptions extends RequestOptions {
   /** Whether a streamed call sends its text to the task's followers. The default is true. Turn it off for a sub-agent or a draft. */
@@ -36,6 +54,15 @@ export function durableModel(
   options: ModelOptions = {},
 ): ReturnType<typeof wrapLanguageModel> {
   checkModel("durableModel", model);
+  return wrapModel(ctx, model, options);
+}
+
+export function wrapModel(
+  ctx: Context,
+  model: Model,
+  options: ModelOptions,
+  listener?: Listener,
+): ReturnType<typeof wrapLanguageModel> {
   const middleware: LanguageModelMiddleware = {
     wrapGenerate: ({ model, params }) =>
       record(ctx, model, params, options, async (abortSignal) => {
@@ -44,15 +71,30 @@ export function durableModel(
         return [{ ...generated, response: { id, timestamp, modelId } }, tokensOf(generated.usage)];
       }),
     async wrapStream({ model, params }) {
-      const parts = await record(ctx, model, params, options, async (abortSignal) => {
-        const { stream } = await model.doStream({ ...params, abortSignal });
-        const isSilent = options.emit === false || params.responseFormat?.type === "json";
-        return collect(stream, isSilent ? undefined : ctx);
-      }).catch((error: unknown) => {
-        const isOwnAbort = params.abortSignal?.aborted && !ctx.signal.aborted;
-        if (!options.handlesStreamErrors && !isOwnAbort) expose(error);
-        throw error;
-      });
+      const isStructured = params.responseFormat?.type === "json";
+      const isSilent = options.emit === false || isStructured || currentDraft.getStore() !== undefined;
+      if (listener) listener.isStructured = isStructured;
+      const send: Send<StreamPart[]> = async (abortSignal) => {
+        listener?.onRequest();
+        const stop = watchForStop(ctx, model, params, options);
+        try {
+          const { stream } = await model.doStream({ ...params, abortSignal });
+          return await collect(stream, (part) => {
+            stop?.count(part);
+            if (!abortSignal.aborted && options.emit !== false) listener?.onPart(part);
+            if (part.type === "text-delta" && !isSilent) ctx.emit(part.delta);
+          });
+        } finally {
+          stop?.end();
+        }
+      };
+      const parts = await record(ctx, model, params, options, send, (recorded) => listener?.onResponse(recorded)).catch(
+        (error: unknown) => {
+          const isOwnAbort = params.abortSignal?.aborted && !ctx.signal.aborted;
+          if (!options.handlesStreamErrors && !isOwnAbort) exposeError(error);
+          throw error;
+        },
+      );
       const start = (controller: ReadableStreamDefaultController<StreamPart>): void => {
         for (const part of parts) controller.enqueue(part);
         controller.close();
@@ -60,7 +102,42 @@ export function durableModel(
       return { stream: new ReadableStream({ start }) };
     },
   };
-  return wrapLanguageModel({ model, middleware });
+  const wrapped = wrapLanguageModel({ model, middleware });
+  wrappedModels.set(wrapped, { model, options });
+  return wrapped;
+}
+
+/** Within a chat turn, makes a stop charge the current step's stream for its input, the received output and a margin. */
+function watchForStop(
+  ctx: Context,
+  model: ModelName,
+  params: Params,
+  options: ModelOptions,
+): { count(part: StreamPart): void; end(): void } | undefined {
+  const draft = currentDraft.getStore();
+  const { run, step } = scope.getStore() ?? {};
+  if (draft === undefined || draft.options.stopChargesEstimate || step === undefined) return undefined;
+  let deltas = 0;
+  let bytes = 0;
+  const cost = (): Amounts => {
+    const { input } = mostTokens(params, false);
+    const received = Math.max(deltas, Math.floor(bytes / RECEIVED_BYTES_PER_TOKEN));
+    const output = Math.min(received + STOP_MARGIN_TOKENS, params.maxOutputTokens ?? Infinity);
+    run?.attempt.log.add(`a stopped call of ${model.modelId} was charged ${input} input and ${output} output tokens`, "info");
+    return new Meter(ctx, model, options).costOf({ input, output });
+  };
+  const stream = { step, cost };
+  step.call.openStreams ??= new Set();
+  step.call.openStreams.add(stream);
+  return {
+    count(part) {
+      step.signal.throwIfAborted(); // This closes the stream of a model that ignores its signal.
+      if (!("delta" in part)) return;
+      deltas++;
+      bytes += Buffer.byteLength(part.delta);
+    },
+    end: () => step.call.openStreams?.delete(stream),
+  };
 }
 
 async function record<T extends Part[] | { content: Part[] }>(
@@ -69,6 +146,7 @@ async function record<T extends Part[] | { content: Part[] }>(
   params: Params,
   options: ModelOptions,
   send: Send<T>,
+  onRecorded?: (response: T) => void,
 ): Promise<T> {
   const meter = new Meter(ctx, model, options);
   const estimate = meter.estimate(() => mostTokens(params, meter.isLimited));
@@ -97,6 +175,7 @@ async function record<T extends Part[] | { content: Part[] }>(
   try {
     const request = { name: "model", modelId: model.modelId, meter, estimate, signal };
     const response = await runRequest(ctx, request, options, { key, match: matchOf(prompt), [HINTS]: hints }, send);
+    onRecorded?.(response);
     const parts: Part[] = Array.isArray(response) ? response : response.content;
     for (const part of parts) if (part.type === "tool-call" && !part.providerExecuted) noteRequested(ctx, part);
     structured.text = parts.map(textOf).join("");
@@ -139,14 +218,17 @@ function textOf(part: Part): string {
 }
 
 /**
- * Reads a streamed response to its end, and returns its parts and its usage. Text is emitted through `ctx` as it arrives.
+ * Reads a streamed response to its end, and returns its parts and its usage. `onPart` gets each part as it arrives.
  * Consecutive deltas of the same text are merged into one part.
  */
-async function collect(stream: ReadableStream<StreamPart>, ctx?: Context): Promise<[StreamPart[], Tokens | undefined]> {
+async function collect(
+  stream: ReadableStream<StreamPart>,
+  onPart: (part: StreamPart) => void,
+): Promise<[StreamPart[], Tokens | undefined]> {
   const parts: StreamPart[] = [];
   for await (const part of stream) {
     if (part.type === "error") throw part.error;
-    if (part.type === "text-delta") ctx?.emit(part.delta);
+    onPart(part);
     const last = parts.at(-1);
     const continues = last && "delta" in last && "delta" in part && last.type === part.type && last.id === part.id;
     if (continues && !part.providerMetadata) last.delta += part.delta;

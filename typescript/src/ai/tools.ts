@@ -2,15 +2,19 @@
 
 import type { InferToolInput, InferToolOutput, Tool, ToolSet } from "ai";
 import type { Context } from "../agent/context.ts";
+import { shared } from "../copies.ts";
 import { isRecord } from "../json.ts";
-import { expose, fingerprint, HINTS, scope } from "../replay/call.ts";
+import { fingerprint, HINTS, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
 import type { Step } from "../replay/steps.ts";
 import { pack, unpack } from "../replay/values.ts";
-import { type ApprovalOptions, type ExecuteOptions, refusalOf, shown, type ToolCall } from "./approvals.ts";
-import { callsOf, noteHandled } from "./calls.ts";
+import { currentDraft, shortened } from "../turns/draft.ts";
+import { type ApprovalOptions, askPerson, type ExecuteOptions, refusalOf, shown, type ToolCall } from "./approvals.ts";
+import { callsOf, exposeError, noteHandled } from "./calls.ts";
 
 const SHOWN_CHARACTERS_MAX = 10_000;
+
+export const wrappedTools = shared("ai.tools", () => new WeakSet<object>());
 
 /** The model cannot work around these errors, so they fail the task. */
 const FATAL =
@@ -49,7 +53,44 @@ export function durableTools<Tools extends ToolSet, Runtime = unknown>(
   tools: Tools,
   options: ToolSetOptions<NoInfer<keyof Tools & string>, NoInfer<Tools>, Runtime> = {},
 ): Tools {
-  const { effects: given = [], ...approvals } = options as ToolSetOptions;
+  const general = { ...options } as ToolSetOptions;
+  return wrapTools(ctx, tools, general, { viewOf: (call) => emittingView(ctx, call, general) });
+}
+
+/** Shows the progress of one tool call to people, and asks them for its approval. */
+export interface CallView {
+  ask(reason?: string): Promise<unknown>;
+  /** Returns the error that the model gets. */
+  onDenied(reason: string): unknown;
+  onStart?(): void;
+  onError(): void;
+  onOutput(output: unknown): void | Promise<void>;
+}
+
+export interface Viewer {
+  viewOf(call: ToolCall, tool: Tool): CallView;
+}
+
+function emittingView(ctx: Context, call: ToolCall, settings: ApprovalOptions): CallView {
+  const show = (state: string, fields: object = {}): void => {
+    if (currentDraft.getStore() !== undefined) return;
+    const input = shortened(call.input, SHOWN_CHARACTERS_MAX);
+    ctx.emit({ type: `tool-${call.name}`, toolCallId: call.shownId, input, state, ...fields }, { kind: "ui" });
+  };
+  show("input-available");
+  return {
+    ask: (reason) => askPerson(ctx, call, settings, reason),
+    onDenied(reason) {
+      show("output-denied");
+      return new TaskFailed("declined", reason, { retryable: false });
+    },
+    onError: () => show("output-error"),
+    onOutput: (output) => show("output-available", { output: shortened(output, SHOWN_CHARACTERS_MAX) }),
+  };
+}
+
+export function wrapTools<Tools extends ToolSet>(ctx: Context, tools: Tools, settings: ToolSetOptions, viewer: Viewer): Tools {
+  const { effects: given = [] } = settings;
   const effects = new Map<string, ToolEffect | undefined>(
     Array.isArray(given) ? given.map((name) => [name, {}]) : Object.entries(given),
   );
@@ -74,29 +115,27 @@ export function durableTools<Tools extends ToolSet, Runtime = unknown>(
 
     async function showAndRun(input: unknown, options: ExecuteOptions): Promise<unknown> {
       const call = begin(ctx, name, input, options);
-      const show = (state: string, fields: object = {}): void =>
-        ctx.emit({ type: `tool-${name}`, toolCallId: call.shownId, input: shortened(input), state, ...fields }, { kind: "ui" });
+      const view = viewer.viewOf(call, tool);
       const showError = (error: unknown): never => {
-        show("output-error");
+        view.onError();
         throw error;
       };
-      show("input-available");
-      const reason = await refusalOf(ctx, tools, call, approvals).catch(showError);
-      if (reason !== undefined) {
-        show("output-denied");
-        throw new TaskFailed("declined", reason, { retryable: false });
-      }
+      const reason = await refusalOf(ctx, tools, call, settings, view.ask).catch(showError);
+      if (reason !== undefined) throw view.onDenied(reason);
+      view.onStart?.();
       const output = await run(call).catch(showError);
-      show("output-available", { output: shortened(output) });
+      await view.onOutput(output);
       return output;
     }
 
     const exposing = (input: unknown, options: ExecuteOptions): Promise<unknown> =>
       showAndRun(input, options).catch((error: unknown) => {
-        if (error instanceof TaskFailed && !error.retryable && FATAL.test(error.code)) expose(error);
+        if (error instanceof TaskFailed && !error.retryable && FATAL.test(error.code)) exposeError(error);
         throw error;
       });
-    return { ...tool, needsApproval: undefined, execute: exposing } as Tool;
+    const wrapped = { ...tool, needsApproval: undefined, execute: exposing } as Tool;
+    wrappedTools.add(wrapped);
+    return wrapped;
   }
 
   return Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, wrap(name, tool as Tool)])) as Tools;
@@ -138,7 +177,7 @@ function packOutput(name: string, output: unknown): unknown {
   }
 }
 
-function parsed(json = ""): unknown {
+export function parsed(json = ""): unknown {
   try {
     return JSON.parse(json);
   } catch {
@@ -152,10 +191,4 @@ async function lastOf(output: unknown): Promise<unknown> {
   let last: unknown;
   for await (last of output as AsyncIterable<unknown>);
   return last;
-}
-
-/** Returns a copy of the value for an output event. A value that is too large becomes a truncated string. */
-function shortened(value: unknown): unknown {
-  const text = JSON.stringify(value, (_key, item) => (typeof item === "bigint" ? String(item) : item)) ?? "null";
-  return text.length > SHOWN_CHARACTERS_MAX ? `${text.slice(0, SHOWN_CHARACTERS_MAX)}… (cut)` : JSON.parse(text);
 }

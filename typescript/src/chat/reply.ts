@@ -12,6 +12,7 @@ type Question = Extract<TaskEvent, { type: "question" }>;
 
 /** The prefix of the names of questions that the chat page shows. Other questions are for operators. */
 export const FOR_PAGE = "ui:";
+const FAILURES: unknown[] = ["failed", "refused", "budget_exhausted"];
 
 interface Entry {
   step: string;
@@ -28,6 +29,7 @@ export class Reply {
   readonly #errorText: (end: End) => string;
   #count = 0;
   #hasGap = false;
+  #messageId = "";
 
   constructor(errorText: (end: End) => string) {
     this.#errorText = errorText;
@@ -38,6 +40,7 @@ export class Reply {
    * broken stream.
    */
   start(messageId: string): Chunk[] {
+    this.#messageId = messageId.toLowerCase();
     return [{ type: "start", messageId, messageMetadata: { waiting: null } }, { type: "reset-step" }];
   }
 
@@ -46,6 +49,7 @@ export class Reply {
       case "text":
         return this.#text(event.step, event.text);
       case "custom":
+        if (event.kind === "ui" && isReasoningDelta(event.value)) return this.#text(event.step, event.value.text, "reasoning");
         return this.#add(
           event.step,
           event.kind === "ui" ? asPart(event.value) : { type: `data-${event.kind}`, data: event.value },
@@ -80,14 +84,14 @@ export class Reply {
     return { step, part, id: String(++this.#count) };
   }
 
-  #text(step: string, text: string): Chunk[] {
+  #text(step: string, text: string, type = "text"): Chunk[] {
     const open = this.#open.get(step);
-    if (open !== undefined) {
+    if (open?.part.type === type) {
       open.part.text += text;
-      return [{ type: "text-delta", id: open.id, delta: text }];
+      return [{ type: `${type}-delta`, id: open.id, delta: text }];
     }
-    const ended = this.#close([""]);
-    const entry = this.#entry(step, { type: "text", text });
+    const ended = this.#close(["", step]);
+    const entry = this.#entry(step, { type, text });
     this.#entries.push(entry);
     this.#open.set(step, entry);
     return [...ended, ...this.#chunks(entry)];
@@ -103,8 +107,9 @@ export class Reply {
 
   #close(steps: string[]): Chunk[] {
     return steps.flatMap((step) => {
-      const id = this.#open.get(step)?.id;
-      return this.#open.delete(step) ? [{ type: "text-end", id }] : [];
+      const open = this.#open.get(step);
+      this.#open.delete(step);
+      return open ? [{ type: `${open.part.type}-end`, id: open.id }] : [];
     });
   }
 
@@ -122,7 +127,8 @@ export class Reply {
     const shown = new Map(this.#entries.map((entry) => [keyOf(entry.part) ?? entry.id, entry]));
     for (const { task_id, question, name, prompt, schema } of this.#questions.values()) {
       const id = `${task_id}:${question}`;
-      const call = shown.get(`tool ${name}`);
+      const carried = carriedPart(schema);
+      const call = shown.get(`tool ${name}`) ?? (keyOf(carried) === `tool ${name}` ? this.#entry("", carried) : undefined);
       const isYesOrNo = !isRecord(schema) || schema.type === "boolean";
       if (isYesOrNo && call !== undefined && call.part.state !== "approval-requested") {
         const part = { ...call.part, state: "approval-requested", approval: { id, requestReason: prompt } };
@@ -149,20 +155,33 @@ export class Reply {
     this.#open.clear();
     this.#questions.clear();
     let entries = this.#shown();
-    let metadata = {};
+    let metadata: Record<string, unknown> = {};
     if (isRecord(result) && Array.isArray(result.parts)) {
       entries = result.parts.map((part) => this.#entry("", asPart(part)));
       if (isRecord(result.metadata)) metadata = result.metadata;
     } else if (typeof result === "string" && (this.#hasGap || !entries.some(({ part }) => part.type === "text"))) {
       entries = [...entries.filter(({ part }) => part.type !== "text"), this.#entry("", { type: "text", text: result })];
     }
-    const last =
-      status === "completed"
-        ? { type: "finish" }
-        : status === "cancelled"
-          ? { type: "abort" }
-          : { type: "error", errorText: this.#errorText(end) };
     const messageMetadata = { ...metadata, waiting: null, status };
-    return [...this.#again(entries, true), { type: "message-metadata", messageMetadata }, last];
+    return [...this.#again(entries, true), { type: "message-metadata", messageMetadata }, this.#lastChunk(end, metadata.ended)];
   }
+
+  #lastChunk(end: End, ended: unknown): Chunk {
+    const isFailedReply = FAILURES.includes(ended) && isRecord(end.result) && end.result.id === this.#messageId;
+    if (isFailedReply) {
+      const error = { code: String(ended), message: "the reply has ended early", retryable: false };
+      return { type: "error", errorText: this.#errorText({ ...end, error }) };
+    }
+    if (end.status === "completed") return { type: "finish" };
+    return end.status === "cancelled" ? { type: "abort" } : { type: "error", errorText: this.#errorText(end) };
+  }
+}
+
+function isReasoningDelta(value: unknown): value is { text: string } {
+  return isRecord(value) && value.type === "reasoning-delta" && typeof value.text === "string";
+}
+
+/** Returns the tool call that a chat turn puts into the schema of its approval, in case the streamed output is lost. */
+function carriedPart(schema: unknown): Part {
+  return asPart(isRecord(schema) && Array.isArray(schema.examples) ? schema.examples[0] : undefined);
 }

@@ -64,11 +64,18 @@ export interface Call {
   controller?: AbortController;
   /** Returns the cost reported so far that must be charged if the running step is aborted. */
   takeCost?(): Amounts | undefined;
+  /** The model streams within the call that cost less than their estimates if it is aborted now. */
+  openStreams?: Set<OpenStream>;
   /** What the call waits for before it starts again: a person's decision, or room in the budget. */
   blocked?: { isOver(): boolean; question?: Identity; needs?: Amounts };
   /** `rounds` counts the call's reservations of budget or quota, and `tries` counts the executions of its function. */
   rounds?: number;
   tries?: number;
+}
+
+export interface OpenStream {
+  step: Execution;
+  cost(): Amounts;
 }
 
 /** One execution of a step's function. */
@@ -78,6 +85,8 @@ export interface Execution {
   quota: string | undefined;
   cost: Amounts;
   isOver: boolean;
+  /** The number of its reservation, if it has one. */
+  round?: number;
   /** The estimate that was charged when the step ended. If the step reports a cost later, only the part above this is charged. */
   prepaid?: Amounts;
   hasEmitted?: boolean;

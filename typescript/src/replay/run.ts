@@ -14,7 +14,18 @@
 import type { Attempt } from "../agent/attempt.ts";
 import type { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
-import { type Call, doubtsOf, fingerprint, groupOf, HINTS, type HintedOptions, scope, titleOf } from "./call.ts";
+import {
+  addTo,
+  type Call,
+  doubtsOf,
+  fingerprint,
+  groupOf,
+  HINTS,
+  type HintedOptions,
+  type OpenStream,
+  scope,
+  titleOf,
+} from "./call.ts";
 import { digestOfName, type KeptEffect } from "./effects.ts";
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
 import { type Entry, idOf, Journal, type Row } from "./journal.ts";
@@ -22,6 +33,8 @@ import { unpack } from "./values.ts";
 
 /** How often a running attempt polls the journal, in case a notification from the cluster was lost. */
 const POLL_MS = 2_000;
+/** The longest wait of a cancellation for effects. It leaves a third of the default grace period for storing the result. */
+const FINISH_EFFECTS_MS = 20_000;
 const NAME_BYTES_MAX = 200;
 
 type Finish = { result: unknown } | { error: unknown; isFinal?: boolean } | { restart: Raw };
@@ -44,6 +57,9 @@ export class Run {
   readonly keptEffects = new Map<string, KeptEffect>();
   /** The number of steps that the run must wait for before it can end. */
   working = 0;
+  /** Whether the task's cancellation waits for running effects, so that the function receives their results first. */
+  finishesEffects = false;
+  #cancelDeadlineMs: number | undefined;
   #main: (() => unknown) | undefined;
   #finish: Finish | undefined;
   #refusal: { error: unknown } | undefined;
@@ -294,6 +310,7 @@ export class Run {
     const isStarted = !this.#unstarted.has(call) || row !== undefined;
     this.#remove(call);
     if (call.entry.kind === "effect" && isStarted) this.#noteOutcome(call, true);
+    for (const stream of call.openStreams ?? []) this.#chargeStopped(stream);
     const mark = { status: "cancel", cancelled_after: this.#delivered, cancel_child: true } as const;
     if (call.blocked?.question) void this.journal.write({ ...call.blocked.question, ...mark });
     if (isStarted && row?.cancelled_after === undefined) {
@@ -303,6 +320,13 @@ export class Run {
     if (Object(reason) === reason) this.withdrawals.add(reason as object);
     call.controller?.abort(reason);
     call.reject(reason);
+  }
+
+  /** Charges a stream before its call is marked as cancelled, because the mark charges every open reservation its estimate. */
+  #chargeStopped({ step, cost }: OpenStream): void {
+    const { name, key, n } = step.call.entry;
+    if (step.round === undefined) addTo(step.cost, cost());
+    else void this.journal.write({ name, key, n, status: "abandoned", round: step.round, cost: cost() });
   }
 
   // ---- called by the agent ----
@@ -425,8 +449,18 @@ export class Run {
     }
     if (!attempt.isCancelled || this.cancellation.signal.aborted) return undefined;
     if (journal.isBusy) return attempt.wait();
+    const waitMs = this.#waitForEffectsMs();
+    if (waitMs > 0) return attempt.wait(waitMs);
     this.#checkCaughtUp();
     return this.#refusal !== undefined ? Promise.resolve() : this.#activate(() => this.#cancel());
+  }
+
+  #waitForEffectsMs(): number {
+    const isRunningEffect = (call: Call): boolean =>
+      !this.#unstarted.has(call) && this.journal.rows.get(call.id)?.status === "begun";
+    if (!this.finishesEffects || ![...this.#pending.values()].some(isRunningEffect)) return 0;
+    this.#cancelDeadlineMs ??= performance.now() + FINISH_EFFECTS_MS;
+    return this.#cancelDeadlineMs - performance.now();
   }
 
   #cancel(): void {

@@ -137,7 +137,7 @@ async function tryWork(
     const round = reserves ? (call.rounds ?? 0) : undefined;
     if (round !== undefined) call.rounds = round + 1;
     const quota = options.quota ?? outer?.quota;
-    const step: Execution = { call, signal: withdrawn, quota, cost: {}, isOver: false };
+    const step: Execution = { call, signal: withdrawn, quota, round, cost: {}, isOver: false };
     let outcome: Outcome;
     // Start with an explicit cost of zero, because a unit without a reported cost is charged its estimate. A call that is aborted
     // before its function starts then costs nothing.

@@ -51,6 +51,10 @@ function packDate(date: Date): object {
   return { [TYPE]: "date", text: date.toJSON() };
 }
 
+export function isPackedBytes(value: unknown): boolean {
+  return isPlainObject(value) && value[TYPE] === "bytes";
+}
+
 export function unpack(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(unpack);
   if (!isPlainObject(value)) return value;

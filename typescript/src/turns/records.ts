@@ -1,0 +1,122 @@
+// Defines a turn's data and its record, and finds records in a session. Both agents and web servers use it.
+// This folder and pysrc/taskquorum/integrations/chat have the same rules (docs/reference/chat.md).
+
+import type { Part } from "../chat/parts.ts";
+import type { Task } from "../client.ts";
+import { isRecord } from "../json.ts";
+import { firstNumberOf, type SessionItems } from "../sessions.ts";
+
+/** The number of newest items among which the record of the latest turn is looked for. */
+export const ITEMS_MIN = 20;
+/** The number of items that a search through a session reads at a time. */
+export const PAGE_ITEMS = 50;
+
+/** The reason why a reply has ended early. */
+export type Ended = "stopped" | "failed" | "refused" | "budget_exhausted";
+
+/** A message in the form of the AI SDK's `UIMessage`. */
+export interface ChatMessage {
+  id: string;
+  role: string;
+  parts: Part[];
+  /** `ended` is `stopped`, `failed`, `refused` or `budget_exhausted` if the reply has ended early. */
+  metadata?: { ended?: Ended };
+}
+
+/** The data of a turn that `submitChat` has submitted. */
+export interface ChatData {
+  /** The user's message. */
+  message: ChatMessage;
+  /** The id of the earlier prompt that the turn replaces, for an edit or a regenerated reply. */
+  replaces?: string | null;
+}
+
+export interface Memory {
+  format: string;
+  items?: unknown[];
+  restarts?: true;
+}
+
+export interface TurnRecord {
+  chat: 1;
+  turn?: string;
+  messages: ChatMessage[];
+  memory?: Memory;
+}
+
+export type ReadItems = (last: number, before?: number) => Promise<SessionItems>;
+
+export function isMessage(value: unknown): value is ChatMessage {
+  if (!isRecord(value) || !("role" in value) || !Array.isArray(value.parts)) return false;
+  return value.parts.every((part) => isRecord(part) && typeof part.type === "string");
+}
+
+export function isTurnRecord(item: unknown): item is TurnRecord {
+  return isRecord(item) && item.chat === 1 && Array.isArray(item.messages) && item.messages.every(isMessage);
+}
+
+export function isChatData(data: unknown): data is ChatData {
+  return isRecord(data) && isMessage(data.message) && data.message.role === "user";
+}
+
+export function isChatTask(task: Task): task is Task<unknown, ChatData> {
+  return isChatData(task.task_data);
+}
+
+export function newRecord(turn: string, messages: ChatMessage[], memory?: Memory): TurnRecord {
+  return { chat: 1, turn, messages, ...(memory && { memory }) };
+}
+
+export function newReply(id: string, parts: Part[], ended?: Ended): ChatMessage {
+  return { id, role: "assistant", parts, ...(ended && { metadata: { ended } }) };
+}
+
+/** Returns those of a session's `recent_turns` that follow the newest record. */
+export function unrecordedTurns(recentTurns: string[], items: unknown[]): string[] {
+  const recorded = new Set(items.filter(isTurnRecord).map(({ turn }) => turn));
+  return recentTurns.slice(recentTurns.findLastIndex((id) => recorded.has(id)) + 1);
+}
+
+/** Returns why a turn has ended without a result, or nothing if it has not. */
+export function endingOf({ status, error }: Task): Ended | undefined {
+  if (status === "cancelled") return "stopped";
+  if (status !== "failed" && status !== "skipped") return undefined;
+  return error?.code === "budget_exhausted" ? "budget_exhausted" : "failed";
+}
+
+/** Returns the messages of a turn that has stored no record. An edit that has ended like that replaces nothing. */
+export function messagesOfTask(task: Task<unknown, ChatData>): ChatMessage[] {
+  const { message, replaces } = task.task_data;
+  const ended = endingOf(task);
+  if (ended === undefined) return [message];
+  return replaces ? [] : [message, newReply(task.id, [], ended)];
+}
+
+/** The place at which an edit or a regenerated reply cuts a conversation. */
+export interface Cut {
+  /** The number of the first stored item to remove. Without it, all of them stay. */
+  before?: number;
+  /** The records that follow the remaining items, and are not stored yet. */
+  following: TurnRecord[];
+}
+
+/** Finds a prompt in `following`, in the `newest` items or before them. An unknown prompt cuts nothing. */
+export async function cutAt(promptId: string, read: ReadItems, newest: SessionItems, following: TurnRecord[]): Promise<Cut> {
+  const unstored = findPrompt(promptId, following);
+  if (unstored) return { following: [...following.slice(0, unstored.position), ...unstored.head] };
+  for (let page = newest; page.items.length > 0; page = await read(PAGE_ITEMS, firstNumberOf(page))) {
+    const stored = findPrompt(promptId, page.items);
+    if (stored) return { before: firstNumberOf(page) + stored.position, following: stored.head };
+  }
+  return { following };
+}
+
+/** Returns the position of a prompt's record. If an import has put earlier messages there, `head` has a record of those. */
+function findPrompt(promptId: string, items: unknown[]): { position: number; head: TurnRecord[] } | undefined {
+  for (const [position, item] of [...items.entries()].reverse()) {
+    const messages = isTurnRecord(item) ? item.messages : [];
+    const count = messages.findIndex(({ role, id }) => role === "user" && id === promptId);
+    if (count >= 0) return { position, head: count > 0 ? [{ chat: 1, messages: messages.slice(0, count) }] : [] };
+  }
+  return undefined;
+}
