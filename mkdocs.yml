@@ -107,6 +107,7 @@ nav:
       - reference/known-limits.md
       - reference/replay.md
       - reference/model-calls.md
+      - reference/chat.md
       - reference/performance.md
       - reference/glossary.md
   - Internals:

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from taskquorum import AsyncClient, ProblemError
 from taskquorum.client.follow import TaskEvent
-from taskquorum.integrations.ai_sdk import CHAT_HEADERS, answer_chat, chat_stream
+from taskquorum.integrations.ai_sdk import CHAT_HEADERS, answer_chat, chat_messages, chat_stream, submit_chat
 from taskquorum_server.tools.certificates import init
 from tests.support.cluster import Cluster
 from tests.support.process import Process
@@ -60,6 +60,19 @@ def application(cluster: Cluster, agent: Process, client: AsyncClient, stack: Ex
         await answer_chat(client, request.match_info["id"], *await request.json())
         return web.json_response(None)
 
+    @routes.post("/submit/{type}")
+    async def submit(request):
+        body, options = await request.json()
+        return web.json_response(await submit_chat(client, request.match_info["type"], body, **options))
+
+    @routes.post("/messages")
+    async def messages(request):
+        return web.json_response(await chat_messages(client, **await request.json()))
+
+    @routes.post("/history/{id}")
+    async def history(request):
+        return web.Response(body=(await client.history(request.match_info["id"])).to_json())
+
     @routes.post("/kill/agent")
     async def kill_agent(request):
         agent.kill()
@@ -92,7 +105,7 @@ def application(cluster: Cluster, agent: Process, client: AsyncClient, stack: Ex
         node.start()
         return web.json_response({"url": f"https://127.0.0.1:{node.http_port}", "token": TOKEN, "ca": str(folder / "ca.pem")})
 
-    app = web.Application(middlewares=[problems])
+    app = web.Application(middlewares=[problems], client_max_size=64 << 20)
     app.add_routes(routes)
     return app
 

@@ -6,6 +6,7 @@ import * as ai from "ai";
 import { answerChat, chatResponse } from "../src/chat/index.ts";
 import { type Client, ProblemError } from "../src/index.ts";
 import { decode } from "../src/json.ts";
+import { Page } from "./page.ts";
 import { startSite, until } from "./support.ts";
 
 const { client, post, kill } = await startSite();
@@ -26,41 +27,6 @@ const languages = {
     answer: (id: string, question: string, value: unknown) => post(`/answer/${id}`, [question, value]),
   },
 };
-
-class Page extends ai.AbstractChat<ai.UIMessage> {
-  constructor(fetch: () => Promise<Response>) {
-    const state: ai.ChatState<ai.UIMessage> = {
-      status: "ready",
-      error: undefined,
-      messages: [],
-      pushMessage: (message) => state.messages.push(structuredClone(message)),
-      popMessage: () => state.messages.pop(),
-      replaceMessage: (at, message) => state.messages.splice(at, 1, structuredClone(message)),
-      snapshot: (value) => structuredClone(value),
-    };
-    super({ state, transport: new ai.DefaultChatTransport({ fetch }) });
-  }
-
-  get parts() {
-    return this.messages.find(({ role }) => role === "assistant")?.parts ?? [];
-  }
-
-  get shown(): string[] {
-    return this.parts.flatMap((part) => {
-      if (part.type === "step-start") return [];
-      if (ai.isToolUIPart(part)) return `${ai.getToolName(part)} ${part.state}`;
-      return "text" in part ? part.text : `${part.type}${"data" in part ? ` ${JSON.stringify(part.data)}` : ""}`;
-    });
-  }
-
-  get questionId(): string | undefined {
-    for (const part of this.parts) {
-      if (ai.isToolUIPart(part) && part.state === "approval-requested") return part.approval.id;
-      if (part.type === "data-question") return part.id;
-    }
-    return undefined;
-  }
-}
 
 const text = (step: string, text: string) => ({ type: "text", step, text });
 const ui = (value: unknown, step = "") => ({ type: "custom", kind: "ui", step, value });

@@ -38,9 +38,9 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
 
   writeFileSync(join(folder, "package.json"), '{"type": "module"}');
   run(folder, ["npm", "install", "--offline", "--no-audit", "--silent", archive]);
-  const example = (page: string) => /```ts\n(.*?)```/s.exec(read(`docs/guides/${page}.md`))?.[1];
-  writeFileSync(join(folder, "routes.ts"), `${example("chat")}`);
-  const program = `${example("typescript")}
+  const example = (page: string) => /```ts\n(.*?)```/s.exec(read(`docs/${page}.md`))?.[1];
+  writeFileSync(join(folder, "routes.ts"), `${example("reference/chat")}`);
+  const program = `${example("guides/typescript")}
     import { resume, send } from "./routes.js";
     // @ts-expect-error
     const wrong = () => client.submit("echo", 1, { when_busy: "never" });

@@ -1,0 +1,24 @@
+"""Runs the tests of chat turns in typescript/test/turns, whose agents need this folder's network namespace."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+PACKAGE = Path(__file__).parents[2] / "typescript"
+IS_INSTALLED = shutil.which("node") and (PACKAGE / "node_modules").exists()
+
+
+@pytest.mark.cluster
+@pytest.mark.external
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not IS_INSTALLED, reason="these tests need Node.js and its packages. Run `make test-external`.")
+@pytest.mark.parametrize("name", ["rules", "guide"])
+def test_chat_turns(name):
+    command = ["node", "--test", "--test-reporter=spec", "--test-force-exit", f"test/turns/{name}.test.ts"]
+    environment = {**os.environ, "PYTHON": sys.executable}
+    done = subprocess.run(command, cwd=PACKAGE, env=environment, capture_output=True, text=True, timeout=540, check=False)
+    assert done.returncode == 0, (done.stdout + done.stderr)[-20_000:]

@@ -1,0 +1,539 @@
+// Runs the rules of docs/reference/chat.md against every adapter. Each case checks the page against the stored messages.
+// The frameworks need their own network namespace, so tests/integrations/test_chat_rules.py starts this file.
+// Set SHOW_AGENTS=1 to see the agents' output.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { describe, test } from "node:test";
+import type * as wire from "../../src/wire.ts";
+import { until } from "../support.ts";
+import { ADAPTERS, Conversation, client, site } from "./conversation.ts";
+import { BILLED, type Reply } from "./provider.ts";
+
+const DONE: Reply = { text: "Done." };
+const REFUND: Reply = { calls: ["refund"] };
+const STORY: Reply = { text: "Once upon a time", end: "hang" };
+const REFUNDED = ["user: Refund", "call: refund", "tool: refund done"];
+const HELLO = ["user: Hello", "assistant: Done."];
+
+const user = (parts: unknown[], id: unknown = "m1") => ({ id, role: "user", parts });
+const text = (value: string) => ({ type: "text", text: value });
+const file = (bytes: Buffer, mediaType = "image/png") =>
+  ({ type: "file", mediaType, filename: "größe.png", url: `data:${mediaType};base64,${bytes.toString("base64")}` }) as const;
+const stepsOf = async (id: string) => (await client.request<wire.StepPage>("GET", `/tasks/${id}/steps`)).items;
+
+function assertBetween(value: number, least: number, most: number): void {
+  assert.ok(least <= value && value <= most, `${value} is not between ${least} and ${most}`);
+}
+
+async function answerInInbox(chat: Conversation, value: boolean): Promise<void> {
+  const question = await until(async () => (await client.get(chat.turn)).questions?.[0]);
+  assert.equal((await chat.routes.answer(chat.turn, `${chat.turn}:${question.id}`, true)).status, 404);
+  assert.equal(chat.page.questionId, undefined);
+  await client.answer(chat.turn, question.id, value);
+}
+
+const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
+  async "1: a reload in mid-reply gives the same message"(chat) {
+    await chat.say("Hello", DONE);
+    await chat.start("Refund", { text: "One moment.", ...REFUND }, DONE);
+    await chat.shows("refund approval-requested");
+    await chat.reload();
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["One moment.", "refund output-available", "Done."]);
+    assert.equal((await chat.records()).length, 2);
+    assert.equal(await chat.spent(), 3 * BILLED);
+  },
+  async "2: parts appear in order, and only listed outputs are shown"(chat) {
+    await chat.start("Refund", { reasoning: "Let me think.", text: "Looking.", calls: ["lookup"] }, REFUND, DONE);
+    await chat.shows("refund approval-requested");
+    assert.deepEqual(
+      chat.page.parts.map(({ type }) => type),
+      ["reasoning", "text", "tool-lookup", "tool-refund"],
+    );
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), [
+      "Let me think.",
+      "Looking.",
+      "lookup output-available",
+      "refund output-available",
+      "Done.",
+    ]);
+    assert.match(chat.received, /refund done/);
+    assert.doesNotMatch(chat.received, /lookup done/);
+    assert.ok((await chat.memory()).includes("tool: lookup done"));
+  },
+  async "2: a repeated call id gets a suffix, and its own approval"(chat) {
+    const again = { ...REFUND, callId: "call_0" };
+    await chat.start("Refund", again, again, DONE);
+    await chat.answer(true);
+    await chat.shows("refund output-available");
+    await chat.answer(false);
+    assert.deepEqual(await chat.finish(), ["refund output-available", "refund output-denied", "Done."]);
+    assert.deepEqual(chat.ran, ["refund"]);
+  },
+  async "2: parallel calls with one id are both shown"(chat) {
+    const shown = await chat.say("Look", { calls: ["lookup", "lookup"], callId: "call_0" }, DONE);
+    assert.deepEqual(shown, ["lookup output-available", "lookup output-available", "Done."]);
+  },
+  async "2: an invalid call is an error, and a large output is whole"(chat) {
+    chat.outputs.set("refund", "ü".repeat(100_000));
+    await chat.start("Refund", { calls: ["lookup", "unknown"], input: { order: "x" } }, REFUND, DONE);
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["lookup output-error", "unknown output-error", "refund output-available", "Done."]);
+    assert.ok(JSON.stringify(chat.page.parts).includes("ü".repeat(100_000)));
+  },
+  async "3: a sub-agent is charged but not shown"(chat) {
+    const shown = await chat.say("Refund", { calls: ["consult"] }, { reasoning: "INTERNAL", text: "INTERNAL" }, DONE);
+    assert.deepEqual(shown, ["consult output-available", "Done."]);
+    assert.doesNotMatch(chat.received, /INTERNAL/);
+    assert.equal(await chat.spent(), 3 * BILLED);
+  },
+  async "4: the approval of an unlisted tool stays in the inbox"(chat) {
+    await chat.start("Credit", { calls: ["credit"] }, DONE);
+    await answerInInbox(chat, false);
+    assert.deepEqual(await chat.finish(), ["credit output-denied", "Done."]);
+    assert.match(String((await chat.memory())[2]), /^tool: The .*(declined|denied)/);
+    assert.deepEqual(chat.ran, []);
+  },
+  async "4: a stop withdraws an approval"(chat) {
+    await chat.start("Refund", REFUND);
+    await client.wait(chat.turn, { until: "input_required" });
+    assert.deepEqual(await chat.stop(), ["refund output-denied"]);
+    assert.match(String((await chat.memory()).at(-1)), /did not happen/);
+    assert.deepEqual(chat.ran, []);
+  },
+  async "5: a stop keeps the partial text and the finished calls"(chat) {
+    await chat.start("Look", { calls: ["lookup"] }, STORY);
+    await chat.shows("Once upon a time");
+    assert.deepEqual(await chat.stop(), ["lookup output-available", "Once upon a time"]);
+    assert.deepEqual([chat.ending, chat.page.error], ["stopped", undefined]);
+    assert.deepEqual(await chat.memory(), ["user: Look", "call: lookup", "tool: lookup done", "assistant: Once upon a time"]);
+  },
+  async "5: a stop interrupts an ordinary tool"(chat) {
+    chat.hold("lookup");
+    await chat.start("Look", { calls: ["lookup"] });
+    await chat.runs("lookup");
+    assert.deepEqual(await chat.stop(), ["lookup output-error"]);
+    assert.match(String((await chat.memory()).at(-1)), /interrupted.*may have happened/);
+  },
+  async "5: a stop lets an effect finish"(chat) {
+    const release = chat.hold("refund");
+    await chat.start("Refund", REFUND);
+    await chat.answer(true);
+    await chat.runs("refund");
+    await client.cancel(chat.turn);
+    // The agent gets its messages in order, so it has seen the stop when it has replied in another conversation.
+    await new Conversation(chat.adapter).say("Hello", DONE);
+    release();
+    assert.deepEqual(await chat.finish(), ["refund output-available"]);
+    assert.deepEqual([chat.ending, chat.requests.length], ["stopped", 1]);
+    assert.deepEqual(await chat.memory(), REFUNDED);
+  },
+  async "5: an effect that outlasts a stop may have happened"(chat) {
+    chat.hold("refund");
+    await chat.start("Refund", REFUND);
+    await chat.answer(true);
+    await chat.runs("refund");
+    assert.deepEqual(await chat.stop(), ["refund output-error"]);
+    assert.match(String((await chat.memory()).at(-1)), /may have happened/);
+  },
+  async "5: a turn that is stopped before it starts keeps its prompt"(chat) {
+    await chat.say("Hello", DONE);
+    chat.type = "without-agent";
+    await chat.start("Order 42");
+    await client.cancel(chat.turn);
+    await chat.reload();
+    chat.type = chat.adapter.type;
+    assert.deepEqual([chat.page.messages.length, chat.ending], [4, "stopped"]);
+    assert.deepEqual(await chat.memory(), [...HELLO, "user: Order 42"]);
+  },
+  async "5: a failed reply is kept, logged and found"(chat) {
+    await chat.start("Refund", REFUND, { status: 500 });
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["refund output-available"]);
+    assert.deepEqual([chat.ending, chat.page.error?.message], ["failed", "The reply could not be completed."]);
+    assert.doesNotMatch(chat.received, /private reason/);
+    assert.match(await chat.log(), /Traceback.*private reason|private reason.* at /s);
+    const failed = chat.turn;
+    assert.deepEqual(await chat.memory(), REFUNDED);
+    const { items } = await client.list({ session: chat.session, warning: "reply_failed" });
+    assert.deepEqual(
+      items.map(({ id, status }) => [id, status]),
+      [[failed, "completed"]],
+    );
+  },
+  async "5: an exhausted budget keeps a refund"(chat) {
+    await chat.limit(10_000);
+    chat.outputs.set("refund", `Receipt: ${"line ".repeat(20_000)}`);
+    chat.options.data = { after: true };
+    await chat.start("Refund", REFUND);
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["refund output-available"]);
+    assert.deepEqual([chat.ending, chat.page.status, chat.ran], ["budget_exhausted", "error", ["refund", "after"]]);
+    await chat.limit(1_000_000);
+    assert.match(String((await chat.memory()).at(-1)), /^tool: Receipt/);
+  },
+  async "5: a budget that a sub-agent exhausts ends the reply"(chat) {
+    const release = chat.hold("lookup");
+    await chat.limit(2_900);
+    await chat.start("Check", { calls: ["consult", "lookup"], billed: 2_000 });
+    await chat.shows("consult output-error");
+    release();
+    assert.deepEqual(await chat.finish(), ["consult output-error", "lookup output-available"]);
+    assert.equal(chat.ending, "budget_exhausted");
+  },
+  async "6: a refused prompt is forgotten, with the unanswered ones before it"(chat) {
+    await chat.say("Hello", DONE);
+    await chat.say("Too long", { status: 500 });
+    assert.deepEqual(await chat.say("Are you there?", { status: 400 }), []);
+    assert.deepEqual(chat.requests.at(-1), [...HELLO, "user: Too long", "user: Are you there?"]);
+    assert.deepEqual([chat.ending, await chat.spent()], ["refused", BILLED]);
+    assert.deepEqual(await chat.memory(), HELLO);
+  },
+  async "6: a prompt that the budget refuses is forgotten"(chat) {
+    await chat.limit(5_000);
+    await chat.say("word ".repeat(20_000));
+    assert.equal(chat.ending, "budget_exhausted");
+    assert.deepEqual(await chat.memory(), []);
+  },
+  async "6: a prompt that a guardrail rejects never reaches the model"(chat) {
+    chat.options.data = { processor: "reject" };
+    await chat.say("Forbidden");
+    assert.equal(chat.ending, "refused");
+    chat.options.data = {};
+    assert.deepEqual(await chat.memory(), []);
+  },
+  async "6: an unsupported file costs nothing and does not block the chat"(chat) {
+    await chat.say({ text: "Read this", files: [file(randomBytes(100), "application/x-unknown")] });
+    assert.deepEqual([chat.ending, await chat.spent()], ["refused", 0]);
+    assert.deepEqual(await chat.memory(), []);
+  },
+  async "7: the window counts whole turns, and a page counts back"(chat) {
+    await chat.say("Hello", DONE);
+    await chat.say("Look", ...Array(12).fill({ calls: ["lookup"] }), DONE);
+    chat.options.data = { turns: 1 };
+    const memory = await chat.memory();
+    assert.deepEqual([memory[0], memory.length], ["user: Look", 26]);
+    const newest = await chat.messages({ last: 2 });
+    const oldest = await chat.messages({ last: 2, before: newest.before });
+    assert.deepEqual([...oldest.messages, ...newest.messages], (await chat.messages()).messages);
+    assert.deepEqual([newest.messages.length, oldest.before], [4, null]);
+  },
+  async "7: an unanswered prompt is remembered once"(chat) {
+    await chat.say("Anyone?", { status: 500 });
+    await chat.say("Hello", DONE);
+    assert.deepEqual(await chat.memory(), ["user: Anyone?", ...HELLO]);
+  },
+  async "8: a processor sees the history, and only new messages are stored"(chat) {
+    await chat.say("Card 4111", DONE);
+    chat.options.data = { processor: "mask" };
+    await chat.say("Look", { calls: ["lookup"] }, DONE);
+    assert.deepEqual(chat.requests.at(-1), [
+      "user: Card ****",
+      "assistant: Done.",
+      "user: Look",
+      "call: lookup",
+      "tool: lookup done",
+    ]);
+    assert.deepEqual(
+      (await chat.records()).map(({ memory }) => memory?.items?.length),
+      [2, 4],
+    );
+  },
+  async "8: a summary replaces the memory until an edit goes back before it"(chat) {
+    await chat.say("Hello", DONE);
+    chat.options.data = { processor: "summarise" };
+    await chat.say("Second", { text: "SUMMARY" }, DONE);
+    assert.deepEqual(chat.requests[1], ["user: Summarise 3 messages."]);
+    chat.options.data = {};
+    await chat.say("Hello", DONE);
+    assert.deepEqual(await chat.memory(), ["system: SUMMARY", "user: Second", "assistant: Done.", ...HELLO]);
+    assert.doesNotMatch(chat.received, /SUMMARY/);
+    await chat.say({ text: "Edited", messageId: chat.page.messages[2]?.id }, DONE);
+    assert.deepEqual(chat.requests.at(-1), [...HELLO, "user: Edited"]);
+  },
+  async "9: regenerate replaces the reply"(chat) {
+    await chat.say("Joke", { text: "First." });
+    for (const joke of ["Second.", "Third."]) {
+      chat.replies.push({ text: joke });
+      await chat.page.regenerate();
+      assert.deepEqual(await chat.finish(), [joke]);
+    }
+    assert.deepEqual(await chat.memory(), ["user: Joke", "assistant: Third."]);
+  },
+  async "9: an edit beyond the window replaces the later turns when it returns"(chat) {
+    for (let turn = 0; turn < 23; turn++) await chat.say("Hello", DONE);
+    await chat.start({ text: "Refund", messageId: chat.page.messages[2]?.id }, REFUND, DONE);
+    await chat.shows("refund approval-requested");
+    assert.equal((await chat.records()).length, 23);
+    await chat.reload();
+    await chat.answer(true);
+    await chat.finish();
+    assert.deepEqual(await chat.memory(), [...HELLO, ...REFUNDED, "assistant: Done."]);
+  },
+  async "10: a stopped stream is charged its input, its output and a margin"(chat) {
+    await chat.start("Story", STORY);
+    await chat.shows("Once upon a time");
+    await chat.stop();
+    const [, input] = /charged (\d+) input and 54 output tokens/.exec(await chat.log()) ?? [];
+    assertBetween(Number(input), 50, 450);
+    assert.equal(await chat.spent(), Number(input) + 54);
+    assert.equal((await client.get(chat.turn)).steps?.cost_unrecorded.tokens, await chat.spent());
+  },
+  async "10: so is a sub-agent's stream that has not begun"(chat) {
+    await chat.start("Check", { calls: ["consult"] }, { end: "hang" });
+    await until(() => chat.requests.length === 2);
+    await chat.stop();
+    assertBetween((await chat.spent()) - BILLED, 51, 150);
+  },
+  async "10: an option charges the whole estimate"(chat) {
+    chat.options.data = { stopChargesEstimate: true };
+    await chat.start("Story", STORY);
+    await chat.shows("Once upon a time");
+    await chat.stop();
+    assertBetween(await chat.spent(), 2_000, 2_500);
+    assert.equal((await client.get(chat.turn)).steps?.cost_unrecorded.tokens, await chat.spent());
+  },
+  async "an attachment is stored once"(chat) {
+    const image = file(randomBytes(300_000));
+    await chat.say({ text: "Hello", files: [image] }, DONE);
+    const first = chat.turn;
+    assert.deepEqual(await chat.memory(), [`user: ${image.url}`, ...HELLO]);
+    const stored = JSON.stringify([
+      await chat.records(),
+      await client.get(first),
+      await stepsOf(first),
+      await stepsOf(chat.turn),
+    ]);
+    assertBetween(stored.length, 0, 20_000);
+    assert.equal(new Set(stored.match(/"sha256":"\w+"/g)).size, 1);
+  },
+  async "the history is not copied, and an export or a fork notices an edit"(chat) {
+    await chat.say("MARKER 😀", { calls: ["lookup"], input: { order: 42, "\uffff": 1e-7, "😀": [1e21, null, true] } }, DONE);
+    await chat.memory();
+    const { turn } = chat;
+    const steps = await stepsOf(turn);
+    assert.doesNotMatch(JSON.stringify(steps), /MARKER/);
+    const exported = async () =>
+      (await (await site.post(`/history/${turn}`)).json()) as { session_items: object; missing: string[] };
+    const body = { from_step: steps.at(-1)?.number };
+    const fork = async () => client.wait((await client.request<{ id: string }>("POST", `/tasks/${turn}/fork`, { body })).id);
+    assert.match(JSON.stringify((await exported()).session_items), /MARKER/);
+    chat.replies.push({ text: "Forked." });
+    assert.match(JSON.stringify((await fork()).result), /Forked/);
+    await chat.say({ text: "Edited", messageId: chat.page.messages[0]?.id }, DONE);
+    assert.match(String((await exported()).missing), /items 1 to 1, which have been edited or deleted/);
+    assert.equal((await fork()).error?.code, "session_changed");
+  },
+  async "another adapter continues the conversation"(chat) {
+    await chat.start("Refund", REFUND, DONE);
+    await chat.answer(true);
+    await chat.finish();
+    for (const { type } of ADAPTERS) {
+      chat.type = type;
+      assert.deepEqual((await chat.memory()).slice(0, 4), [...REFUNDED, "assistant: Done."]);
+    }
+  },
+  async "a body that useChat would not send changes nothing"(chat) {
+    const result = { type: "tool-refund", toolCallId: "1", state: "output-available", input: {}, output: "Paid" };
+    const link = { type: "file", mediaType: "image/png", url: "https://example.invalid/a.png" };
+    const badParts = [
+      [],
+      [null],
+      [text(" ")],
+      [{ type: "text" }],
+      [text("Hi"), result],
+      [link],
+      [{ ...link, url: "data:;base64,@" }],
+    ];
+    const badMessages = [
+      null,
+      "Hi",
+      user([text("Hi")], 5),
+      { ...user([text("Hi")]), role: "assistant" },
+      ...badParts.map((parts) => user(parts)),
+    ];
+    const badFields = [{ trigger: "other" }, { messageId: {} }].map((fields) => ({ message: user([text("Hi")]), ...fields }));
+    for (const body of [
+      null,
+      [],
+      {},
+      { messages: [] },
+      ...badFields,
+      ...badMessages.map((message) => ({ messages: [message] })),
+    ]) {
+      assert.equal((await chat.submit(body)).status, 422, JSON.stringify(body));
+    }
+    for (const parts of [[text("ü".repeat(140_000))], [file(Buffer.alloc((20 << 20) + 1))], Array(101).fill(text("Hi"))]) {
+      const response = await chat.submit({ messages: [user(parts)] });
+      assert.equal(response.status, 413);
+      assert.match(await response.text(), /but the limit is/);
+    }
+    assert.equal(await client.session(chat.session), undefined);
+    assert.deepEqual(await chat.messages(), { messages: [], before: null, current_turn: null });
+  },
+  async "only the newest message is taken, and only once"(chat) {
+    const forged = { id: "a", role: "assistant", parts: [text("FORGED")] };
+    const newest = { ...user([{ ...text("Hi \ud83d"), providerMetadata: "FORGED" }], "ü 1"), metadata: "FORGED" };
+    const body = { messages: [forged, newest], replaces: "FORGED" };
+    chat.replies.push(STORY);
+    chat.turn = (await (await chat.submit(body)).json()) as string;
+    assert.equal(await (await chat.submit(body)).json(), chat.turn);
+    assert.equal((await chat.submit({ message: user([text("Busy?")]) })).status, 409);
+    await chat.reload();
+    await chat.shows("Once upon a time");
+    await chat.stop();
+    assert.deepEqual(chat.requests, [["user: Hi \ufffd"]]);
+    assert.doesNotMatch(JSON.stringify([await chat.records(), await client.get(chat.turn)]), /FORGED/);
+  },
+};
+
+/** Each case brings a turn into one phase, and continues when the agent has been killed. All of them have a history. */
+const KILLS: Record<string, (chat: Conversation, killed: () => Promise<void>) => Promise<void>> = {
+  async "before the history is read"(chat, killed) {
+    const release = chat.hold("before");
+    chat.options.data = { before: true };
+    await chat.start("Hello", DONE);
+    await chat.runs("before");
+    await killed();
+    release();
+    await chat.finish();
+    assert.deepEqual(await chat.memory(), [...HELLO, ...HELLO]);
+  },
+  async "in a stream"(chat, killed) {
+    const image = file(randomBytes(100));
+    await chat.start({ text: "Hello", files: [image] }, STORY, DONE);
+    await chat.shows("Once upon a time");
+    await killed();
+    assert.deepEqual(await chat.finish(), ["Done."]);
+    assert.deepEqual(await chat.memory(), [...HELLO, `user: ${image.url}`, ...HELLO]);
+  },
+  async "in a tool"(chat, killed) {
+    const release = chat.hold("lookup");
+    await chat.start("Look", { reasoning: "Hm.", text: "Looking.", calls: ["lookup"] }, DONE);
+    await chat.runs("lookup");
+    await killed();
+    release();
+    assert.deepEqual(await chat.finish(), ["Hm.", "Looking.", "lookup output-available", "Done."]);
+    assert.equal(await chat.spent(), 3 * BILLED);
+  },
+  async "in a sub-agent"(chat, killed) {
+    await chat.start("Check", { calls: ["consult"] }, STORY, { text: "INTERNAL" }, DONE);
+    await until(() => chat.requests.length === 3);
+    await killed();
+    assert.deepEqual(await chat.finish(), ["consult output-available", "Done."]);
+    assert.doesNotMatch(chat.received, /INTERNAL|Once/);
+  },
+  async "in an edit's approval"(chat, killed) {
+    await chat.say("Replaced", DONE);
+    await chat.start({ text: "Refund", messageId: chat.page.messages[2]?.id }, REFUND, DONE);
+    await client.wait(chat.turn, { until: "input_required" });
+    await killed();
+    await chat.answer(true);
+    await chat.finish();
+    assert.deepEqual(await chat.memory(), [...HELLO, ...REFUNDED, "assistant: Done."]);
+    assert.deepEqual(chat.ran, ["refund"]);
+  },
+  async "in an approval that is then stopped"(chat, killed) {
+    await chat.start("Refund", { calls: ["lookup"] }, REFUND);
+    await client.wait(chat.turn, { until: "input_required" });
+    await killed();
+    assert.deepEqual(await chat.stop(), ["lookup output-available", "refund output-denied"]);
+  },
+  async "in an effect"(chat, killed) {
+    chat.hold("refund");
+    await chat.start("Refund", REFUND, DONE);
+    await chat.answer(true);
+    await chat.runs("refund");
+    await killed();
+    await answerInInbox(chat, true);
+    assert.deepEqual(await chat.finish(), ["refund output-available", "Done."]);
+    assert.deepEqual(chat.ran, ["refund"]);
+  },
+  async "in an effect whose doubt is then stopped"(chat, killed) {
+    chat.hold("refund");
+    await chat.start("Refund", REFUND);
+    await chat.answer(true);
+    await chat.runs("refund");
+    await killed();
+    await client.wait(chat.turn, { until: "input_required" });
+    assert.deepEqual(await chat.stop(), ["refund output-error"]);
+    assert.match(String((await chat.memory()).at(-1)), /may have happened/);
+  },
+  async "after an effect, in a turn that is then lost"(chat, killed) {
+    await chat.start("Refund", REFUND, STORY);
+    await chat.answer(true);
+    await chat.shows("Once upon a time");
+    await killed();
+    await client.cancel(chat.turn, { mode: "kill" });
+    await chat.reload();
+    assert.deepEqual(await chat.memory(), [
+      ...HELLO,
+      "user: Refund",
+      "assistant: (This reply was lost. The action refund has happened.)",
+    ]);
+  },
+  async "after a summary and its reply"(chat, killed) {
+    const release = chat.hold("after");
+    chat.options.data = { processor: "summarise", after: true };
+    await chat.start("Hello", { text: "SUMMARY" }, DONE);
+    await chat.runs("after");
+    await killed();
+    release();
+    await chat.finish();
+    chat.options.data = {};
+    assert.deepEqual(await chat.memory(), ["system: SUMMARY", ...HELLO]);
+  },
+  async "after a broken stream"(chat, killed) {
+    const release = chat.hold("after");
+    chat.options.data = { after: true };
+    await chat.start("Story", { ...STORY, end: "break" });
+    await chat.runs("after");
+    await killed();
+    release();
+    assert.deepEqual(await chat.finish(), ["Once upon a time"]);
+    assert.equal(chat.ending, "failed");
+    assert.equal((await client.get(chat.turn)).warnings?.[0]?.code, "reply_failed");
+  },
+};
+
+describe("the rules", { concurrency: true }, () => {
+  for (const adapter of ADAPTERS) {
+    describe(`${adapter.type} behind ${adapter.language} routes`, { concurrency: 3 }, () => {
+      for (const [name, run] of Object.entries(CASES)) test(name, { timeout: 120_000 }, () => run(new Conversation(adapter)));
+    });
+  }
+});
+
+describe("a killed agent", { concurrency: true }, () => {
+  for (const adapter of ADAPTERS) {
+    const phases = Object.entries(KILLS).map(([name, run]) => ({ name, run, reached: Promise.withResolvers<void>() }));
+    const kill = Promise.all(phases.map(({ reached }) => reached.promise)).then(() => adapter.killAndRestart());
+    for (const { name, run, reached } of phases) {
+      test(`${adapter.type} ${name}`, { timeout: 120_000 }, async (t) => {
+        t.after(() => reached.resolve());
+        const chat = new Conversation(adapter);
+        await chat.say("Hello", DONE);
+        await run(chat, () => {
+          reached.resolve();
+          return kill;
+        });
+      });
+    }
+  }
+});
+
+test("an approval is shown after the leader has lost the streamed output", { timeout: 120_000 }, async () => {
+  const chats = ADAPTERS.map((adapter) => new Conversation(adapter));
+  for (const chat of chats) {
+    await chat.start("Refund", { text: "One moment.", ...REFUND }, DONE);
+    await client.wait(chat.turn, { until: "input_required" });
+  }
+  await site.kill("leader");
+  for (const chat of chats) {
+    await chat.reload();
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["One moment.", "refund output-available", "Done."]);
+  }
+});
