@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from pydantic import BaseModel
 from pydantic_ai import Agent, BinaryContent, ModelRetry
-from pydantic_ai.capabilities import ProcessHistory
+from pydantic_ai.capabilities import Hooks, ProcessHistory
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 
@@ -84,6 +84,47 @@ def test_the_reply_has_only_the_text_that_a_validator_has_accepted():
         return text.replace("4111", "****")
 
     assert shown(chat.say("Hi")) == ["Card ****"]
+
+
+def test_rejected_text_is_neither_stored_nor_remembered():
+    def reject(*args, **kwargs):
+        raise ValueError("rude")
+
+    validated = Chat("Rude.")
+    validated.agent.output_validator(lambda text: reject())
+    guarded = Chat("Rude.", capabilities=[Hooks(after_model_request=reject)])
+    for chat in (validated, guarded):
+        assert chat.say("Hi")["metadata"] == {"ended": "failed"}
+        assert "Rude." not in str(chat.session.items)
+
+
+def test_a_caught_timeout_keeps_the_prompt_and_the_payment():
+    chat = Chat(["pay"], ["hang"])
+    chat.agent.tool_plain(name="pay")(lambda: "Paid.")
+    limit = asyncio.Timeout(None)
+
+    @chat.agent.tool_plain
+    async def hang() -> None:
+        limit.reschedule(0)
+        await asyncio.Event().wait()
+
+    async def impatient(ctx, data):
+        with pytest.raises(TimeoutError):
+            async with limit:
+                await chat.turn(ctx, data)
+
+    TaskEnvironment(session=chat.session).run(impatient, data_of("Pay"))
+    chat.say("Well?")
+    assert chat.sent[:2] == ["Pay", "Paid."]
+
+
+def test_a_turn_gives_the_same_reply_after_any_crash():
+    chat = Chat()
+    assert shown(TaskEnvironment(session=chat.session).run_with_crashes(chat.turn, data_of("Hi"))) == ["Done."]
+
+
+def test_an_emoji_in_two_halves_is_kept():
+    assert shown(Chat("\ud83d\ude00").say("Hi")) == ["😀"]
 
 
 def test_structured_output_is_a_data_part():

@@ -54,6 +54,11 @@ async def consult(order: int) -> str:
     return (await delegate.run("Is this fraud?")).output
 
 
+@assistant.tool_plain
+async def escalate(order: int) -> bool:
+    return await taskquorum.current().ask("May we?", name="manager")
+
+
 async def summarise(messages):
     summary = await delegate.run(f"Summarise {len(messages)} messages.")
     return [ModelRequest([SystemPromptPart(summary.output)]), messages[-1]]

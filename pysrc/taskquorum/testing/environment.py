@@ -304,7 +304,11 @@ class TaskEnvironment:
             )
         unused = self._copy()
         return await check_crashes(
-            self, unused._copy, lambda environment, trial: environment._run(function, data, trial), before_each or (lambda: None)
+            self,
+            unused._copy,
+            lambda environment, trial: environment._run(function, data, trial),
+            before_each or (lambda: None),
+            lambda environment: environment._task.memory.task_id,
         )
 
     def context(self) -> Context:

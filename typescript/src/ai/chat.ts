@@ -21,12 +21,12 @@ type StreamOptions<Tools extends ToolSet = ToolSet, Own extends Runtime = Runtim
   typeof streamText<Tools, Own, OutputInterface>
 >[0];
 
-/** The options of `streamText` without `prompt`, `messages` and `timeout`, together with `TurnOptions`, `RequestOptions` and `effects`. */
+/** The options of `streamText` without `prompt`, `messages` and `timeout`, together with `TurnOptions`, `RequestOptions`, `effects` and `unrecordedTools`. */
 export type ChatTurnOptions<Tools extends ToolSet = ToolSet, Own extends Runtime = Runtime> = Omit<
   StreamOptions<Tools, Own>,
   "model" | "tools" | "prompt" | "messages" | "timeout"
 > & { model: Model; tools?: Tools } & RequestOptions &
-  NoInfer<TurnOptions<keyof Tools & string> & Pick<ToolSetOptions<keyof Tools & string, Tools>, "effects">>;
+  NoInfer<TurnOptions<keyof Tools & string> & Pick<ToolSetOptions<keyof Tools & string, Tools>, "effects" | "unrecordedTools">>;
 
 /** Marks the messages of a turn's history. A spread copies it, so it still identifies a message that `prepareStep` has edited. */
 const EARLIER = Symbol("earlier");
@@ -101,7 +101,7 @@ async function streamReply(
   messages: ModelMessage[],
   options: ChatTurnOptions,
 ): Promise<ModelMessage[]> {
-  const { turns, outputs, asksPage, stopChargesEstimate, effects, toolApproval, ...others } = options;
+  const { turns, outputs, asksPage, stopChargesEstimate, effects, unrecordedTools, toolApproval, ...others } = options;
   const { price, prices, quota, attempts, timeoutMs, ...settings } = others;
   const speaker = new Speaker(ctx, draft);
   const wrap = (chosen: Model): Model => {
@@ -116,7 +116,7 @@ async function streamReply(
     );
   };
   const model = wrap(settings.model);
-  const toolOptions = { effects, toolApproval, runtimeContext: settings.runtimeContext };
+  const toolOptions = { effects, unrecordedTools, toolApproval, runtimeContext: settings.runtimeContext };
   // The AI SDK reports a tool's error to the model and continues, even if that error is a stop or an exhausted budget.
   const checkNotEnded = (): void => {
     ctx.signal.throwIfAborted();
@@ -146,6 +146,8 @@ async function streamReply(
     if (part.type === "tool-error") speaker.onRejected(part.toolCallId, part.error);
   }
   checkNotEnded();
+  const isFiltered = (await result.finishReason) === "content-filter" && (await result.text) === "";
+  if (isFiltered) throw refusal("model_error", "the provider's content filter has refused the request");
   const unanswered = [...draft.calls.values()].find(({ state }) => state === "requested");
   if (unanswered)
     throw refusal("invalid_option", `the tool ${unanswered.tool} has not run. In chatTurn, a tool needs an execute function`);

@@ -42,6 +42,8 @@ export interface ToolSetOptions<Name extends string = string, Tools extends Tool
    * or a person decides before the tool runs again.
    */
   effects?: readonly Name[] | { [One in Name]?: ToolEffect<InferToolInput<Tools[One]>, InferToolOutput<Tools[One]>> };
+  /** The tools that do not become steps, so that they can wait, ask and start children. Their code runs again in every replay. */
+  unrecordedTools?: readonly Name[];
 }
 
 /**
@@ -98,12 +100,18 @@ export function wrapTools<Tools extends ToolSet>(ctx: Context, tools: Tools, set
   if (unknown !== undefined)
     throw refusal("invalid_option", `effects names ${unknown}, but no such tool has an execute function`);
 
+  const unrecorded = new Set(settings.unrecordedTools);
+  const misplaced = [...unrecorded].find((name) => effects.has(name) || !tools[name]?.execute);
+  if (misplaced !== undefined)
+    throw refusal("invalid_option", `unrecordedTools names ${misplaced}, which is in effects or has no execute function`);
+
   function wrap(name: string, tool: Tool): Tool {
     const { execute } = tool;
     if (execute === undefined) return tool;
     callsOf(ctx).tools.add(name);
 
     async function run(call: ToolCall): Promise<unknown> {
+      if (unrecorded.has(name)) return lastOf(execute?.call(tool, call.input, call.options));
       const work = async ({ signal }: Step): Promise<unknown> =>
         packOutput(name, await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })));
       const effect = effects.get(name);

@@ -9,6 +9,8 @@ import { jsonOf, MAY_HAVE_HAPPENED } from "./memory.ts";
 
 /** A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB. */
 const LIVE_CHARACTERS_MAX = 7_000;
+/** After an early end, a longer result is cut in the model's memory. The provider might otherwise refuse every later turn. */
+const RESULT_CHARACTERS_MAX = 7_000;
 const PROMPT_CHARACTERS_MAX = 900;
 const REASON_CHARACTERS_MAX = 300;
 
@@ -167,7 +169,8 @@ function finalPart(call: DraftCall): Part {
 }
 
 function rememberedPart(call: DraftCall): Part {
-  if (call.state === "completed") return partOf(call, "output-available", { output: call.result });
+  if (call.state === "completed")
+    return partOf(call, "output-available", { output: cut(call.result ?? "", RESULT_CHARACTERS_MAX).toWellFormed() });
   const isUnfinished = call.state === "failed" || call.state === "running";
   return isUnfinished ? partOf(call, "output-error", { errorText: call.result ?? MAY_HAVE_HAPPENED }) : finalPart(call);
 }

@@ -21,6 +21,8 @@ export interface Earlier {
   droppedCount: number;
   /** The records to append before this turn's own, for turns that could not store one. */
   missingRecords: records.TurnRecord[];
+  /** For an edit, the missing records of the conversation as it is without the edit. */
+  uneditedRecords?: records.TurnRecord[];
 }
 
 export async function readEarlier(run: Run, format: Format, turns: number, replaces: string | null): Promise<Earlier> {
@@ -29,6 +31,7 @@ export async function readEarlier(run: Run, format: Format, turns: number, repla
     const read: records.ReadItems = (last, before) => readItems(attempt.link, attempt.call, session, { last, before });
     let page = await read(Math.max(turns, records.ITEMS_MIN));
     let cut: records.Cut = { following: await missingRecords(attempt, session, page.items) };
+    const edit = replaces ? { unedited: cut.following } : {};
     if (replaces) cut = await records.cutAt(replaces, read, page, cut.following);
     let dropped = 0;
     if (cut.before !== undefined) {
@@ -36,12 +39,13 @@ export async function readEarlier(run: Run, format: Format, turns: number, repla
       page = await read(turns, cut.before);
     }
     await fitWindow(read, page, Math.max(0, turns - cut.following.length), format);
-    return [page, { dropped, records: cut.following, skipped: Math.max(0, cut.following.length - turns) }];
+    return [page, { ...edit, dropped, records: cut.following, skipped: Math.max(0, cut.following.length - turns) }];
   });
   return {
     window: [...items, ...detail.records.slice(detail.skipped)],
     droppedCount: detail.dropped,
     missingRecords: detail.records,
+    uneditedRecords: detail.unedited,
   };
 }
 

@@ -74,7 +74,8 @@ export function unansweredPrompts(history: Remembered[]): ChatMessage[] {
 
 /** Converts a message, whose files have been loaded, to the framework's items. */
 export function converted(message: ChatMessage, format: Format): unknown[] {
-  const parts = message.parts.filter((part) => part.type !== "text" || part.text);
+  // Some providers refuse a text that has only white space.
+  const parts = message.parts.filter((part) => part.type !== "text" || String(part.text ?? "").trim());
   if (message.role === "user") {
     const content = parts.filter(({ type }) => type === "text" || type === "file").map(contentOf);
     return content.length > 0 ? format.ofPrompt(content) : [];

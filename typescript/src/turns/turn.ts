@@ -51,6 +51,11 @@ export async function runTurn(
     run.finishesEffects = false;
   }
   const reply = newReply(ctx.taskId, draft.shownParts(), ended);
+  const hasNoReply = ended !== undefined && reply.parts.length === 0;
+  if (hasNoReply && earlier.uneditedRecords !== undefined) {
+    ctx.session.append(...earlier.uneditedRecords);
+    return reply;
+  }
   ctx.session.dropLast(earlier.droppedCount);
   ctx.session.append(...earlier.missingRecords, newRecord(ctx.taskId, [data.message, reply], memory));
   return reply;

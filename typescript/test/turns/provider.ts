@@ -18,6 +18,7 @@ export interface Reply {
   input?: unknown;
   status?: number;
   billed?: number;
+  finishReason?: string;
   /** `hang` keeps the stream open after the text, and `break` closes it there. */
   end?: "hang" | "break";
 }
@@ -54,7 +55,7 @@ function linesOf({ role, content, tool_calls = [] }: Message): string[] {
 
 function stream(
   response: ServerResponse,
-  { reasoning = "", text = "", calls = [], callId, input = { order: 42 }, billed = BILLED, end }: Reply,
+  { reasoning = "", text = "", calls = [], callId, input = { order: 42 }, billed = BILLED, finishReason = "stop", end }: Reply,
 ): void {
   const send = (delta: object, finish_reason: string | null = null, usage?: object) => {
     const choices = [{ index: 0, delta: { role: "assistant", ...delta }, finish_reason }];
@@ -64,14 +65,18 @@ function stream(
   };
   response.writeHead(200, { "content-type": "text/event-stream" });
   for (const word of reasoning.match(/\S+ ?/g) ?? []) send({ reasoning_content: word });
-  for (const word of text.match(/\S+ ?/g) ?? []) send({ content: word });
+  for (const word of text.match(/\S+ ?|\s+/g) ?? []) send({ content: word });
   if (end === "break") response.end();
   if (end) return;
   for (const [index, name] of calls.entries()) {
     const id = callId ?? `call_${++callCount}`;
     send({ tool_calls: [{ index, id, type: "function", function: { name, arguments: JSON.stringify(input) } }] });
   }
-  send({}, calls.length > 0 ? "tool_calls" : "stop", { prompt_tokens: billed - 10, completion_tokens: 10, total_tokens: billed });
+  send({}, calls.length > 0 ? "tool_calls" : finishReason, {
+    prompt_tokens: billed - 10,
+    completion_tokens: 10,
+    total_tokens: billed,
+  });
   response.end("data: [DONE]\n\n");
 }
 

@@ -96,6 +96,13 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.match(String((await chat.memory())[2]), /^tool: The .*(declined|denied)/);
     assert.deepEqual(chat.ran, []);
   },
+  async "4: a tool can ask a question of its own"(chat) {
+    await chat.start("Ask", { calls: ["escalate"] }, DONE);
+    await client.wait(chat.turn, { until: "input_required" });
+    await answerInInbox(chat, true);
+    assert.deepEqual(await chat.finish(), ["escalate output-available", "Done."]);
+    assert.equal(chat.requests.at(-1)?.at(-1), "tool: true");
+  },
   async "4: a stop withdraws an approval"(chat) {
     await chat.start("Refund", REFUND);
     await client.wait(chat.turn, { until: "input_required" });
@@ -191,6 +198,16 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.deepEqual([chat.ending, await chat.spent()], ["refused", BILLED]);
     assert.deepEqual(await chat.memory(), HELLO);
   },
+  async "6: a filtered prompt is forgotten"(chat) {
+    await chat.say("Forbidden", { finishReason: "content_filter" });
+    assert.equal(chat.ending, "refused");
+    assert.deepEqual(await chat.memory(), []);
+  },
+  async "6: an oversized result and a blank text do not block the chat"(chat) {
+    chat.outputs.set("lookup", "x".repeat(100_000));
+    await chat.say("Look", { text: "\n\n", calls: ["lookup"] }, { status: 400 });
+    assert.deepEqual(await chat.memory(), ["user: Look", "call: lookup", `tool: ${"x".repeat(7_000)}… (cut)`]);
+  },
   async "6: a prompt that the budget refuses is forgotten"(chat) {
     await chat.limit(5_000);
     await chat.say("word ".repeat(20_000));
@@ -261,6 +278,15 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
       assert.deepEqual(await chat.finish(), [joke]);
     }
     assert.deepEqual(await chat.memory(), ["user: Joke", "assistant: Third."]);
+  },
+  async "9: a regenerate without any reply replaces nothing"(chat) {
+    await chat.say("Hello", DONE);
+    await chat.limit(BILLED);
+    await chat.page.regenerate();
+    assert.equal(chat.ending, "budget_exhausted");
+    await chat.limit(1_000_000);
+    await chat.reload();
+    assert.deepEqual(await chat.memory(), HELLO);
   },
   async "9: an edit beyond the window replaces the later turns when it returns"(chat) {
     for (let turn = 0; turn < 23; turn++) await chat.say("Hello", DONE);

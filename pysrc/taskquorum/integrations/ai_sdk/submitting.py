@@ -12,12 +12,11 @@ from taskquorum.client.task import Task
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum.integrations.ai_sdk.streams import require_async
 from taskquorum.integrations.chat.files import Files, content_of_url
-from taskquorum.integrations.chat.records import Json, is_message
+from taskquorum.integrations.chat.records import Json, is_message, well_formed
 
 PARTS_MAX: Final = 100
 NAME_CHARACTERS_MAX: Final = 255
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,127}/[\w.+-]{1,127}", re.ASCII)
-_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 async def submit_chat(
@@ -58,7 +57,7 @@ async def submit_chat(
     message = {"id": message_id, "role": "user", "parts": await Files(client).store(parts)}
     options.setdefault("when_busy", "reject")
     task = Task(task_type, {**(data or {}), "message": message, "replaces": replaces}, session=session, **options)
-    key = "chat-" + hashlib.sha256(_well_formed(f"{session}\n{message_id}").encode()).hexdigest()[:32]
+    key = "chat-" + hashlib.sha256(well_formed(f"{session}\n{message_id}").encode()).hexdigest()[:32]
     return (await client.submit(task, idempotency_key=None if replaces else key)).id
 
 
@@ -77,7 +76,7 @@ def _newest_message(body: Any) -> Json:
 def _checked_id(value: Any, title: str) -> str:
     if not isinstance(value, str) or not 0 < len(value) <= NAME_CHARACTERS_MAX:
         raise InvalidError(f"{title} must be a string of 1 to {NAME_CHARACTERS_MAX} characters, got {value!r:.50}")
-    return _well_formed(value)
+    return well_formed(value)
 
 
 def _replaced_id(body: Mapping[str, Any], message_id: str) -> str | None:
@@ -108,7 +107,7 @@ def _check_size(size: int, limit: int, unit: str) -> None:
 
 def _checked_part(part: Json) -> Json:
     if part["type"] == "text" and isinstance(part.get("text"), str):
-        return {"type": "text", "text": _well_formed(part["text"])}
+        return {"type": "text", "text": well_formed(part["text"])}
     if part["type"] != "file":
         raise InvalidError(f"each part of a user's message must have text or a file, but a part {part['type']!r:.50} has neither")
     content = content_of_url(part.get("url"))
@@ -118,10 +117,5 @@ def _checked_part(part: Json) -> Json:
     media_type = _MEDIA_TYPE.match(str(part.get("mediaType")))
     checked: Json = {"type": "file", "mediaType": media_type[0] if media_type else "application/octet-stream", "data": content}
     if isinstance(part.get("filename"), str):
-        checked["filename"] = _well_formed(part["filename"][:NAME_CHARACTERS_MAX])
+        checked["filename"] = well_formed(part["filename"][:NAME_CHARACTERS_MAX])
     return checked
-
-
-def _well_formed(text: str) -> str:
-    """Replaces half of a surrogate pair, which a page produces when it cuts a text in the middle of an emoji."""
-    return _SURROGATE.sub("\ufffd", text)

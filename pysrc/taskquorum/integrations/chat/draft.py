@@ -10,13 +10,15 @@ from typing import Any, Final, Literal
 
 from taskquorum import Context
 from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED
-from taskquorum.integrations.chat.records import FOR_PAGE, Json
+from taskquorum.integrations.chat.records import FOR_PAGE, Json, well_formed
 
 TextKind = Literal["text", "reasoning"]
 
 LIVE_CHARACTERS_MAX: Final = 7_000
 """A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB."""
 PROMPT_CHARACTERS_MAX: Final = 900
+RESULT_CHARACTERS_MAX: Final = 7_000
+"""After an early end, a longer result is cut in the model's memory. The provider might otherwise refuse every later turn."""
 
 current_draft: ContextVar[Draft | None] = ContextVar("taskquorum_draft", default=None)
 """The reply of the chat turn in which the caller runs. While it is set, model calls emit no text of their own."""
@@ -55,7 +57,7 @@ class Draft:
     # ---- a response that is not recorded yet -------------------------------------------------------
 
     def begin_stream(self) -> None:
-        """Drops the text of an earlier try of the same request."""
+        """Drops the streamed text, because another try or the finished response replaces it."""
         self._streamed.clear()
 
     def stream(self, kind: TextKind, delta: str) -> None:
@@ -71,7 +73,7 @@ class Draft:
             self._ctx.emit({"type": "reasoning-delta", "text": delta}, kind="ui")
 
     def streamed(self) -> list[tuple[TextKind, str]]:
-        return [(kind, "".join(pieces)) for kind, pieces in self._streamed]
+        return [(kind, well_formed("".join(pieces))) for kind, pieces in self._streamed]
 
     # ---- recorded responses and results ------------------------------------------------------------
 
@@ -81,7 +83,7 @@ class Draft:
 
     def add_text(self, kind: TextKind, text: str) -> None:
         if text:
-            self._entries.append({"type": kind, "text": text, "state": "done"})
+            self._entries.append({"type": kind, "text": well_formed(text), "state": "done"})
 
     def withdraw_text(self) -> None:
         """Removes the text of the latest response, because the program has rejected or replaced it."""
@@ -182,7 +184,7 @@ def _final_part(call: ToolCall) -> Json:
 
 def _remembered_part(call: ToolCall, remark: str) -> Json:
     if call.state == "completed":
-        return _part(call, "output-available", output=call.result)
+        return _part(call, "output-available", output=_cut(call.result, RESULT_CHARACTERS_MAX))
     if call.state in ("failed", "running"):
         return _part(call, "output-error", errorText=(call.result or MAY_HAVE_HAPPENED) + remark)
     return _final_part(call)

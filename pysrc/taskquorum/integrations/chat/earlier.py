@@ -23,6 +23,8 @@ class Earlier(NamedTuple):
     """The number of stored items that this turn replaces."""
     missing_records: list[Json]
     """The records to append before this turn's own, for turns that could not store one."""
+    unedited_records: list[Json] | None
+    """For an edit, the missing records of the conversation as it is without the edit."""
 
 
 async def read_earlier(ctx: Context, form: Format, turns: int, replaces: str | None) -> Earlier:
@@ -31,17 +33,22 @@ async def read_earlier(ctx: Context, form: Format, turns: int, replaces: str | N
     async def choose() -> tuple[SessionItems, Json]:
         items = await reads.newest(max(turns, records.ITEMS_MIN))
         cut = Cut(None, await _missing_records(reads, ctx.task_id, items))
+        detail: Json = {}
         if replaces:
+            detail["unedited"] = cut.following
             cut = await records.cut_at(replaces, reads.newest, items, cut.following)
         dropped_count = 0
         if cut.before is not None:
             dropped_count = items.last_number + 1 - cut.before
             items = await reads.newest(turns, cut.before)
         await _fit_window(reads, items, max(0, turns - len(cut.following)), form)
-        return items, {"dropped": dropped_count, "records": cut.following, "skipped": max(0, len(cut.following) - turns)}
+        detail |= {"dropped": dropped_count, "records": cut.following, "skipped": max(0, len(cut.following) - turns)}
+        return items, detail
 
     def finish(items: list[Any], detail: Json) -> Earlier:
-        return Earlier(items + detail["records"][detail["skipped"] :], detail["dropped"], detail["records"])
+        return Earlier(
+            items + detail["records"][detail["skipped"] :], detail["dropped"], detail["records"], detail.get("unedited")
+        )
 
     earlier: Earlier = await reads.record_range({"replaces": replaces}, choose, finish)
     return earlier

@@ -106,7 +106,8 @@ def _as_message(item: Any) -> Json | None:
 
 def converted(message: Json, form: Format) -> list[Any]:
     """Converts a `UIMessage`, whose files have been loaded, to the framework's items."""
-    parts = [part for part in message["parts"] if part["type"] != "text" or part.get("text")]
+    # Some providers refuse a text that has only white space.
+    parts = [part for part in message["parts"] if part["type"] != "text" or str(part.get("text") or "").strip()]
     if message["role"] == "user":
         content = [_content_of(part) for part in parts if part["type"] in ("text", "file")]
         return form.of_prompt(content) if content else []

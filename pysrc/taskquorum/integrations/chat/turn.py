@@ -43,11 +43,24 @@ async def run_turn(
     draft = Draft(ctx, tool_names(outputs, "outputs"), tool_names(asks_page, "asks_page"), stop_charges_estimate)
     earlier = await _read_despite_stop(ctx, form, item_count(turns, "turns"), data.get("replaces") or None)
     turn = _Turn(ctx, draft, form, memory.remembered_of(earlier.window, form), data["message"])
-    ended, remembered = await turn.run(respond)
-    reply = records.new_reply(ctx.task_id, draft.shown_parts(), ended)
-    ctx.session.drop_last(earlier.dropped_count)
-    ctx.session.append(*earlier.missing_records, records.new_record(ctx.task_id, [data["message"], reply], remembered))
-    return reply
+
+    def store(ended: Ended | None, remembered: Json | None) -> Json:
+        reply = records.new_reply(ctx.task_id, draft.shown_parts(), ended)
+        has_no_reply = ended is not None and not reply["parts"]
+        if has_no_reply and earlier.unedited_records is not None:
+            ctx.session.append(*earlier.unedited_records)
+        else:
+            ctx.session.drop_last(earlier.dropped_count)
+            ctx.session.append(*earlier.missing_records, records.new_record(ctx.task_id, [data["message"], reply], remembered))
+        return reply
+
+    try:
+        return store(*await turn.run(respond))
+    except asyncio.CancelledError:
+        # The task function may catch its own timeout and complete the turn.
+        if not replies.is_attempt_ending(ctx):
+            store("failed", turn.partial_memory("failed"))
+        raise
 
 
 def _check(ctx: Context, data: Any) -> None:
@@ -100,7 +113,7 @@ class _Turn:
             ended = await self._end_early(error)
         finally:
             current_draft.set(None)
-        return ended, self._partial_memory(ended)
+        return ended, self.partial_memory(ended)
 
     async def _respond(self, respond: Respond) -> Json:
         files = Files(self._ctx)
@@ -154,7 +167,7 @@ class _Turn:
         may_be_rejected = has_files or not self._draft.has_called_model
         return "refused" if may_be_rejected and not provider_errors.is_transient(error) else "failed"
 
-    def _partial_memory(self, ended: Ended) -> Json | None:
+    def partial_memory(self, ended: Ended) -> Json | None:
         """Returns None if the model remembers exactly what the page shows."""
         effects = dict.fromkeys(replies.unreported_effects(self._ctx))
         parts = self._draft.remembered_parts("".join(f" The action {name} has happened." for name in effects))

@@ -13,7 +13,7 @@ from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.memory import new_part
 from taskquorum.integrations.chat.turn import run_turn
 from taskquorum.integrations.pydantic_ai import chat_memory
-from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker
+from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, StreamEnd
 from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
 from taskquorum.integrations.pydantic_ai.session_history import SessionHistory
 
@@ -60,7 +60,7 @@ async def chat_turn(
                 chat_memory.content_of(prompt),
                 message_history=chat_memory.history_of(history),
                 run_id=ctx.task_id,
-                capabilities=[speaker, *capabilities, system_prompt],
+                capabilities=[speaker, *capabilities, system_prompt, StreamEnd(draft)],
                 **options,
             )
         speaker.finish(result)

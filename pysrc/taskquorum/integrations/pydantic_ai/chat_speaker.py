@@ -10,7 +10,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pydantic_ai import AgentRunResult, ApprovalRequired, CallDeferred, DeferredToolRequests, RunContext, UserError
-from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapModelRequestHandler, WrapToolExecuteHandler
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    CapabilityOrdering,
+    OutputContext,
+    WrapModelRequestHandler,
+    WrapOutputProcessHandler,
+    WrapToolExecuteHandler,
+)
 from pydantic_ai.messages import (
     AgentStreamEvent,
     BaseToolCallPart,
@@ -140,6 +147,16 @@ class Speaker(AbstractCapability[Any]):
             if self._running_count == 0:
                 self._tools_ended.set()
 
+    async def wrap_output_process(
+        self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any, handler: WrapOutputProcessHandler
+    ) -> Any:
+        try:
+            return await handler(output)
+        except BaseException:
+            if output_context.tool_call is None and not ctx.partial_output:
+                self.draft.withdraw_text()
+            raise
+
     def finish(self, result: AgentRunResult[Any]) -> None:
         """Ends the reply with the run's output, which a validator or an output function may have changed."""
         self._take_requests(result.all_messages())
@@ -176,6 +193,19 @@ class Speaker(AbstractCapability[Any]):
             self.draft.deny(call)
         else:
             self.draft.fail(call, part.model_response_str())
+
+
+@dataclass
+class StreamEnd(AbstractCapability[Any]):
+    """Drops a finished response's streamed text before another capability can reject that response. List it last."""
+
+    draft: Draft
+
+    async def after_model_request(
+        self, ctx: RunContext[Any], *, request_context: ModelRequestContext, response: ModelResponse
+    ) -> ModelResponse:
+        self.draft.begin_stream()
+        return response
 
 
 def _as_json(value: Any) -> Any:
