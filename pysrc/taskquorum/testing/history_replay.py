@@ -29,6 +29,7 @@ from taskquorum.agent.runner.results import completed
 from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import is_async, running_loop
 from taskquorum.agent.runtime.tracebacks import users_frames
+from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.rewind import entry_id
 from taskquorum.common.task_history import TaskHistory
@@ -155,6 +156,7 @@ class _Run:
         task.memory.defers_deadline = lambda _: True
         attempt = task.begin_attempt(loop, caches_history=False)
         engine = CheckedReplay(attempt.state, self._history.journal["cluster_us"])
+        engine.ledger.cancel_before = _end_of_stopped_turn(self._history)
         attempt.read = functools.partial(self._read, attempt.read)  # type: ignore[method-assign]
         remove_guard, result, error = exit_guard.guard(loop), None, None
         try:
@@ -293,6 +295,21 @@ class _Run:
         if ending == "waiting":
             return f"{gone}It waits where the task is waiting."
         return f"An agent would now run {engine.held[0].title}." if engine.held else "An agent would continue from there."
+
+
+def _end_of_stopped_turn(history: TaskHistory) -> StepId | None:
+    """Returns the step with which `chat_turn` has recorded a stop, unless a later attempt has continued the turn."""
+    rows = history.journal["items"]
+    last_epoch = max((row["epoch"] for row in rows), default=0)
+    for row in rows:
+        if row["name"] != "chat.end" or row["epoch"] != last_epoch:
+            continue
+        result = row.get("result")
+        if isinstance(result, OffloadedValue):
+            result = decode(history.blobs.get(result.sha256, b"null"))
+        if isinstance(result, Mapping) and result.get("ended") == "stopped":
+            return StepId.from_wire(row)
+    return None
 
 
 def _restore_last_error(store: StepStore) -> None:

@@ -161,6 +161,9 @@ class Delivery:
         ledger = self._ledger
         if entry in self._skipped or ledger.history.entries.get(entry.id) is not entry:
             return None
+        if entry.id == ledger.cancel_before and ledger.pending and not self._state.is_cancelled:
+            self._state.deliver_cancel()
+            return 0
         calls = self._unmatched_by_group.get(entry.group, {})
         is_expected, branch = ledger.matcher.is_expected(entry), entry.notes.get("branch", "")
         # Keep the record for the coroutine that originally made the call, as long as that coroutine may still make it again.

@@ -8,7 +8,7 @@ from typing import Any
 
 from taskquorum.agent.exceptions import LeaseLost, Suspended
 from taskquorum.agent.replay.call import DurableCall, Outcome, Positions, Stage
-from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.records import Mark, Status
@@ -38,6 +38,8 @@ class Ledger:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, journal: Journal, *, has_steps: bool) -> None:
         self.loop, self.journal = loop, journal
+        self.cancel_before: StepId | None = None
+        """The recorded call that the function makes only after the task's cancellation, if the replay must repeat that."""
         self.ending: BaseException | None = None
         """The reason why the attempt is stopping, or None while it continues."""
         self.phase, self.life = Phase.LOADING if has_steps else Phase.LIVE, Life.ACTIVE
