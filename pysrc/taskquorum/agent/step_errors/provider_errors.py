@@ -108,6 +108,9 @@ def is_final(error: BaseException) -> bool:
 
 def is_free(error: BaseException) -> bool:
     """Returns whether the provider has certainly not charged, because it refused the request or never received it."""
+    # Pydantic AI's group has an error for every model that was tried. Another group may omit requests that were billed.
+    if isinstance(error, ExceptionGroup) and type(error).__name__ == "FallbackExceptionGroup":
+        return all(map(is_free, error.exceptions))
     from_client = _client_error(error)
     if from_client is None:
         return is_final(error) or _status(error) in (429, 529)

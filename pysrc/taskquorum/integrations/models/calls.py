@@ -8,10 +8,10 @@ import dataclasses
 import functools
 import itertools
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, TypedDict, TypeVar
 
-from taskquorum import Context, Retry, TaskFailed, current, step
+from taskquorum import Cancelled, Context, Retry, TaskFailed, current, step
 from taskquorum.agent.replay.call import Default, ModelWork, Preview
 from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import run_in_thread
@@ -104,6 +104,7 @@ class ModelCalls:
         name: str = "model",
         key: str | int | None = None,
         match: Any = Default.AUTO,
+        fallbacks: Sequence[ModelRequest] = (),
     ) -> Awaitable[ModelResult]:
         """Makes a model call as a step of the current task, or returns its recorded result.
 
@@ -113,6 +114,7 @@ class ModelCalls:
             name: The name of the step.
             key: The key of the step.
             match: A value that identifies this call, as in `Context.step`. It overrides the option of the same name.
+            fallbacks: The requests that the function sends if the first one fails. The reservation allows for their prices.
 
         Returns:
             The function's result after a round trip through JSON.
@@ -122,7 +124,7 @@ class ModelCalls:
             BudgetExhausted: The estimate can never fit in the task's budget, or the budget has cut the response off.
             TaskFailed: The budget limits money, and the model has no price. The code is `unknown_model_price`.
         """
-        return self._start(_AsyncWork, request, function, name, key, match, None)  # type: ignore[no-any-return]
+        return self._start(_AsyncWork, request, function, name, key, match, None, fallbacks)  # type: ignore[no-any-return]
 
     def run_sync(
         self,
@@ -176,8 +178,9 @@ class ModelCalls:
         key: str | int | None,
         match: Any,
         channel: Channel | None,
+        fallbacks: Sequence[ModelRequest] = (),
     ) -> Any:
-        work = kind(self, current(), request, function, channel)
+        work = kind(self, current(), request, function, channel, fallbacks)
         if match is Default.AUTO:
             match = self.match(request) if callable(self.match) else self.match
         # A `@step` blocks if its function is a plain one. `ctx.step` would decide that by the kind of thread that calls it.
@@ -279,10 +282,10 @@ def note_streamed(text: str) -> None:
 
 @contextlib.contextmanager
 def sending_through_httpx() -> Iterator[None]:
-    """Marks a block whose requests all pass through httpx. In a chat turn, an error before the first one then costs nothing."""
+    """Marks a block whose requests all pass through httpx. In a chat turn, an error or a stop before the first is free."""
     try:
         yield
-    except Exception:
+    except (Exception, asyncio.CancelledError):
         if (meter := current_meter.get()) is not None and current_draft.get() is not None:
             meter.charge_nothing_if_unsent()
         raise
@@ -313,11 +316,17 @@ class _Work(ModelWork):
     """
 
     def __init__(
-        self, calls: ModelCalls, ctx: Context, request: ModelRequest, function: Callable[[LiveCall], Any], channel: Channel | None
+        self,
+        calls: ModelCalls,
+        ctx: Context,
+        request: ModelRequest,
+        function: Callable[[LiveCall], Any],
+        channel: Channel | None,
+        fallbacks: Sequence[ModelRequest],
     ) -> None:
         self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
         self._live = LiveCall(ctx, calls.emit_tokens and current_draft.get() is None, channel)
-        self._meter = Meter(ctx, request, calls.prices, calls.output_tokens)
+        self._meter = Meter(ctx, request, calls.prices, calls.output_tokens, fallbacks)
         self.estimate, self.gist = self._meter.estimate, conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
             self.inline_bytes_max = EMBEDDINGS_INLINE_BYTES_MAX
@@ -420,6 +429,15 @@ class _Work(ModelWork):
         self._ctx.note_retry(waited_ms=pause_ms)
         return pause_ms / 1000
 
+    @contextlib.contextmanager
+    def _pausing(self) -> Iterator[None]:
+        """Marks the wait after a rate limit. No request is open, so an interruption must not be charged the estimate."""
+        try:
+            yield
+        except (asyncio.CancelledError, Cancelled):
+            self._meter.charge_nothing_if_unsent()
+            raise
+
     def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
         if (step := running_step.get()) is not None:
             replay_of(self._ctx).execution.short_waits.on_success(step)
@@ -464,7 +482,9 @@ class _AsyncWork(_Work):
                 try:
                     result = await self._function(self._live)
                 except Exception as error:  # noqa: BLE001 — `_pause_s` raises it again unless it is a rate limit.
-                    await asyncio.sleep(self._pause_s(error, next(refusals)))
+                    pause_s = self._pause_s(error, next(refusals))
+                    with self._pausing():
+                        await asyncio.sleep(pause_s)
                 else:
                     return self._settle(result, started)
 
@@ -478,7 +498,9 @@ class _BlockingWork(_Work):
                 try:
                     result = self._function(self._live)
                 except Exception as error:  # noqa: BLE001 — `_pause_s` raises it again unless it is a rate limit.
-                    self._ctx.wait(self._pause_s(error, next(refusals)))
+                    pause_s = self._pause_s(error, next(refusals))
+                    with self._pausing():
+                        self._ctx.wait(pause_s)
                 else:
                     return self._settle(result, started)
 

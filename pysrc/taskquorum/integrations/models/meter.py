@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from taskquorum import BudgetExhausted, Context
@@ -47,7 +47,14 @@ class _Sent(NamedTuple):
 class Meter:
     """The estimate, the limit and the cost of one model call."""
 
-    def __init__(self, ctx: Context, request: ModelRequest, prices: Mapping[str, Price], output_tokens: int) -> None:
+    def __init__(
+        self,
+        ctx: Context,
+        request: ModelRequest,
+        prices: Mapping[str, Price],
+        output_tokens: int,
+        fallbacks: Sequence[ModelRequest] = (),
+    ) -> None:
         self._ctx, self._request, self._prices = ctx, request, prices
         self._units = ctx.budget_units & {"tokens", "money"}
         self._has_own_limit = request.max_output_tokens is not None
@@ -72,7 +79,8 @@ class Meter:
         if self._units:
             self._input = Input.of(request.content)
             padded = dataclasses.replace(self._input, tokens=self._input.tokens * 11 // 10 + ENVELOPE_TOKENS)
-            self.estimate.ceiling = self._cost(request, padded, self._most)
+            costs = [self._cost(candidate, padded, self._most) for candidate in (request, *fallbacks)]
+            self.estimate.ceiling = {unit: max(cost.get(unit, 0) for cost in costs) for unit in costs[0]}
             if not self._has_own_limit:
                 long = min(self._most, max(self._expected, LONG_RESPONSE_TOKENS * choices))
                 self.estimate.least_share = Counter(self._cost(request, padded, long)) | Counter(self.estimate)
