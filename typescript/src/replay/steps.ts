@@ -142,13 +142,16 @@ async function tryWork(
     // Start with an explicit cost of zero, because a unit without a reported cost is charged its estimate. A call that is aborted
     // before its function starts then costs nothing.
     for (const unit of Object.keys(options.estimate ?? {})) step.cost[unit] = 0;
-    if (reserves && outer === undefined) call.takeCost = () => take(step.cost);
+    let hasStarted = false;
+    // The zeros are kept after an abort, because the cluster may still grant the reservation that the call is waiting for.
+    if (reserves && outer === undefined) call.takeCost = () => (hasStarted ? take(step.cost) : { ...step.cost });
     try {
       if (round !== undefined) await reserve(run, call, round, options, withdrawn, outer);
       if (isEffect) await begin(run, call);
       withdrawn.throwIfAborted();
       if (journal.rows.get(call.id)?.order !== undefined) throw alreadyRecorded(call);
       step.cost = {};
+      hasStarted = true;
       outcome = { value: await invoke(run, step, (signal) => work({ signal }), options.timeoutMs, isEffect) };
       if (step.hidden) throw step.hidden.error;
     } catch (error) {
@@ -166,9 +169,10 @@ async function tryWork(
     const error = "error" in outcome ? outcome.error : undefined;
     const isFinal = "value" in outcome || tries >= (options.attempts ?? 1) || withdrawn.aborted || !describe(error).retryable;
     const retry_after_ms = Math.ceil((error instanceof TaskFailed && error.retryAfterMs) || 0);
-    // A try's outcome is not recorded if the step will be retried, is nested, or was aborted and is not an effect. Write an
-    // `abandoned` record instead, which charges the try's cost and releases its reservation.
-    const isAbandoned = reserves && (!isFinal || outer !== undefined || (withdrawn.aborted && !isEffect));
+    // A try's outcome is not recorded if the step will be retried, is nested, or was aborted and is not a started effect.
+    // Write an `abandoned` record instead, which charges the try's cost and releases its reservation.
+    const isDropped = withdrawn.aborted && !(isEffect && hasStarted);
+    const isAbandoned = reserves && (!isFinal || outer !== undefined || isDropped);
     if (isAbandoned) void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, retry_after_ms });
     else addTo(cost, step.cost);
     if (isFinal) return { ...outcome, round };
