@@ -80,7 +80,7 @@ def tool_then_text(request: Request) -> Reply:
 
 
 @pytest.mark.parametrize("framework", [agents_sdk, streamed_agents_sdk, pydantic, langchain])
-@pytest.mark.parametrize(("last", "remembered"), [(None, [0, 1, 2, 3]), (6, [2, 3]), (2, [2, 3]), (0, [3])])
+@pytest.mark.parametrize(("last", "remembered"), [(None, [0, 1, 2, 3]), (6, [2, 3]), (0, [3])])
 def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider, monkeypatch, framework, last, remembered):
     monkeypatch.setattr(Request, "turn", property(lambda _: len(provider.requests)))  # This makes the calls' ids unique.
     run, session, provider.script = framework(last), MemorySession(), tool_then_text
@@ -99,6 +99,43 @@ def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider,
     assert [number for number in range(4) for _ in range(sent.count(f"question {number}"))] == remembered
     assert sent.count("sunny") == len(remembered)
     assert sent.count(RULE) == 1 and RULE not in json.dumps(session.items)
+
+
+@pytest.mark.parametrize("framework", [agents_sdk, pydantic])
+@pytest.mark.parametrize(("last", "count"), [(1, 0), (2, 2), (3, 2), (4, 4), (5, 4), (6, 6)])
+def test_a_long_turn_is_shortened_to_its_prompt_and_newest_responses(provider, framework, last, count):
+    provider.has_unique_call_ids = True
+    provider.script = lambda _: Reply(tool_calls=[("weather", {})]) if len(provider.requests) <= 2 else Reply(TEXT)
+    session = MemorySession()
+
+    async def turn(ctx, text):
+        await framework(last)(ctx, text)
+        await ctx.sleep(60)
+
+    for text in ("Why?", "Next"):
+        TaskEnvironment(session=session, strict_replay=True).run(turn, text)
+    *history, _ = [message for message in messages_of(provider.requests[-1]) if message.get("content") != RULE]
+    assert len(history) == count
+    if history:
+        assert history[0]["content"] == "Why?"
+        assert TEXT in str(history[-1])
+
+
+@pytest.mark.parametrize(("last", "newest_count"), [(3, 2), (5, 2), (8, 2), (9, 8), (11, 8)])
+def test_a_shortened_turn_keeps_reasoning_calls_and_results_together(last, newest_count):
+    prompt = {"role": "user", "content": "Why?"}
+    reasoning = {"type": "reasoning"}
+    text = {"type": "message", "role": "assistant"}
+
+    def calls(*ids):
+        return [{"type": kind, "call_id": call_id} for kind in ("function_call", "function_call_output") for call_id in ids]
+
+    async def turn(ctx, _):
+        return await TaskSession(last).get_items()
+
+    session = MemorySession()
+    session.items.extend([prompt, reasoning, *calls("a"), reasoning, text, *calls("b", "c"), reasoning, text])
+    assert TaskEnvironment(session=session).run(turn) == [prompt, *session.items[-newest_count:]]
 
 
 def test_a_pydantic_agent_needs_a_session_only_inside_a_task(provider):
@@ -254,20 +291,24 @@ def test_an_unfinished_call_is_remembered_beside_a_finished_one(provider, ending
     assert sorted(chat.remembered()) == [UNKNOWN, "Why?", "sunny"]
 
 
-@pytest.mark.parametrize("place", ["read", "instructions"])
-def test_a_prompt_that_is_stopped_before_the_first_request_is_remembered(provider, place):
+@pytest.mark.parametrize("place", ["read", "guardrail", "instructions"])
+def test_a_prompt_that_is_stopped_before_the_first_request_is_not_remembered(provider, place):
     async def stop_during_read(ctx, *, handler):
         if place == "read" and ctx.prompt == "Why?":
             chat.task.cancel()
         return await handler()
 
-    chat = Chat(provider, before=[Hooks(run=stop_during_read)])
+    async def guard(ctx):
+        if place == "guardrail" and ctx.prompt == "Why?":
+            await taskquorum.current().step("moderate", chat.stop)
+
+    chat = Chat(provider, before=[Hooks(run=stop_during_read, before_run=guard)])
 
     async def instructions():
         return await taskquorum.current().step("profile", chat.stop)
 
     assert chat.say("Why?", instructions=instructions) == "stopped"
-    assert chat.remembered() == ["Why?"]
+    assert chat.remembered() == []
 
 
 def test_a_prompt_that_a_guardrail_blocks_is_not_remembered(provider):
@@ -341,6 +382,55 @@ def test_each_request_has_one_copy_of_the_processed_history(provider, processor,
     assert chat.sent() == [*history, "Again", "sunny"]
     assert len(chat.session.items) == 8
     assert chat.task.warnings == []
+
+
+@pytest.mark.parametrize(("is_legacy", "copies"), [(False, 1), (True, 2)])
+def test_a_run_that_an_older_sdk_began_still_adds_the_history_to_each_request(provider, is_legacy, copies):
+    provider.script = tool_then_text
+    chat = Chat(provider, after=[ProcessHistory(mask)])
+    chat.say("Why?")
+
+    async def run():
+        if is_legacy and chat.task.attempts == 1:
+            await taskquorum.current().session.items(40, with_changes=True)  # The older SDK made this read.
+        else:
+            await chat.agent.run("Again")
+
+    async def turn(ctx, _):
+        await asyncio.gather(run(), ctx.sleep(60))
+
+    chat.task = TaskEnvironment(session=chat.session)
+    chat.task.run(turn)
+    assert chat.sent().count("Why?") == copies
+
+
+@pytest.mark.parametrize("place", ["before", "after"])
+@pytest.mark.parametrize("kinds", [["request"], ["request", "response"]])
+def test_a_rebuilt_prompt_is_stored_masked_after_an_error(provider, place, kinds):
+    def rebuild(messages):
+        return [type(message)(message.parts) if message.kind in kinds else message for message in mask(messages)]
+
+    provider.script = tool_then_text
+    chat = Chat(provider, **{place: [ProcessHistory(rebuild)]})
+    chat.say("Why?")
+    stored_count = len(chat.session.items)
+
+    @chat.agent.output_validator
+    def reject(output):
+        raise ValueError("blocked")
+
+    assert chat.say("1234") == "ValueError"
+    assert [part.get("content") for item in chat.session.items[stored_count:] for part in item["parts"]] == [
+        "****",
+        None,
+        "sunny",
+    ]
+
+
+def test_calls_that_a_limit_has_prevented_are_not_remembered(provider):
+    chat = Chat(provider)
+    assert chat.say("Why?", usage_limits=pydantic_ai.UsageLimits(tool_calls_limit=0)) == "UsageLimitExceeded"
+    assert chat.remembered() == ["Why?"]
 
 
 def test_a_processor_that_is_listed_first_causes_a_warning_and_loses_no_history(provider):

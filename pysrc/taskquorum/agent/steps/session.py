@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import TaskFailed
@@ -12,7 +13,7 @@ from taskquorum.agent.replay.call import Work, skippable
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.steps import entries
 from taskquorum.agent.steps.session_reads import SessionReads
-from taskquorum.agent.steps.session_window import Window
+from taskquorum.agent.steps.session_window import Window, shorten_turn
 from taskquorum.common import value_losses
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.protocol import JSON_DEPTH_MAX, OFFLOADED_BYTES_MAX, TURN_ITEMS_MAX
@@ -25,6 +26,8 @@ T = TypeVar("T")
 
 _ENCLOSING_LEVELS: Final = 6
 """The number of JSON nesting levels that the SDK adds around a session's value. They count toward the limit on depth."""
+_HISTORY_NOTE: Final = "history_version"
+"""The journal note that marks a read by `read_history`. It is not part of the result, so an older SDK can replay the read."""
 _NOT_A_TURN: Final = (
     "the task is not a turn of a session. Submit it with Task(..., session=NAME). A child task has no session, so pass it the "
     "items that it needs."
@@ -224,3 +227,43 @@ class Session:
     def _check_is_turn(self) -> None:
         if not self:
             raise TaskFailed("no_session", _NOT_A_TURN, retryable=False)
+
+
+@dataclass(frozen=True)
+class ModelHistory:
+    """The items that an adapter gives to a model."""
+
+    items: list[Any]
+    is_legacy: bool
+    """Whether an older SDK recorded the read. The run must then build its requests as that SDK did, or its replay may diverge."""
+
+
+def read_history(
+    session: Session,
+    last: int | None,
+    *,
+    is_prompt: Callable[[Any], bool],
+    group_starts: Callable[[list[Any]], Iterable[int]],
+    with_changes: bool,
+) -> Awaitable[ModelHistory]:
+    """Reads at most `last` items, starting at a prompt. A longer turn is cut at a position that `group_starts` returns for it."""
+    attempt = session._attempt
+    window = Window(session._changes(with_changes), last, is_prompt)
+
+    async def read() -> Any:
+        return list(await window.read(session._reads.newest))
+
+    match = {"last": window.stored_count}
+    call = entries.draw(attempt, "step", "ctx.session.items", None, None, match, Work(read), is_constant=True)
+    cast("dict[str, Any]", call.extra_notes)[_HISTORY_NOTE] = 1
+
+    def finish(stored: list[Any], _: object) -> ModelHistory:
+        entry = attempt.ensure_replay().ledger.history.entries.get(call.id) if call.id else None
+        is_legacy = entry is not None and _HISTORY_NOTE not in entry.notes
+        items = window.select(stored)
+        if last is not None and len(items) > last:
+            items = [] if is_legacy else shorten_turn(items, last, group_starts(items))
+        return ModelHistory(items, is_legacy)
+
+    reading: Awaitable[ModelHistory] = entries.perform_one(attempt, call, finish)
+    return reading

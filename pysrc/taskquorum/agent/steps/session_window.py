@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from taskquorum.agent.attempt.session_changes import SessionChanges
@@ -73,3 +73,14 @@ class Window:
     def _starts(self, items: list[Any]) -> list[int]:
         assert self._starts_at is not None
         return [position for position, item in enumerate(items) if self._starts_at(item)]
+
+
+def shorten_turn(turn: list[Any], last: int, group_starts: Iterable[int]) -> list[Any]:
+    """Returns a turn's prompt and its newest whole groups, at most `last` items in all. `group_starts` must be ascending.
+
+    If no group fits, the result is empty, because a model would carry out a prompt without a response again.
+    """
+    for start in group_starts:
+        if len(turn) - start < last:
+            return [turn[0], *turn[start:]]
+    return []

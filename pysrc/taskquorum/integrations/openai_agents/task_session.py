@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from agents import SessionSettings, TResponseInputItem
 
 from taskquorum import current
+from taskquorum.agent.steps.session import read_history
 
 
 class TaskSession:
@@ -19,8 +21,8 @@ class TaskSession:
 
     Args:
         last: The number of newest items to give to the model. The history then starts at the first user message among them, so
-            that no tool result lacks its call. If they have none, it extends back to one. Without `last`, the model gets the
-            whole conversation.
+            that no tool result lacks its call. If they have none, the model gets the latest prompt and the newest whole
+            responses that fit. Without `last`, the model gets the whole conversation.
     """
 
     session_settings: SessionSettings | None = None
@@ -43,7 +45,8 @@ class TaskSession:
         is_window = self._last is not None and (limit is None or limit > self._last)
         if not is_window:
             return await session.items(limit, with_changes=True)
-        return await session.items(self._last, starts_at=_is_prompt, with_changes=True)
+        history = await read_history(session, self._last, is_prompt=_is_prompt, group_starts=_group_starts, with_changes=True)
+        return history.items
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         """Appends items to the session. They are committed with the turn's result."""
@@ -63,3 +66,29 @@ class TaskSession:
 
 def _is_prompt(item: Any) -> bool:
     return isinstance(item, dict) and item.get("role") == "user"
+
+
+def _group_starts(items: list[Any]) -> Iterator[int]:
+    """Yields the positions at which a cut separates no call from its result, and no reasoning from the output that follows it."""
+    call_ends = {_call_id(item): position for position, item in enumerate(items)}
+    group_end = 0
+    follows_reasoning = False
+    previous_kind = ""
+    for position, item in enumerate(items):
+        kind = item.get("type", "message")
+        starts_reasoning = kind == "reasoning" and previous_kind != "reasoning"
+        if position > group_end and (starts_reasoning or not follows_reasoning):
+            yield position
+        if (call_id := _call_id(item)) is not None:
+            group_end = max(group_end, call_ends[call_id])
+        if kind == "reasoning":
+            follows_reasoning = True
+        elif kind.endswith("_call_output"):
+            follows_reasoning = False
+        previous_kind = kind
+
+
+def _call_id(item: dict[str, Any]) -> str | None:
+    if item.get("type") == "mcp_approval_request":
+        return item.get("id")
+    return item.get("call_id") or item.get("approval_request_id")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from itertools import dropwhile, takewhile
+from itertools import takewhile
 from typing import Any, Final
 
 from pydantic_ai import AgentRunResult, CallToolsNode, ModelRequestNode, RunContext, ToolDefinition, UserPromptNode
@@ -18,7 +18,7 @@ from pydantic_ai.capabilities import (
     WrapRunHandler,
     WrapToolExecuteHandler,
 )
-from pydantic_ai.exceptions import ContentFilterError, FallbackExceptionGroup, ModelRequestRejectedError, RunCancelled
+from pydantic_ai.exceptions import ContentFilterError, FallbackExceptionGroup, ModelRequestRejectedError, UsageLimitExceeded
 from pydantic_ai.messages import (
     ModelMessage,
     ModelMessagesTypeAdapter,
@@ -33,9 +33,10 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import Model, ModelRequestContext
 
-from taskquorum import Cancelled, current_or_none
+from taskquorum import current_or_none
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.steps.model_costs import warn
+from taskquorum.agent.steps.session import read_history
 
 _INTERRUPTED: Final = "The call was interrupted, so it may or may not have happened."
 _REFUSED: Final = "[A message was removed here, because the provider refused the request.]"
@@ -55,8 +56,8 @@ class SessionHistory(AbstractCapability[Any]):
 
     Args:
         last: The number of newest messages to give to the model. The history then starts at the first user prompt among them, so
-            that no tool result lacks its call. If they have none, it extends back to one. Without `last`, the model gets the
-            whole conversation.
+            that no tool result lacks its call. If they have none, the model gets the latest prompt and the newest whole
+            responses that fit. Without `last`, the model gets the whole conversation.
     """
 
     last: int | None = None
@@ -70,9 +71,17 @@ class SessionHistory(AbstractCapability[Any]):
     """The first message of the run's own history when the stored messages were last added to a request."""
     _outputs: dict[str, Any] = field(default_factory=dict, init=False, repr=False)
     """The outputs of the latest response's finished calls, by id. After a stop, they reach the history too late to be stored."""
+    _has_reached_calls: bool = field(default=False, init=False, repr=False)
+    """Whether the run has begun to handle the latest response's calls, which include those of output functions."""
     _has_started_tools: bool = field(default=False, init=False, repr=False)
-    """Whether any call of the latest response may have started."""
+    """Whether any function tool of the latest response may have started."""
     _has_requested: bool = field(default=False, init=False, repr=False)
+    _has_other_messages: bool = field(default=False, init=False, repr=False)
+    """Whether the run's own history has received messages of earlier runs."""
+    _own_start: int | None = field(default=None, init=False, repr=False)
+    """The expected position of the run's first message in its history, as of the latest request."""
+    _is_legacy: bool = field(default=False, init=False, repr=False)
+    """Whether the run began on an SDK that added the stored messages to every request, even if it had them already."""
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
         return replace(self)
@@ -85,15 +94,18 @@ class SessionHistory(AbstractCapability[Any]):
             warn(task, "history_not_processed", message)
         # If the caller has passed a message history, it already contains the messages of this turn's earlier agent runs. Read the
         # session without them, so that the model does not get them twice.
-        reading = task.session.items(self.last, starts_at=is_prompt, with_changes=not ctx.messages)
-        items: list[Any] = []
+        history = await read_history(
+            task.session, self.last, is_prompt=is_prompt, group_starts=_response_positions, with_changes=not ctx.messages
+        )
+        stored = ModelMessagesTypeAdapter.validate_python(history.items)
+        self._is_legacy = history.is_legacy
+        self._earlier = stored if history.is_legacy else _not_given(stored, ctx.messages)
+        self._has_other_messages = bool(ctx.messages)
         try:
-            items = await reading
-            self._earlier = _not_given(ModelMessagesTypeAdapter.validate_python(items), ctx.messages)
             result = await handler()
         except BaseException as error:
             # Save the messages, because the task function may catch the error and complete the turn.
-            task.session.append(*as_items(self._kept_after(error, ctx, has_stored_messages=bool(items))))
+            task.session.append(*as_items(self._kept_after(error, ctx, has_stored_messages=bool(stored))))
             raise
         task.session.append(*as_items(result.new_messages()))
         return result
@@ -101,12 +113,13 @@ class SessionHistory(AbstractCapability[Any]):
     async def before_node_run(self, ctx: RunContext[Any], *, node: AgentNode[Any]) -> AgentNode[Any]:
         self._history = ctx.messages
         if isinstance(node, CallToolsNode) and node.tool_call_results is None:
-            self._has_started_tools = bool(node.model_response.tool_calls)
+            self._has_reached_calls = bool(node.model_response.tool_calls)
         resumes_calls = isinstance(node, UserPromptNode) and node.deferred_tool_results is not None
         if resumes_calls and self._earlier and not ctx.messages:
             # Pydantic AI looks for deferred calls in the run's own history, and adds no system prompt to a run that has one.
             ctx.messages[:] = [*await _system_messages(ctx), *self._earlier]
             self._earlier = []
+            self._has_other_messages = True
         return node
 
     async def after_node_run(self, ctx: RunContext[Any], *, node: AgentNode[Any], result: NodeResult[Any]) -> NodeResult[Any]:
@@ -134,15 +147,18 @@ class SessionHistory(AbstractCapability[Any]):
         self._unsent = None
         self._first = None
         self._outputs = {}
+        self._has_reached_calls = False
         self._has_started_tools = False
         try:
             return await handler(request_context)
         finally:
             self._notice_replaced_history()
+            self._note_own_start(ctx.run_step)
 
     async def before_model_request(self, ctx: RunContext[Any], request_context: ModelRequestContext) -> ModelRequestContext:
         self._history = ctx.messages
         self._has_requested = True
+        self._note_own_start(ctx.run_step)
         if not self._earlier:
             return request_context
         self._first = next(iter(ctx.messages), None)
@@ -158,37 +174,52 @@ class SessionHistory(AbstractCapability[Any]):
         """Stops adding the stored messages once a later processor has made its version of them part of the run's history."""
         if self._first is None or not self._history:
             return
-        if _identity(self._history[0]) != _identity(self._first):
+        if _identity(self._history[0]) == _identity(self._first):
+            return
+        self._has_other_messages = True
+        if not self._is_legacy:
             self._earlier = []
+
+    def _note_own_start(self, run_step: int) -> None:
+        if not self._has_other_messages:
+            self._own_start = 0
+            return
+        requests = [position for position, message in enumerate(self._history) if isinstance(message, ModelRequest)]
+        # A processor may have removed earlier messages, so count from the end. Each step of the run has added one request.
+        self._own_start = min(requests[-run_step:], default=None)
+
+    def _own_messages(self, run_id: str | None) -> list[ModelMessage]:
+        """Returns the run's messages. Those that a processor has rebuilt have no run id, and are found by their position."""
+        history = self._history
+        start = next((position for position, message in enumerate(history) if message.run_id == run_id), len(history))
+        if self._own_start is not None:
+            while start > self._own_start and history[start - 1].run_id is None:
+                start -= 1
+        return history[start:]
 
     def _kept_after(self, error: BaseException, ctx: RunContext[Any], *, has_stored_messages: bool) -> list[ModelMessage]:
         """Returns the messages to store for a run that has ended early."""
-        own = list(dropwhile(lambda message: message.run_id != ctx.run_id, self._history))
-        own = self._with_results(own)
+        # Pydantic AI checks the limit on tool calls before it starts any call of a response.
+        may_have_called = self._has_started_tools or (self._has_reached_calls and not isinstance(error, UsageLimitExceeded))
+        own = self._with_results(self._own_messages(ctx.run_id), may_have_called=may_have_called)
         has_response = any(isinstance(message, ModelResponse) for message in own)
-        is_stopped = isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
-        if not self._has_requested and not is_stopped:
-            # The error may come from a guardrail, so the prompt must not reach the model in a later turn.
+        if not self._has_requested:
+            # A guardrail may have blocked the prompt or not yet checked it, so it must not reach the model in a later turn.
             return _without_prompts(own)
         if is_refusal(error) and not has_response:
             own = _without_prompts(own)
             if has_stored_messages and self.last is not None:
                 # The stored messages may be the cause. Without a new prompt, the window would never move past them.
                 own.append(ModelRequest([UserPromptPart(_REFUSED)]))
-            return own
-        has_prompt = any(isinstance(part, UserPromptPart) for message in own for part in message.parts)
-        if ctx.prompt is None or has_prompt:
-            return own
-        prompt = ModelRequest([UserPromptPart(ctx.prompt)])
-        return [prompt, *own] if has_response else [*own, prompt]
+        return own
 
-    def _with_results(self, own: list[ModelMessage]) -> list[ModelMessage]:
+    def _with_results(self, own: list[ModelMessage], *, may_have_called: bool) -> list[ModelMessage]:
         """Returns the run's messages with a result for every call. A final response whose calls never started is left out."""
         ends_with_request = bool(own) and isinstance(own[-1], ModelRequest)
         if self._unsent is not None:
             return own if ends_with_request else [*own, self._unsent]
         messages = [message for message in own if message.parts]
-        if self._has_started_tools and (calls := _calls_without_result(self._history)):
+        if may_have_called and (calls := _calls_without_result(self._history)):
             messages.append(ModelRequest([self._result_of(call) for call in calls]))
         while messages and isinstance(messages[-1], ModelResponse):
             messages.pop()
@@ -221,6 +252,10 @@ async def _system_messages(ctx: RunContext[Any]) -> list[ModelMessage]:
     model = ctx.model if isinstance(ctx.model, Model) else None
     parts = await ctx.agent.system_prompt_parts(deps=ctx.deps, model=model, prompt=ctx.prompt, usage=ctx.usage)
     return [ModelRequest(parts)] if parts else []
+
+
+def _response_positions(items: list[Any]) -> list[int]:
+    return [position for position, item in enumerate(items) if item["kind"] == "response"]
 
 
 def _identity(message: ModelMessage) -> tuple[str, str | None, datetime | None]:
