@@ -311,6 +311,16 @@ def test_a_prompt_that_is_stopped_before_the_first_request_is_not_remembered(pro
     assert chat.remembered() == []
 
 
+def test_a_stopped_prompt_is_remembered_if_no_capability_could_have_blocked_it(provider):
+    chat = Chat(provider)
+
+    async def instructions():
+        return await taskquorum.current().step("profile", chat.stop)
+
+    assert chat.say("Why?", instructions=instructions) == "stopped"
+    assert chat.remembered() == ["Why?"]
+
+
 def test_a_prompt_that_a_guardrail_blocks_is_not_remembered(provider):
     async def guard(ctx, request_context):
         if ctx.prompt == "Rude":

@@ -33,6 +33,9 @@ class Notes(TypedDict, total=False):
     `DurableCall.notes` collects a call's notes and leaves out empty, false and zero values, so a flag is tested with `in`.
     """
 
+    history_version: int
+    """Marks an adapter's read of its session (steps/session.py)."""
+
     # The call's inputs (step_inputs/).
     fingerprint: str | None
     stable: list[str] | None  # The fingerprint without fields at their defaults, and marks for those fields.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import TaskFailed
@@ -255,7 +255,7 @@ def read_history(
 
     match = {"last": window.stored_count}
     call = entries.draw(attempt, "step", "ctx.session.items", None, None, match, Work(read), is_constant=True)
-    cast("dict[str, Any]", call.extra_notes)[_HISTORY_NOTE] = 1
+    call.extra_notes[_HISTORY_NOTE] = 1
 
     def finish(stored: list[Any], _: object) -> ModelHistory:
         entry = attempt.ensure_replay().ledger.history.entries.get(call.id) if call.id else None

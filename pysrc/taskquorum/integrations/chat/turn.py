@@ -102,7 +102,7 @@ class _Turn:
     async def run(self, respond: Respond) -> tuple[Ended | None, Json | None]:
         """Returns why the reply has ended early, and the record's memory."""
         if replies.is_stopped(self._ctx):
-            return "stopped", None
+            return await self._end_early(asyncio.CancelledError()), None
         current_draft.set(self._draft)
         try:
             with replies.keeping_partial_work(self._ctx):

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from pydantic_ai import RunContext
 from pydantic_ai.capabilities import AbstractCapability, WrapModelRequestHandler
+from pydantic_ai.exceptions import ContentFilterError, FallbackExceptionGroup, ModelRequestRejectedError
 from pydantic_ai.messages import (
     BinaryContent,
     ModelMessage,
@@ -26,7 +27,7 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import ModelRequestContext
 
 from taskquorum.integrations.chat.memory import Call, File
-from taskquorum.integrations.pydantic_ai.session_history import is_prompt, is_refusal
+from taskquorum.integrations.models.history import is_final
 
 _NOT_STORED: Final = ("instructions", "run_id", "request_timestamp", "duration")
 _EARLIER: Final = "earlier-"
@@ -57,6 +58,21 @@ class MessageFormat:
         if calls:
             messages.append(ModelRequest([ToolReturnPart(call.tool, call.result, call.id) for call in calls]))
         return items_of(messages)
+
+
+def is_refusal(error: BaseException) -> bool:
+    if isinstance(error, FallbackExceptionGroup):
+        return any(is_refusal(cause) for cause in error.exceptions)
+    return isinstance(error, ModelRequestRejectedError | ContentFilterError) or is_final(error)
+
+
+def is_prompt(item: Any) -> bool:
+    """Returns whether a session's item, which can be any JSON value, is a request that starts with a user's prompt."""
+    match item:
+        case {"kind": "request", "parts": [{"part_kind": "user-prompt"}, *_]}:
+            return True
+        case _:
+            return False
 
 
 def content_of(prompt: list[Any]) -> str | Sequence[UserContent]:

@@ -7,7 +7,7 @@ from datetime import datetime
 from itertools import takewhile
 from typing import Any, Final
 
-from pydantic_ai import AgentRunResult, CallToolsNode, ModelRequestNode, RunContext, ToolDefinition, UserPromptNode
+from pydantic_ai import Agent, AgentRunResult, CallToolsNode, ModelRequestNode, RunContext, ToolDefinition, UserPromptNode
 from pydantic_ai.capabilities import (
     AbstractCapability,
     AgentNode,
@@ -18,7 +18,10 @@ from pydantic_ai.capabilities import (
     WrapRunHandler,
     WrapToolExecuteHandler,
 )
-from pydantic_ai.exceptions import ContentFilterError, FallbackExceptionGroup, ModelRequestRejectedError, UsageLimitExceeded
+from pydantic_ai.exceptions import (
+    RunCancelled,
+    UsageLimitExceeded,
+)
 from pydantic_ai.messages import (
     ModelMessage,
     ModelMessagesTypeAdapter,
@@ -33,10 +36,10 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import Model, ModelRequestContext
 
-from taskquorum import current_or_none
-from taskquorum.agent.step_errors import provider_errors
-from taskquorum.agent.steps.model_costs import warn
-from taskquorum.agent.steps.session import read_history
+from taskquorum import Cancelled, current_or_none
+from taskquorum.integrations.models.history import read_history, warn
+from taskquorum.integrations.pydantic_ai.chat_memory import is_prompt, is_refusal
+from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
 
 _INTERRUPTED: Final = "The call was interrupted, so it may or may not have happened."
 _REFUSED: Final = "[A message was removed here, because the provider refused the request.]"
@@ -94,14 +97,16 @@ class SessionHistory(AbstractCapability[Any]):
             warn(task, "history_not_processed", message)
         # If the caller has passed a message history, it already contains the messages of this turn's earlier agent runs. Read the
         # session without them, so that the model does not get them twice.
-        history = await read_history(
+        reading = read_history(
             task.session, self.last, is_prompt=is_prompt, group_starts=_response_positions, with_changes=not ctx.messages
         )
-        stored = ModelMessagesTypeAdapter.validate_python(history.items)
-        self._is_legacy = history.is_legacy
-        self._earlier = stored if history.is_legacy else _not_given(stored, ctx.messages)
-        self._has_other_messages = bool(ctx.messages)
+        stored: list[ModelMessage] = []
         try:
+            history = await reading
+            stored = ModelMessagesTypeAdapter.validate_python(history.items)
+            self._is_legacy = history.is_legacy
+            self._earlier = stored if history.is_legacy else _not_given(stored, ctx.messages)
+            self._has_other_messages = bool(ctx.messages)
             result = await handler()
         except BaseException as error:
             # Save the messages, because the task function may catch the error and complete the turn.
@@ -204,6 +209,9 @@ class SessionHistory(AbstractCapability[Any]):
         own = self._with_results(self._own_messages(ctx.run_id), may_have_called=may_have_called)
         has_response = any(isinstance(message, ModelResponse) for message in own)
         if not self._has_requested:
+            is_stopped = isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
+            if is_stopped and ctx.prompt is not None and not _has_further_capabilities(ctx):
+                return [*_without_prompts(own), ModelRequest([UserPromptPart(ctx.prompt)])]
             # A guardrail may have blocked the prompt or not yet checked it, so it must not reach the model in a later turn.
             return _without_prompts(own)
         if is_refusal(error) and not has_response:
@@ -231,14 +239,24 @@ class SessionHistory(AbstractCapability[Any]):
         return ToolReturnPart(call.tool_name, _INTERRUPTED, call.tool_call_id, outcome="interrupted")
 
 
-def _processor_listed_earlier(ctx: RunContext[Any]) -> AbstractCapability[Any] | None:
+def _capabilities_in(root: AbstractCapability[Any] | None) -> list[AbstractCapability[Any]]:
     capabilities: list[AbstractCapability[Any]] = []
-    if ctx.root_capability is not None:
-        ctx.root_capability.apply(capabilities.append)
+    if root is not None:
+        root.apply(capabilities.append)
+    return capabilities
+
+
+def _has_further_capabilities(ctx: RunContext[Any]) -> bool:
+    """Returns whether the run has a capability other than ours and those that every agent has."""
+    plain = {SessionHistory, TaskquorumDurability, *map(type, _capabilities_in(Agent().root_capability))}
+    return any(type(capability) not in plain for capability in _capabilities_in(ctx.root_capability))
+
+
+def _processor_listed_earlier(ctx: RunContext[Any]) -> AbstractCapability[Any] | None:
     # `Hooks` and wrappers define the method whether or not they have a processor.
     neutral = (AbstractCapability.process_history, Hooks.process_history, WrapperCapability.process_history)
     processor = None
-    for capability in capabilities:
+    for capability in _capabilities_in(ctx.root_capability):
         if isinstance(capability, SessionHistory):
             return processor
         if type(capability).process_history not in neutral:
@@ -286,21 +304,6 @@ def _without_prompts(messages: list[ModelMessage]) -> list[ModelMessage]:
     """Returns only the tool results in the messages. A run that resumes deferred calls has these before its first response."""
     results = [part for message in messages for part in message.parts if isinstance(part, ToolReturnPart | RetryPromptPart)]
     return [ModelRequest(results)] if results else []
-
-
-def is_refusal(error: BaseException) -> bool:
-    if isinstance(error, FallbackExceptionGroup):
-        return any(is_refusal(cause) for cause in error.exceptions)
-    return isinstance(error, ModelRequestRejectedError | ContentFilterError) or provider_errors.is_final(error)
-
-
-def is_prompt(item: Any) -> bool:
-    """Returns whether a session's item, which can be any JSON value, is a request that starts with a user's prompt."""
-    match item:
-        case {"kind": "request", "parts": [{"part_kind": "user-prompt"}, *_]}:
-            return True
-        case _:
-            return False
 
 
 def as_items(messages: list[ModelMessage]) -> list[Any]:
