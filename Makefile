@@ -523,6 +523,7 @@ sim-cut: sim-build
 	$(SIM) --profile retention --voters 3,5 --first 1 --seeds 100 --threads $(CORES)
 	$(SIM) --profile liveness --voters 3,5 --first 1 --seeds 40 --threads $(CORES)
 	$(SIM) --profile sessions --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
+	$(SIM) --profile support --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
 	$(SIM) --profile lagging --voters 3,5 --first 1 --seeds 30 --threads $(CORES)
 
 ##: mutants	Check that the simulator finds every planted bug [ONLY=name SEEDS_MAX=5000]

@@ -30,7 +30,9 @@ REQUIRED: Final = {
     f"{ATTEMPT} generation steps tasks": "CallTasks", f"{ATTEMPT} generation checkpoint": "ForgetSteps",
     "task_id": "Cancel DeleteTask Reschedule Retry", "task_id round": "Bid", "task_id epoch value": "GiveInput",
     "task_id deadline_wall_us": "OfferDeadline", "task_id name value": "SignalTask", "task_id fork_id from_step": "Fork",
-    "tenant id": "DeleteConversation RenewLease RevokeLease ResetBudget AnswerBudget DeleteBudget PutQuota DeleteQuota",
+    "tenant id": (
+        "DeleteConversation UpdateConversation RenewLease RevokeLease ResetBudget AnswerBudget DeleteBudget PutQuota DeleteQuota"
+    ),
     "tenant": "Txn", "tenant tasks": "Submit", "tenant id ttl_ms": "GrantLease", "tenant id limits": "PutBudget",
     "tenant key": "DeleteKey GetKey", "tenant key value": "PutKey", "tenant name value": "SendSignal",
     "tenant by action": "Audit", "tenant name owner": "AcquireLock", "tenant name token": "RenewLock ReleaseLock",

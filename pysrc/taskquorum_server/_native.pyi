@@ -192,6 +192,7 @@ class Notice(IntEnum):
     LOCK = 10
     BLOB = 11
     BLOBS = 12
+    SESSION = 13
 
 class ProposalEnd(IntEnum):
     """Result of a proposal.
@@ -320,6 +321,7 @@ class Outcome:
     agent_epoch: Final[int]
     ids: Final[list[bytes]]
     names: Final[list[str]]
+    succeeded: Final[bool]
     replayed: Final[bool]
     field: Final[str]
     detail: Final[str]
@@ -486,7 +488,7 @@ class StateReader:
         """Returns the state of a queued lock request: its fencing token if it got the lock, 0 if it is waiting, or −1 if it
         failed.
         """
-    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
+    def budget_or_quota(self, kind: str, tenant: str, id: str, with_split: bool = False) -> tuple[int, bytes | None, int]:
         """Returns (revision, JSON or None, the object's revision) for a budget or a quota, depending on `kind`."""
     def budgets_or_quotas(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         """Lists budgets or quotas by name in the same way as `tasks`. `query` is {kind, tenant, limit, cursor?, count?}."""
@@ -569,6 +571,7 @@ class Node(StateReader):
         * LEADER: (7, node_id or None, term, is_self). This node's view of the leadership has changed.
         * STOPPED: (8, detail). The node cannot continue.
         * SCHEDULES: (9,). A schedule has changed or fired, so the next due time may be different.
+        * SESSION: (13, tenant, name). A watched session may have changed.
         * LOCK: (10, asked, token). A watched wait for a lock has ended. If `token` is 0, the lock was not acquired.
         """
     def propose(self, commands: bytes, timeout_ms: int) -> int:
@@ -613,6 +616,8 @@ class Node(StateReader):
         """Starts or stops notices about a queued lock request. `asked` is the request's id, from the outcome of its acquire
         command.
         """
+    def watch_session(self, name: tuple[str, str], watch: bool) -> None:
+        """Starts or stops notices about the session with this tenant and name."""
     def watch_events(self, watch: bool) -> None: ...
     # ---- Methods for the policy thread ----
     def policy_wait(self, timeout_ms: int) -> PolicyBatch | None:

@@ -32,7 +32,7 @@ def outcome(**given: Any) -> SimpleNamespace:
         "refusal": 0, "revision": 7, "status": READY, "epoch": 0, "agent_id": "", "agent_epoch": 0, "ids": [], "names": [],
         "replayed": False, "field": "", "detail": "", "key_revision": 0, "create_revision": 0, "key_version": 0,
         "lock": None, "conflict": "", "reason": None,
-        "of_transaction": None,
+        "of_transaction": None, "succeeded": True,
         "step": None,
     }  # fmt: skip
     assert set(given) <= set(fields)
@@ -187,6 +187,9 @@ class FakeNative:
 
     def watch_events(self, watch: bool) -> None:
         self._watch("events", watch)
+
+    def watch_session(self, name: tuple[str, str], watch: bool) -> None:
+        self._watch(name, watch)
 
     def watch_lock(self, asked: int, watch: bool) -> None:
         self._watch(asked, watch)
@@ -369,7 +372,7 @@ class FakeNative:
     def sessions(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return 1, b"[]", None, 0
 
-    def budget_or_quota(self, kind: str, tenant: str, id: str) -> tuple[int, bytes | None, int]:
+    def budget_or_quota(self, kind: str, tenant: str, id: str, with_split: bool = False) -> tuple[int, bytes | None, int]:
         """Returns the most recently proposed version of the budget or quota, if there is one."""
         for command, fields in reversed(self.proposed):
             if command == f"put_{kind}" and (fields["tenant"], fields["id"]) == (tenant, id):

@@ -37,6 +37,7 @@ CHOSEN_IDS = (
     cmd.ResetBudget,
     cmd.DeleteTask,
     cmd.DeleteConversation,
+    cmd.UpdateConversation,
     cmd.StepRecord,
     cmd.BeginStep,
     cmd.ReportBlob,

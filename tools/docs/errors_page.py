@@ -255,6 +255,7 @@ MEANINGS: Final = {
         "The tenant has 64 pools with a [problem report](../operations/autoscaling.md#report-why-agents-cannot-start), or the "
         "leader has no room for more. Retry after other reports have expired."
     ),
+    "too_many_sessions": "More than 10,000 sessions would have to be sorted. Pass a longer `prefix`, or order them by name.",
     "too_many_task_types": "The tenant has 256 [published task types](../integrations/mcp.md). Unpublish one first.",
     "too_many_registrations": (
         "The agent id is being registered too often, probably because two processes use it. Give each process its own id."
@@ -268,7 +269,7 @@ MEANINGS: Final = {
     ),
     "transaction_too_large": "The transaction reads or compares too many bytes. Split it into several transactions.",
     "turn_returned": "The turn cannot be retried, because its function has already returned. Submit a new turn.",
-    "turn_superseded": "The turn cannot be retried, because its session has a newer turn. Submit a new turn.",
+    "turn_superseded": "The turn cannot be retried, because its session has a newer turn or update. Submit a new turn.",
     "two_producers": "An artefact in the graph has two sources. Give each artefact only one source.",
     "unauthorized": "The request has no token. Send one in the header `Authorization: Bearer TOKEN`.",
     "unexpected_body": "The endpoint does not accept a request body. Send the request without one.",

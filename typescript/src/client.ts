@@ -1,4 +1,4 @@
-// Submits tasks, follows them, and reads sessions.
+// Submits tasks, follows them, and reads and changes sessions.
 
 import { newId, path } from "./addresses.ts";
 import { download, exchange, fit, INLINE_BYTES_MAX, upload } from "./blobs.ts";
@@ -7,8 +7,8 @@ import { Budgets, Documents, Schedules } from "./documents.ts";
 import type { TaskEvent } from "./events.ts";
 import { decode, encode, type StoredBlob } from "./json.ts";
 import { type Abortable, type Call, type Connection, Link, type Query, type Request } from "./link.ts";
-import { LongPolls } from "./polls.ts";
-import { readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
+import { LongPolls, WAIT_MS } from "./polls.ts";
+import { readChanged, readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
 import { traceHeaders } from "./telemetry.ts";
 import type * as wire from "./wire.ts";
 
@@ -198,7 +198,7 @@ export class Client {
     return this.#send(describe("cost", id, signal), { method: "GET", path: path`/tasks/${id}/cost` });
   }
 
-  /** Returns a session with its state and its `current_turn`, or `undefined` if it has had no turn or has been deleted. */
+  /** Returns a session with its state and its `current_turn`, or `undefined` if it does not exist. */
   async session<State = unknown>(name: string, { signal }: Abortable = {}): Promise<Session<State> | undefined> {
     return readSession(this.#link, describe("session", name, signal), name);
   }
@@ -212,6 +212,65 @@ export class Client {
     { signal, ...selection }: { last?: number; after?: number; before?: number } & Abortable = {},
   ): Promise<SessionItems<Item>> {
     return readItems(this.#link, describe("sessionItems", name, signal), name, selection);
+  }
+
+  /**
+   * Returns a page of the sessions whose names start with `prefix`. With `order: "used"`, the most recently used comes first. For
+   * the next page, pass `next_cursor` as `cursor`.
+   */
+  async sessions({
+    signal,
+    ...filters
+  }: {
+    prefix?: string;
+    order?: "name" | "used";
+    limit?: number;
+    cursor?: string | null;
+  } & Abortable = {}): Promise<wire.SessionList> {
+    // Ignoring `prefix: undefined` would return the sessions of all users.
+    if ("prefix" in filters && typeof filters.prefix !== "string") throw new TypeError("sessions(): prefix must be a string");
+    const query = { ...filters, tenant: this.#link.tenant };
+    return this.#send({ name: "sessions()", signal }, { method: "GET", path: "/sessions", query });
+  }
+
+  /**
+   * Waits until a session's `revision` differs from `after`, and returns what `session` would. Pass 0 for a session that does not
+   * exist yet. After `waitMs`, 20 seconds by default, it returns the session unchanged.
+   */
+  async waitForSession<State = unknown>(
+    name: string,
+    after: number,
+    { waitMs = WAIT_MS, signal }: { waitMs?: number } & Abortable = {},
+  ): Promise<Session<State> | undefined> {
+    const call = describe("waitForSession", name, signal);
+    const deadline = performance.now() + waitMs;
+    const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
+    const read = (heldMs: number) => readChanged<State>(this.#link, call, name, after, Math.min(heldMs, leftMs()));
+    for (let isFirst = true; ; isFirst = false) {
+      const session = await this.#longPolls.turn({ signal, isFirst }, read);
+      if ((session?.revision ?? 0) !== after || leftMs() === 0) return session;
+    }
+  }
+
+  /** Changes a session without a turn. Items that arrive during a turn are held, and follow that turn's own. */
+  async updateSession(
+    name: string,
+    { signal, idempotency_key = newId(), ...changes }: wire.SessionWrite & { idempotency_key?: string } & Abortable,
+  ): Promise<wire.SessionWritten> {
+    const query = { tenant: this.#link.tenant };
+    const headers = { "Idempotency-Key": idempotency_key };
+    const request = { method: "POST", path: path`/sessions/${name}/updates`, query, headers, isSafe: true };
+    return this.#send(describe("updateSession", name, signal), request, changes);
+  }
+
+  /**
+   * Deletes a session with its turns. `force` kills unfinished turns, and deletes the turns' forks too. If their agents take more
+   * than 20 seconds to stop, the call returns and the deletion continues in the background.
+   */
+  async deleteSession(name: string, { force, signal }: { force?: boolean } & Abortable = {}): Promise<void> {
+    const waitMs = force ? WAIT_MS : undefined;
+    const query = { tenant: this.#link.tenant, force, wait_ms: waitMs };
+    await this.#send(describe("deleteSession", name, signal), { method: "DELETE", path: path`/sessions/${name}`, query, waitMs });
   }
 
   /** Stores bytes, and returns a reference for a task's data. */

@@ -54,6 +54,11 @@ export class Documents<Given, Shown> {
 
 /** The calls for budgets. */
 export class Budgets extends Documents<BudgetOptions, wire.BudgetShown> {
+  /** Returns one, with its current state. `split` adds its `spending` by task type and model, and the sum of its `customers`. */
+  override async get(name: string, { split, signal }: { split?: boolean } & Abortable = {}): Promise<wire.BudgetShown> {
+    return this.send("get", { method: "GET", path: path`/${name}`, query: split ? { include: "split" } : {} }, { signal });
+  }
+
   /** Sets the spent amounts to zero. */
   async reset(name: string, options: Abortable = {}): Promise<wire.BudgetShown> {
     return this.send("reset", { method: "POST", path: path`/${name}/reset` }, options);

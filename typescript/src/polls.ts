@@ -7,7 +7,7 @@ import { SharedWaits } from "./sharing.ts";
  * How long a node may hold one request of `wait`. It is short because many proxies close a request that is idle for 30 or 60
  * seconds.
  */
-const WAIT_MS = 20_000;
+export const WAIT_MS = 20_000;
 /** Number of held requests from which further waits share requests, if they can. */
 const SHARING_FROM = 64;
 /** Number of held requests from which further waits check at intervals, if the node cannot share them. */
@@ -17,8 +17,9 @@ const CHECKS_PER_S = 200;
 const PAUSE_MIN_MS = 250;
 
 interface Wait {
-  id: string;
-  until: string | undefined;
+  /** The task's id. A wait for anything else cannot share a request. */
+  id?: string;
+  until?: string;
   signal: AbortSignal | undefined;
   isFirst: boolean;
 }
@@ -38,7 +39,7 @@ export class LongPolls {
   async turn<T>({ id, until, signal, isFirst }: Wait, read: (waitMs: number) => Promise<T>): Promise<T> {
     // A status can pass between two checks, so only a held request is sure to see it.
     if (until !== undefined) return this.#hold(() => read(WAIT_MS));
-    const canShare = this.#shared.accepts(id);
+    const canShare = id !== undefined && this.#shared.accepts(id);
     if (this.#held < (canShare ? SHARING_FROM : HELD_MAX)) return this.#hold(() => read(WAIT_MS));
     if (canShare) await this.#shared.wait(id, signal);
     else if (!isFirst) await this.#pause(signal);

@@ -7,7 +7,11 @@ import type { Call, Link, Query } from "./link.ts";
 import type * as wire from "./wire.ts";
 
 export type Session<State = unknown> = Omit<wire.SessionShown, "state"> & { state: State | null };
-export type SessionItems<Item = unknown> = Omit<wire.SessionItems, "items" | "more"> & { items: Item[] };
+export type SessionItems<Item = unknown> = Omit<wire.SessionItems, "items" | "more" | "held"> & {
+  items: Item[];
+  /** The items that clients have appended during the current turn, if there are any. */
+  held?: Item[];
+};
 
 /** Selects the items whose numbers lie between `after` and `before`, or only the `last` newest of those. */
 export interface Selection {
@@ -20,9 +24,14 @@ export function firstNumberOf({ items, last_number }: SessionItems): number {
   return last_number - items.length + 1;
 }
 
-async function read<Body>(link: Link, call: Call, route: string, query: Query = {}): Promise<Body | undefined> {
+async function read<Body>(link: Link, call: Call, route: string, query: Query = {}, waitMs?: number): Promise<Body | undefined> {
   try {
-    return await exchange(link, call, { method: "GET", path: route, query: { ...query, tenant: call.tenant ?? link.tenant } });
+    return await exchange(link, call, {
+      method: "GET",
+      path: route,
+      query: { ...query, tenant: call.tenant ?? link.tenant },
+      waitMs,
+    });
   } catch (error) {
     if (error instanceof ProblemError && error.status === 404 && error.problem.field === "id") return undefined;
     throw error;
@@ -31,6 +40,17 @@ async function read<Body>(link: Link, call: Call, route: string, query: Query = 
 
 export async function readSession<State>(link: Link, call: Call, name: string): Promise<Session<State> | undefined> {
   return read<Session<State>>(link, call, path`/sessions/${name}`);
+}
+
+/** Returns the session as soon as its revision differs from `after`, and at the latest after `waitMs`. */
+export async function readChanged<State>(
+  link: Link,
+  call: Call,
+  name: string,
+  after: number,
+  waitMs: number,
+): Promise<Session<State> | undefined> {
+  return read<Session<State>>(link, call, path`/sessions/${name}`, { after, wait_ms: waitMs }, waitMs);
 }
 
 export async function readItems<Item>(
@@ -53,6 +73,7 @@ export async function readItems<Item>(
     const items = page.items.slice(0, (last ?? Infinity) - found.items.length) as Item[];
     found.items.push(...items);
     found.last_number += items.length;
+    if (page.held?.length) found.held = page.held as Item[];
     if (!page.more || found.items.length === last) return found;
   }
 }

@@ -143,6 +143,8 @@ export interface components {
          *
          *         `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
          *         `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
+         *
+         *         With `split`, this budget and those below it record their spending by task type and model.
          */
         BudgetPut: {
             limits?: {
@@ -160,6 +162,8 @@ export interface components {
             each?: {
                 [key: string]: number | (number | string);
             };
+            /** @default false */
+            split?: boolean;
         };
         /**
          * BudgetQuestion
@@ -198,6 +202,11 @@ export interface components {
             previous_spent?: {
                 [key: string]: number;
             };
+            split?: boolean;
+            /** @description Present only with `include=split`. */
+            spending?: components["schemas"]["Spending"];
+            /** @description Present only with `include=split`, for a budget with `each`. */
+            customers?: components["schemas"]["CustomersSpending"];
             question?: components["schemas"]["BudgetQuestion"];
             version: number;
             revision: number;
@@ -386,6 +395,16 @@ export interface components {
             prefer?: "newest" | "oldest";
             /** @enum {string} */
             loser?: "cancel" | "rollback" | "wait";
+        };
+        /**
+         * CustomersSpending
+         * @description The sum of the `count` budgets below a budget with `each`. `complete` is false if there were too many to add up.
+         */
+        CustomersSpending: {
+            current: components["schemas"]["PeriodSpending"];
+            previous: components["schemas"]["PeriodSpending"];
+            count: number;
+            complete: boolean;
         };
         /**
          * Decompose
@@ -612,6 +631,19 @@ export interface components {
             retry_after_ms?: number;
             /** @description The number of the event at which to continue. Present after `ok` if the attempt has emitted events. */
             event_count?: number;
+        };
+        /**
+         * PeriodSpending
+         * @description `other` is the part of `total` that was spent before the split began, or did not fit into the 32 lines.
+         */
+        PeriodSpending: {
+            total: {
+                [key: string]: number;
+            };
+            lines: components["schemas"]["SpendingLine"][];
+            other: {
+                [key: string]: number;
+            };
         };
         /**
          * Problem
@@ -937,31 +969,45 @@ export interface components {
          *
          *         `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
          *         again from the start if `dropped` has changed since your last request.
+         *
+         *         The last page of a request without `before` has `held`: the items that clients have appended during the current turn.
          */
         SessionItems: {
             items: unknown[];
             last_number: number;
             dropped: number;
             more: boolean;
+            held?: unknown[];
+        };
+        /** SessionList */
+        SessionList: {
+            items: components["schemas"]["SessionShown"][];
+            next_cursor: string | null;
+            revision: number;
+            count?: number | null;
         };
         /**
          * SessionShown
          * @description A session. A list of sessions leaves out `state` and `recent_turns`.
          *
          *         Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
-         *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended.
-         *         `recent_turns` has the ids of the last 100 turns that follow the newest completed one, oldest first.
+         *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
+         *         `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
+         *         `retryable_turn` is the only turn whose retry the session would accept. `revision` changes with every change.
          */
         SessionShown: {
             id: string;
             tenant: string;
+            title: string | null;
+            revision: number;
             item_count: number;
             last_number: number;
             bytes: number;
             turns: number;
             unfinished_turns: number;
             current_turn: string | null;
-            newest_turn: string;
+            newest_turn: string | null;
+            retryable_turn: string | null;
             /** Format: date-time */
             created_at: string;
             /** Format: date-time */
@@ -984,6 +1030,53 @@ export interface components {
             /** @default 0 */
             drop_last?: number;
             keep_last?: number;
+        };
+        /**
+         * SessionWrite
+         * @description A client's changes to a session. The state and the new items may take 1 MiB together.
+         *
+         *         `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+         *         is added. An empty `title` removes the title. With `create` set to false, a missing session gives 404.
+         *
+         *         While a turn that has started is unfinished, only `title` and `append` are accepted, and the items follow the turn's own.
+         */
+        SessionWrite: {
+            state?: unknown;
+            /** @default [] */
+            append?: unknown[];
+            /** @default 0 */
+            drop_last?: number;
+            keep_last?: number;
+            title?: string;
+            /** @default true */
+            create?: boolean;
+        };
+        /**
+         * SessionWritten
+         * @description `held` is true if the items wait for the end of a turn.
+         */
+        SessionWritten: {
+            revision: number;
+            held: boolean;
+        };
+        /**
+         * Spending
+         * @description The spending since the last renewal or reset, and that of the period before.
+         */
+        Spending: {
+            current: components["schemas"]["PeriodSpending"];
+            previous: components["schemas"]["PeriodSpending"];
+        };
+        /**
+         * SpendingLine
+         * @description `model` is null for costs outside model calls.
+         */
+        SpendingLine: {
+            task_type: string;
+            model: string | null;
+            spent: {
+                [key: string]: number;
+            };
         };
         /**
          * StepError
@@ -1470,6 +1563,11 @@ export interface components {
              */
             when_busy?: "interrupt" | "queue" | "reject" | "replace";
             /**
+             * @description The session's title, if this turn creates the session.
+             * @default
+             */
+            session_title?: string;
+            /**
              * @description Only null is accepted. A running task adds children with `expand`.
              * @default null
              */
@@ -1566,6 +1664,7 @@ export type Cause = components['schemas']['Cause'];
 export type Child = components['schemas']['Child'];
 export type Concurrency = components['schemas']['Concurrency'];
 export type ConflictRule = components['schemas']['ConflictRule'];
+export type CustomersSpending = components['schemas']['CustomersSpending'];
 export type Decompose = components['schemas']['Decompose'];
 export type EffectInDoubt = components['schemas']['EffectInDoubt'];
 export type FailureError = components['schemas']['FailureError'];
@@ -1585,6 +1684,7 @@ export type OutputEvent = components['schemas']['OutputEvent'];
 export type OutputSpan = components['schemas']['OutputSpan'];
 export type OutputWrite = components['schemas']['OutputWrite'];
 export type OutputWritten = components['schemas']['OutputWritten'];
+export type PeriodSpending = components['schemas']['PeriodSpending'];
 export type Problem = components['schemas']['Problem'];
 export type Question = components['schemas']['Question'];
 export type QuestionBody = components['schemas']['QuestionBody'];
@@ -1606,8 +1706,13 @@ export type ScheduleRun = components['schemas']['ScheduleRun'];
 export type ScheduleRuns = components['schemas']['ScheduleRuns'];
 export type ScheduleShown = components['schemas']['ScheduleShown'];
 export type SessionItems = components['schemas']['SessionItems'];
+export type SessionList = components['schemas']['SessionList'];
 export type SessionShown = components['schemas']['SessionShown'];
 export type SessionUpdate = components['schemas']['SessionUpdate'];
+export type SessionWrite = components['schemas']['SessionWrite'];
+export type SessionWritten = components['schemas']['SessionWritten'];
+export type Spending = components['schemas']['Spending'];
+export type SpendingLine = components['schemas']['SpendingLine'];
 export type StepError = components['schemas']['StepError'];
 export type StepIdentity = components['schemas']['StepIdentity'];
 export type StepPage = components['schemas']['StepPage'];

@@ -93,6 +93,22 @@ test("sessions are read across pages", async () => {
   assert.deepEqual((await client.sessionItems(session, { after: 2_398 })).items, [2_399, 2_400]);
 });
 
+test("a session is written once, awaited, listed and deleted", async () => {
+  const created = client.waitForSession("ann/ü", 0);
+  await new Client({ servers, fetch: losingResponses(1) }).updateSession("ann/ü", { append: [1], title: "Imported" });
+  assert.equal((await created)?.title, "Imported");
+  assert.deepEqual((await client.sessionItems("ann/ü")).items, [1]);
+  await client.submit("without-agent", 1, { session: "ann/üü", session_title: "Newer" });
+  const { items } = await client.sessions({ prefix: "ann/", order: "used" });
+  assert.deepEqual(
+    items.map(({ title }) => title),
+    ["Newer", "Imported"],
+  );
+  await assert.rejects(client.sessions({ prefix: undefined }), TypeError);
+  await client.deleteSession("ann/üü", { force: true });
+  assert.equal(await client.waitForSession("ann/üü", Number(items[0]?.revision)), undefined);
+});
+
 test("a proxy that resolves dots never leads to another session", async () => {
   await run("remember", [1], { session: "theirs" });
   const proxied = new Client({ servers, fetch: (url, options) => fetch(decodeURIComponent(String(url)), options) });

@@ -18,12 +18,13 @@ from taskquorum.cli.output import (
     on_terminal,
     print_fields,
     print_json,
+    print_rows,
 )
 from taskquorum.client.sync_client import Client
 from taskquorum.common.money import MONEY
 
 _NO_UNITS: Final = ("parent", "when_exhausted")
-_OPTION_TYPES: Final = {"period": str, "timezone": str, "each": dict}
+_OPTION_TYPES: Final = {"period": str, "timezone": str, "each": dict, "split": bool}
 """The budget options whose names can also be units. A name is an option if its value has the type given here.
 
 For example, `period=month` sets the period, but `period=5` limits a unit called `period`.
@@ -65,7 +66,8 @@ budgets = commands(
     "Fields: one UNIT=LIMIT for each unit (tokens, calls, money, or a name of your own), parent (a budget that is also "
     "charged), and when_exhausted (fail, the default, or ask to make tasks wait for `budget answer`). Write money as in "
     "money='5.00 USD'. A plain integer is a number of millionths. With period (day, week or month) and timezone, the "
-    "budget renews. With each (a JSON object of limits), every name such as NAME/42 is a budget with those limits.",
+    "budget renews. With each (a JSON object of limits), every name such as NAME/42 is a budget with those limits. "
+    "With split=true, it records its spending for `budget spending`.",
     ("id", "parent", "units", "question"),
     _budget,
     cells={"question": _question},
@@ -112,3 +114,23 @@ def reset(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = 
         print_json(shown)
     else:
         print_fields(_readable(shown))
+
+
+@budgets.command()
+def spending(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Show a budget's spending by task type and model. For a budget with only `each`, show the sum of its customers."""
+    with Client(server) as client:
+        budget = client.budget(name, split=True)
+    if json:
+        print_json(budget)
+        return
+    periods = budget["spending"] if budget["units"] else budget["customers"]
+    currency = budget.get("currency", "")
+    rows = []
+    for period in ("current", "previous"):
+        other = {"task_type": "(other)", "model": None, "spent": periods[period]["other"]}
+        for line in (*periods[period]["lines"], other):
+            for unit, amount in line["spent"].items():
+                if amount:
+                    rows.append([period, line["task_type"], line["model"], unit, amount_text(unit, amount, currency)])
+    print_rows(("period", "task_type", "model", "unit", "spent"), rows)

@@ -73,6 +73,7 @@ def submit(
     session: Annotated[
         str | None, typer.Option(metavar="NAME", help="Make each task a turn of this session, unless the file names one.")
     ] = None,
+    session_title: Annotated[str | None, typer.Option(metavar="TEXT", help="The title of a session that is new.")] = None,
     when_busy: Annotated[
         str | None,
         typer.Option(
@@ -84,7 +85,12 @@ def submit(
 ) -> None:
     """Submit tasks from a JSON file or from standard input."""
     text = read_text(file)
-    defaults = {"max_cost": read_max_cost(max_cost or ()) or None, "session": session, "when_busy": when_busy}
+    defaults = {
+        "max_cost": read_max_cost(max_cost or ()) or None,
+        "session": session,
+        "when_busy": when_busy,
+        "session_title": session_title,
+    }
     with Client(server) as client:
         if dry_run:
             print_plan(client.plan(text), json)

@@ -26,13 +26,22 @@ class BudgetCalls(ClientBase):
         shown: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/cost")).body
         return shown
 
-    async def budget(self, budget_id: str) -> Mapping[str, Any]:
+    async def budget(self, budget_id: str, *, split: bool = False) -> Mapping[str, Any]:
         """Returns a budget. Its `units` field has the `limit`, `reserved`, `spent` and `left` amounts of each unit.
+
+        Args:
+            budget_id: The budget's name.
+            split: Add `spending`, which divides this period and the previous one by task type and model. A budget with `each`
+                also gets the sum of its `customers`.
 
         Raises:
             NotFoundError: The budget does not exist.
         """
-        return await self._documents().get("budgets", budget_id)
+        if not split:
+            return await self._documents().get("budgets", budget_id)
+        params = self._tenant_params(None) | {"include": "split"}
+        shown: Mapping[str, Any] = (await self.link.call("GET", f"/budgets/{segment(budget_id)}", params=params)).body
+        return shown
 
     async def put_budget(
         self,
@@ -44,6 +53,7 @@ class BudgetCalls(ClientBase):
         period: str | None = None,
         timezone: str | None = None,
         each: Mapping[str, int | str] | None = None,
+        split: bool = False,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -57,10 +67,13 @@ class BudgetCalls(ClientBase):
             timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
             each: The limits of child budgets that are created on first use, such as `support/42` below `support`. They share
                 their parent's `period` and `when_exhausted`. With `each`, `limits` is optional.
+            split: Whether this budget and those below it record their spending by task type and model.
         """
         given = {"limits": dict(limits or {}), "parent": parent, "period": period, "timezone": timezone}
         given["each"] = None if each is None else dict(each)
         body: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+        if split:
+            body["split"] = True
         return await self._documents().put(
             "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
         )

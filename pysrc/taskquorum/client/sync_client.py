@@ -772,13 +772,18 @@ class Client(SyncBase):
         """
         return self._run(self.aio.cost(task_id))
 
-    def budget(self, budget_id: str) -> Mapping[str, Any]:
+    def budget(self, budget_id: str, *, split: bool = False) -> Mapping[str, Any]:
         """Returns a budget. Its `units` field has the `limit`, `reserved`, `spent` and `left` amounts of each unit.
+
+        Args:
+            budget_id: The budget's name.
+            split: Add `spending`, which divides this period and the previous one by task type and model. A budget with `each`
+                also gets the sum of its `customers`.
 
         Raises:
             NotFoundError: The budget does not exist.
         """
-        return self._run(self.aio.budget(budget_id))
+        return self._run(self.aio.budget(budget_id, split=split))
 
     def put_budget(
         self,
@@ -790,6 +795,7 @@ class Client(SyncBase):
         period: str | None = None,
         timezone: str | None = None,
         each: Mapping[str, int | str] | None = None,
+        split: bool = False,
     ) -> Mapping[str, Any]:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
@@ -803,10 +809,18 @@ class Client(SyncBase):
             timezone: The IANA time zone of the period, such as `Europe/Berlin`. Defaults to UTC.
             each: The limits of child budgets that are created on first use, such as `support/42` below `support`. They share
                 their parent's `period` and `when_exhausted`. With `each`, `limits` is optional.
+            split: Whether this budget and those below it record their spending by task type and model.
         """
         return self._run(
             self.aio.put_budget(
-                budget_id, limits, parent=parent, when_exhausted=when_exhausted, period=period, timezone=timezone, each=each
+                budget_id,
+                limits,
+                parent=parent,
+                when_exhausted=when_exhausted,
+                period=period,
+                timezone=timezone,
+                each=each,
+                split=split,
             )
         )
 
@@ -908,7 +922,7 @@ class Client(SyncBase):
         """Returns a session with its `state`, its `item_count`, and the id of its `current_turn`, which is None while it is idle.
 
         Raises:
-            NotFoundError: The session has had no turn, or has been deleted.
+            NotFoundError: The session does not exist.
         """
         return self._run(self.aio.session(session_id))
 
@@ -925,22 +939,86 @@ class Client(SyncBase):
                 counts back from there.
 
         Raises:
-            NotFoundError: The session has had no turn, or has been deleted.
+            NotFoundError: The session does not exist.
         """
         return self._run(self.aio.session_items(session_id, last=last, after=after, before=before))
 
-    def sessions(self) -> Iterator[Mapping[str, Any]]:
-        """Yields all sessions in the order of their names, without their states. Pages are requested as they are needed."""
-        return self._iterate(self.aio.sessions())
+    def wait_for_session(self, session_id: str, after: int, *, wait_s: float = 20.0) -> Mapping[str, Any] | None:
+        """Waits until a session changes, and returns it. Returns None if it does not exist.
 
-    def delete_session(self, session_id: str) -> None:
+        Args:
+            session_id: The session's name.
+            after: The `revision` that the caller has seen, or 0 for a session that does not exist yet.
+            wait_s: The longest wait. After it, the session is returned unchanged.
+        """
+        return self._run(self.aio.wait_for_session(session_id, after, wait_s=wait_s))
+
+    def update_session(
+        self,
+        session_id: str,
+        *,
+        append: Sequence[Any] = (),
+        state: Any = ...,
+        drop_last: int = 0,
+        keep_last: int | None = None,
+        title: str | None = None,
+        create: bool = True,
+        idempotency_key: str | None = None,
+    ) -> Mapping[str, Any]:
+        """Changes a session without a turn. Items that arrive during a turn are held, and follow that turn's own.
+
+        Args:
+            session_id: The session's name.
+            append: The items to add, after `drop_last` and `keep_last` have been applied.
+            state: The new state. Leave it out to keep the state.
+            drop_last: The number of newest items to remove.
+            keep_last: Remove all but this many of the newest items.
+            title: The new title. An empty one removes the title.
+            create: Whether to create a session that does not exist.
+            idempotency_key: Sending the same update again with this key changes nothing.
+
+        Returns:
+            A dict with the session's new `revision`, and `held`, which is true if the items wait for a turn.
+
+        Raises:
+            ConflictError: A running turn prevents the change, or the session is being deleted.
+            NotFoundError: The session does not exist, and `create` is false.
+        """
+        return self._run(
+            self.aio.update_session(
+                session_id,
+                append=append,
+                state=state,
+                drop_last=drop_last,
+                keep_last=keep_last,
+                title=title,
+                create=create,
+                idempotency_key=idempotency_key,
+            )
+        )
+
+    def sessions(self, *, prefix: str = "", order: Literal["name", "used"] = "name") -> Iterator[Mapping[str, Any]]:
+        """Yields sessions without their states. Pages are requested as they are needed.
+
+        Args:
+            prefix: Selects the names that start with this, such as `"ann/"`.
+            order: With `used`, the most recently used session comes first. At most 10,000 may then match.
+        """
+        return self._iterate(self.aio.sessions(prefix=prefix, order=order))
+
+    def delete_session(self, session_id: str, *, force: bool = False) -> None:
         """Deletes a session with its state and items, and its turns with their steps and children.
+
+        Args:
+            session_id: The session's name.
+            force: Kill unfinished turns, and delete the turns' forks too. If their agents take more than 20 seconds to stop,
+                the call returns and the deletion continues in the background.
 
         Raises:
             NotFoundError: The session does not exist.
             ConflictError: A turn has not finished, or an unfinished task needs the result of one.
         """
-        self._run(self.aio.delete_session(session_id))
+        self._run(self.aio.delete_session(session_id, force=force))
 
     def usage(self, *, tenant: str | None = None) -> Mapping[str, Any]:
         """Returns a tenant's outcomes, times and costs since midnight UTC (docs/reference/metrics.md).

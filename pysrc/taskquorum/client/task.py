@@ -251,6 +251,8 @@ class Task:
     """What happens if the session has an unfinished turn. The task waits (`queue`), is rejected (`reject`), cancels the turn that
     has started (`interrupt`), or cancels the turns that have not (`replace`).
     """
+    session_title: str | None = None
+    """The session's title, of at most 255 bytes. It applies only if this turn creates the session."""
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
@@ -356,6 +358,7 @@ class Task:
             "tenant": self.tenant,
             "labels": _mapping(self, "labels"),
             "when_busy": self.when_busy != "queue" and self.when_busy,
+            "session_title": self.session_title,
         }
         opt_out = {} if self.hold_while_waiting else {"hold_while_waiting": False}
         return (

@@ -82,6 +82,7 @@ BATCH_BODY_BYTES_MAX: Final = 8 << 20
 BATCH_ITEMS_MAX: Final = 1_000
 TURN_ITEMS_MAX: Final = 1_000
 """Maximum number of items that one turn appends to its session."""
+FORCED_DELETE_WAIT_MS: Final = 20_000
 SESSION_NAME_BYTES_MAX: Final = 255
 WhenBusy = Literal["queue", "reject", "interrupt", "replace"]
 HELD_MAX: Final = 10_000

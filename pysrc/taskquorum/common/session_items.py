@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from operator import index
 from typing import Any
 
@@ -18,10 +18,12 @@ class SessionItems(list[Any]):
         last_number: The number of the last item. Pass it as `after` to get only the items that were added since.
         dropped: The number of items that turns have ever removed with `drop_last`. New items reuse their numbers, so read again
             without `after` if this count has changed since your last read.
+        held: The items that clients have appended during the current turn. They will follow that turn's own.
     """
 
     last_number: int = 0
     dropped: int = 0
+    held: Sequence[Any] = ()
 
     @property
     def first_number(self) -> int:
@@ -56,4 +58,5 @@ async def read_items(
         found.extend(page["items"])
         found.last_number, found.dropped = page["last_number"], page["dropped"]
         if not page["more"] or len(found) == last:
+            found.held = page.get("held", [])
             return found

@@ -361,7 +361,7 @@ def _cost_refused(outcome: Outcome, detail: str, field: str | None) -> ProblemEr
 
 
 def _session_refused(reason: str, arguments: Sequence[str], detail: str, field: str | None) -> ProblemError:
-    if reason == "session_busy":
+    if reason in ("session_busy", "session_in_use", "too_many_held"):
         return ConflictError(detail, code="session_busy", field=field, current_turn=arguments[0])
     if reason == "session_deleting":
         return ConflictError(detail, code="session_deleting", field=field)

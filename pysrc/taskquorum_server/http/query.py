@@ -129,6 +129,7 @@ WAIT_MS: Final = integer("wait_ms", 0, WAIT_MS_MAX, "Maximum time to wait, in mi
 UNTIL: Final = choice("until", STATUSES, "The status to wait for. The wait also ends when the task finishes or is parked.")
 LIMIT: Final = integer("limit", 1, LIST_LIMIT_MAX, "Number of items per page. Defaults to 100.")
 CURSOR: Final = text("cursor", 2048, "The `next_cursor` of the previous page.")
+PREFIX: Final = text("prefix", 255, "Return only the names that start with this text.", length_min=0)
 COUNT: Final = boolean("count", "Include the total number of matching items.")
 DRY_RUN: Final = boolean("dry_run", "Return the forecast without submitting anything.")
 STRICT: Final = boolean("strict", "Treat warnings as errors. This is the default for generated graphs.")

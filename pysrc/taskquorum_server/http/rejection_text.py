@@ -16,9 +16,15 @@ REASONS: dict[str, str] = {
         "Raise that limit, or send the signal when the task waits for it."
     ),
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",
+    "session_in_use": (
+        "the state cannot be changed and items cannot be removed while the turn {0} runs. Wait for it, or only append."
+    ),
+    "too_many_held": "at most 100 items and 256 KiB can be appended while the turn {0} runs. Send the rest when it has ended.",
     "session_deleting": "the session is being deleted. Send the request again when it is gone.",
-    "unknown_session": "the session was not found. Check the name and the tenant. A session is created by its first turn.",
-    "turn_superseded": "the turn {0} cannot be retried, because its session has a newer turn. Submit a new one, or fork it.",
+    "unknown_session": "the session was not found. Check the name and the tenant. A session is created by a turn or an update.",
+    "turn_superseded": (
+        "the turn {0} cannot be retried, because its session has a newer turn or update. Submit a new one, or fork it."
+    ),
     "turn_returned": (
         "the turn {0} cannot be retried, because its function has already returned. Submit a new turn, or fork this one."
     ),

@@ -52,6 +52,8 @@ def document_routes(
     read: Permission,
     write: Permission,
     list_all: Permission | None = None,
+    read_query: tuple[query.Query, ...] = (),
+    list_query: tuple[query.Query, ...] = (),
 ) -> tuple[Route, ...]:
     """Returns the routes that write, read, delete and list one kind of document.
 
@@ -66,7 +68,7 @@ def document_routes(
         ),
         route(
             f"get_{name}", "GET", one, kind.get, f"Read a {what}", "operator", {200: shown},
-            query=queries(*tenant, query.CONSISTENCY), headers=SEEN, permission=read,
+            query=queries(*tenant, query.CONSISTENCY, *read_query), headers=SEEN, permission=read,
         ),
         route(
             f"delete_{name}", "DELETE", one, kind.delete, f"Delete a {what}", "operator", {200: DocumentDeleted},
@@ -75,6 +77,6 @@ def document_routes(
         route(
             f"list_{name}s", "GET", path, kind.listing, f"List {name}s, ordered by name", "operator",
             {200: lists.list_type(shown)},
-            query=queries(*tenant, *PAGE), permission=list_all or read,
+            query=queries(*tenant, *PAGE, *list_query), permission=list_all or read,
         ),
     )  # fmt: skip

@@ -142,6 +142,7 @@ class Node:
         self._tasks: dict[bytes, list[Callable[[int], None]]] = {}
         self._agents: dict[str, list[Callable[[bool, bytes | None], None]]] = {}
         self._locks: dict[int, list[Callable[[int], None]]] = {}
+        self._sessions: dict[tuple[str, str], list[Callable[[], None]]] = {}
         self._events: list[Callable[[int], None]] = []
 
     # ---- Outgoing calls, which are batched per loop iteration ----
@@ -384,6 +385,10 @@ class Node:
         for callback in list(self._locks.get(asked, ())):
             guarded(callback, _log_failure, token)
 
+    def _on_session(self, tenant: str, name: str) -> None:
+        for callback in list(self._sessions.get((tenant, name), ())):
+            guarded(callback, _log_failure)
+
     def _on_events(self, revision: int) -> None:
         for callback in list(self._events):
             guarded(callback, _log_failure, revision)
@@ -431,6 +436,7 @@ class Node:
         Notice.STOPPED: _on_stop,
         Notice.SCHEDULES: _on_schedules,
         Notice.LOCK: _on_lock,
+        Notice.SESSION: _on_session,
         Notice.BLOB: lambda self, *blob: self.on_blob(*blob),
         Notice.BLOBS: lambda self, verify: self.on_blobs(verify),
     }
@@ -486,6 +492,10 @@ class Node:
         that ends the watch.
         """
         return _subscribe(self._locks, asked, callback, self.native.watch_lock)
+
+    def watch_session(self, tenant: str, name: str, callback: Callable[[], None]) -> Callable[[], None]:
+        """Calls `callback` whenever the session may have changed. Returns a function that ends the watch."""
+        return _subscribe(self._sessions, (tenant, name), callback, self.native.watch_session)
 
     def watch_events(self, callback: Callable[[int], None]) -> Callable[[], None]:
         """Calls `callback` with the latest revision whenever there are new events. Returns a function that ends the watch."""

@@ -42,7 +42,7 @@ pub use audit::Audit;
 pub use blob::{BeginBlob, BlobCopy, BlobId, DeleteBlob, ReportBlob};
 pub use budget::{AnswerBudget, DeleteBudget, DeleteQuota, PutBudget, PutQuota, Renewal, ResetBudget, Spend};
 pub use conflict::ResolveConflict;
-pub use conversation::{ConversationUpdate, DeleteConversation, Turn, WhenBusy};
+pub use conversation::{ConversationUpdate, DeleteConversation, Turn, UpdateConversation, WhenBusy};
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
 pub use journal::{Ask, Entry, Fork, Replacement, SignalTask, StepKind, Warning};
@@ -98,7 +98,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116"
     )]
     pub body: Option<Body>,
 }
@@ -269,6 +269,8 @@ pub enum Body {
     DeleteTask(DeleteTask),
     #[prost(message, tag = "115")]
     DeleteConversation(DeleteConversation),
+    #[prost(message, tag = "116")]
+    UpdateConversation(UpdateConversation),
 }
 
 impl Body {
@@ -314,7 +316,19 @@ impl Body {
     }
 
     fn is_of_version_13(&self) -> bool {
-        self.has_task(|task| !task.warnings.is_empty())
+        let has_title = |submit: &Submit| submit.turn.as_ref().is_some_and(|turn| !turn.title.is_empty());
+        let is_new = match self {
+            Self::UpdateConversation(_) => true,
+            Self::DeleteConversation(delete) => delete.force,
+            Self::PutBudget(put) => put.split,
+            Self::Submit(submit) => has_title(submit),
+            Self::Txn(txn) => {
+                let mut operations = txn.then.iter().chain(&txn.otherwise);
+                operations.any(|operation| matches!(&operation.step, Some(TxnStep::Submit(submit)) if has_title(submit)))
+            }
+            _ => false,
+        };
+        is_new || self.has_task(|task| !task.warnings.is_empty())
     }
 
     fn is_of_version_12(&self) -> bool {
@@ -515,6 +529,7 @@ impl Body {
             Self::ResetBudget(_) => "reset_budget",
             Self::DeleteTask(_) => "delete_task",
             Self::DeleteConversation(_) => "delete_conversation",
+            Self::UpdateConversation(_) => "update_conversation",
             Self::SkipTime(_) => "skip_time",
             Self::BeginBlob(_) => "begin_blob",
             Self::ReportBlob(_) => "report_blob",

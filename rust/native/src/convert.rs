@@ -98,6 +98,10 @@ pub fn notice(py: Python<'_>, notice: Notice) -> PyResult<Bound<'_, PyAny>> {
         Notice::Schedules => (kind(names::Notice::Schedules),).into_bound_py_any(py),
         Notice::Blob(id) => (kind(names::Notice::Blob), id.tenant, id.sha256, id.create_revision).into_bound_py_any(py),
         Notice::Blobs { verify } => (kind(names::Notice::Blobs), verify).into_bound_py_any(py),
+        Notice::Conversation { row_key } => {
+            let (tenant, name) = codec::row::key::conversation_name(&row_key).unwrap_or_default();
+            (kind(names::Notice::Session), tenant, name).into_bound_py_any(py)
+        }
         Notice::Lock { asked, token } => (kind(names::Notice::Lock), asked, token).into_bound_py_any(py),
     }
 }

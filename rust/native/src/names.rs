@@ -22,9 +22,10 @@ pub enum Notice {
     Lock,
     Blob,
     Blobs,
+    Session,
 }
 
-const NOTICES: [Notice; 13] = [
+const NOTICES: [Notice; 14] = [
     Notice::Proposed,
     Notice::Readable,
     Notice::Beaten,
@@ -38,6 +39,7 @@ const NOTICES: [Notice; 13] = [
     Notice::Lock,
     Notice::Blob,
     Notice::Blobs,
+    Notice::Session,
 ];
 
 /// The outcome of a proposal.

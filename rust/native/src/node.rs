@@ -190,6 +190,14 @@ impl Node {
         }
     }
 
+    fn watch_session(&self, name: (String, String), watch: bool) -> PyResult<()> {
+        if self.handle()?.subscriptions().watch_conversation(codec::row::key::conversation(&name.0, &name.1), watch) {
+            Ok(())
+        } else {
+            Err(busy("too many requests are waiting for sessions on this node. Retry later or use another node"))
+        }
+    }
+
     fn watch_events(&self, watch: bool) -> PyResult<()> {
         self.handle()?.subscriptions().watch_events(watch);
         Ok(())

@@ -52,6 +52,11 @@ impl Outcome {
     }
 
     #[getter]
+    fn succeeded(&self) -> bool {
+        self.0.succeeded
+    }
+
+    #[getter]
     fn replayed(&self) -> bool {
         self.0.replayed
     }

@@ -293,14 +293,16 @@ impl StateReader {
         })
     }
 
+    #[pyo3(signature = (kind, tenant, id, with_split = false))]
     fn budget_or_quota<'py>(
         &self,
         py: Python<'py>,
         kind: &str,
         tenant: &str,
         id: &str,
+        with_split: bool,
     ) -> PyResult<(u64, Option<Bound<'py, PyBytes>>, u64)> {
-        let (revision, found) = self.read(py, |rows| query::budget_or_quota(rows, kind, tenant, id))?;
+        let (revision, found) = self.read(py, |rows| query::budget_or_quota(rows, kind, tenant, id, with_split))?;
         let own_revision = found.as_ref().map_or(0, |answer| answer.revision);
         Ok((revision, bytes_or_none(py, found.map(|answer| answer.json)), own_revision))
     }

@@ -284,6 +284,11 @@ impl World {
                 Some(Operation::Submit { key, body_hash: vec![1; 16], tasks, ids: Vec::new(), turn: None });
             return;
         }
+        if self.budget.support && self.clients[client].rng.chance(3_000) {
+            let Client { rng, operation, .. } = &mut self.clients[client];
+            *operation = Some(Operation::Write { body: crate::conversations::support(rng) });
+            return;
+        }
         if self.budget.sessions && self.clients[client].rng.chance(5_000) {
             let Client { rng, operation, .. } = &mut self.clients[client];
             *operation = Some(crate::conversations::operation(rng, &self.invariants.conversations));

@@ -1,8 +1,8 @@
 //! The workload of the `Sessions` profile: the clients' operations on sessions, and the updates that turns report.
 
-use codec::command::{Body, ConversationUpdate, DeleteConversation, Retry, Turn};
+use codec::command::{Body, ConversationUpdate, DeleteConversation, PutBudget, ResetBudget, Retry, Turn, UpdateConversation};
 
-use crate::client::{Operation, TENANT, spec};
+use crate::client::{Operation, TENANT, budget_or_quota, spec};
 use crate::invariant::conversations::Conversations;
 use crate::rng::Rng;
 
@@ -13,7 +13,7 @@ pub(crate) fn operation(rng: &mut Rng, conversations: &Conversations) -> Operati
     let session = format!("u{}", rng.below(SESSIONS));
     match (rng.below(20), conversations.newest(&session)) {
         (0, _) => {
-            let command = DeleteConversation { tenant: TENANT.into(), id: session, create_revision: 0 };
+            let command = DeleteConversation { tenant: TENANT.into(), id: session, ..DeleteConversation::default() };
             Operation::Write { body: Body::DeleteConversation(command) }
         }
         (1..9, Some(id)) => Operation::Write {
@@ -21,9 +21,32 @@ pub(crate) fn operation(rng: &mut Rng, conversations: &Conversations) -> Operati
         },
         _ => {
             let when_busy = if rng.chance(4_000) { 0 } else { rng.range(1, 4) as i32 };
-            let (tasks, turn) = (vec![spec(rng, true)], Some(Turn { session, when_busy }.into()));
+            let (tasks, turn) = (vec![spec(rng, true)], Some(Turn { session, when_busy, ..Turn::default() }.into()));
             Operation::Submit { key: format!("turn-{}", rng.number()), body_hash: vec![1; 16], tasks, ids: Vec::new(), turn }
         }
+    }
+}
+
+/// Returns a command of the `Support` profile.
+pub(crate) fn support(rng: &mut Rng) -> Body {
+    let tenant = TENANT.to_owned();
+    let id = format!("u{}", rng.below(SESSIONS));
+    let item = rng.number().to_string().into_bytes();
+    let update = match rng.below(20) {
+        0 => return Body::DeleteConversation(DeleteConversation { tenant, id, force: true, create_revision: 0 }),
+        1..3 => return Body::ResetBudget(ResetBudget { tenant, id: format!("b{}", rng.below(2)), ..ResetBudget::default() }),
+        3..8 => return split(budget_or_quota(rng)),
+        8..10 => *update(rng, &item),
+        _ => ConversationUpdate { append: vec![item], ..ConversationUpdate::default() },
+    };
+    let idempotency_key = format!("update-{}", rng.number());
+    Body::UpdateConversation(UpdateConversation { tenant, id, update: Some(update), idempotency_key, ..Default::default() })
+}
+
+fn split(body: Body) -> Body {
+    match body {
+        Body::PutBudget(put) => Body::PutBudget(PutBudget { split: true, ..put }),
+        other => other,
     }
 }
 

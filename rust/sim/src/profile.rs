@@ -44,6 +44,8 @@ pub enum Profile {
     Liveness,
     /// Like the `Steps` profile, but most tasks are turns of a few sessions, which clients also retry and delete.
     Sessions,
+    /// Like the `Sessions` profile, but clients also write to sessions, force their deletion, and split and reset budgets.
+    Support,
     /// No faults, and 10,000 tasks in a minute over links of 1 ms. It measures the members' lag.
     Scale,
     /// Followers that are away until they need a snapshot, which is slow to arrive. They then get the log in small messages.
@@ -134,6 +136,8 @@ pub struct Budget {
     pub blobs: bool,
     /// Whether clients submit turns. See [`Profile::Sessions`].
     pub sessions: bool,
+    /// See [`Profile::Support`].
+    pub support: bool,
     /// Whether clients set short retention limits. See [`Profile::Retention`].
     pub forgets: bool,
     /// The time until which the nodes report that they support only machine version 9, or 0 to start at the newest version.
@@ -324,6 +328,7 @@ impl Profile {
             Profile::Retention => "retention",
             Profile::Liveness => "liveness",
             Profile::Sessions => "sessions",
+            Profile::Support => "support",
             Profile::Lagging => "lagging",
             Profile::Scale => "scale",
         }
@@ -340,6 +345,7 @@ impl Profile {
                 Self::Retention,
                 Self::Liveness,
                 Self::Sessions,
+                Self::Support,
                 Self::Lagging,
                 Self::Scale,
             ])
@@ -360,17 +366,22 @@ impl Profile {
             Profile::Agents => AGENTS,
             Profile::Liveness => LIVENESS,
             Profile::Blobs => [PARTITION, CRASH][rng.below(2) as usize],
-            Profile::Everything | Profile::Shared | Profile::Ahead | Profile::Steps | Profile::Retention | Profile::Sessions => {
-                EVERYTHING
-            }
+            Profile::Everything
+            | Profile::Shared
+            | Profile::Ahead
+            | Profile::Steps
+            | Profile::Retention
+            | Profile::Sessions
+            | Profile::Support => EVERYTHING,
         };
         let mut budget = Budget {
             kinds,
             faults: rng.range(21, 27),
             fault_us: rng.range(6_000_000, 8_500_000),
-            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs | Profile::Sessions),
-            steps: matches!(self, Profile::Steps | Profile::Blobs | Profile::Sessions),
-            sessions: self == Profile::Sessions,
+            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support),
+            steps: matches!(self, Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support),
+            sessions: matches!(self, Profile::Sessions | Profile::Support),
+            support: self == Profile::Support,
             blobs: self == Profile::Blobs,
             forgets: self == Profile::Retention,
             upgrade_us: 0,

@@ -2,7 +2,7 @@
 
 use sim::Profile::{
     self, Agents, Blobs, Bridge, Crash, Disk, Everything, Lagging, Liveness, Membership, Partition, Retention, Sessions,
-    Snapshot, Steps,
+    Snapshot, Steps, Support,
 };
 
 /// A simulator profile and a number of voters.
@@ -42,6 +42,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "row-change-renews-lease" => &[(Liveness, 3)],
         "isolation-searched-once" => &[(Liveness, 3)],
         "turn-skips-queue" | "returned-turn-retried" => &[(Sessions, 3)],
+        "running-turn-sees-update" | "held-items-stay-after-failure" | "split-survives-reset" => &[(Support, 3)],
         "capacity-freed-twice" => &[(Agents, 3), (Crash, 3)],
         "election-timeout-once" => &[(Partition, 3), (Crash, 5)],
         "append-joined-blindly" => &[(Partition, 3), (Partition, 5)],

@@ -31,7 +31,7 @@ const WORK = [...CALL, "timeoutMs", "quota", "estimate"];
 
 export interface ChildOptions extends CallOptions {
   /** Further fields of the child, such as `retry` or `max_cost`. */
-  task?: Omit<SubmitOptions, "id" | "dependencies" | "session" | "when_busy" | "idempotency_key" | "signal">;
+  task?: Omit<SubmitOptions, "id" | "dependencies" | "session" | "session_title" | "when_busy" | "idempotency_key" | "signal">;
 }
 
 export interface AskOptions extends CallOptions {

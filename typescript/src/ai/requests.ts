@@ -30,11 +30,15 @@ export async function runRequest<T>(
   ctx.signal.throwIfAborted();
   const isNested = scope.getStore()?.step !== undefined;
   const work = async (step: { signal: AbortSignal }): Promise<unknown> => {
-    const notes = isNested ? {} : (scope.getStore()?.step?.call.entry.notes ?? {});
+    const running = scope.getStore()?.step;
+    const notes = isNested ? {} : (running?.call.entry.notes ?? {});
+    const model = modelId.slice(0, 100);
+    Object.assign(notes, { model });
+    if (running) running.costNotes = { model };
     try {
       const [response, tokens] = await send(isNested && signal ? AbortSignal.any([step.signal, signal]) : step.signal);
       if (tokens !== undefined) meter.charge(tokens);
-      Object.assign(notes, { model: modelId.slice(0, 100), input_tokens: tokens?.input, output_tokens: tokens?.output });
+      Object.assign(notes, { input_tokens: tokens?.input, output_tokens: tokens?.output });
       return pack(response);
     } catch (error) {
       throw meter.failure(error);

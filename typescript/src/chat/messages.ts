@@ -15,11 +15,14 @@ export interface ChatMessages<Message = records.ChatMessage> {
   before: number | null;
   /** The id of the turn that is running or waiting. The page should then resume its stream. */
   current_turn: string | null;
+  /** The value of `after` with which `client.waitForSession` waits for the next change. */
+  revision: number;
 }
 
 /**
  * Returns the messages of a conversation for `useChat`. A session that does not exist has none. A page has `last` stored turns,
- * 20 by default. The newest page also has the prompts of turns that are unfinished, or have ended without a reply.
+ * 20 by default. The newest page also has the prompts of turns that are unfinished, or have ended without a reply, and
+ * then the held records.
  */
 export async function chatMessages<Message = records.ChatMessage>(
   client: Client,
@@ -30,16 +33,20 @@ export async function chatMessages<Message = records.ChatMessage>(
   const read: records.ReadItems = (count, end) => client.sessionItems(session, { last: count, before: end });
   // Read the session first. A turn that ends in between then has its record among the items.
   const shown = await client.session(session);
-  if (shown === undefined) return { messages: [], before: null, current_turn: null };
+  if (shown === undefined) return { messages: [], before: null, current_turn: null, revision: 0 };
   const recentTurns = before === null ? (shown.recent_turns ?? []) : [];
-  const [page, following] = await withUnrecordedTurns(client, recentTurns, read, await read(last, before ?? undefined), last);
-  const stored = [...page.items, ...following].filter(records.isTurnRecord).flatMap(({ messages }) => messages);
+  const selected = await read(last, before ?? undefined);
+  const [page, following] = await withUnrecordedTurns(client, recentTurns, read, selected, last);
+  const stored = [...page.items, ...following, ...(selected.held ?? [])]
+    .filter(records.isTurnRecord)
+    .flatMap(({ messages }) => messages);
   const messages = (await loadFiles(client, stored)).map((message) => ({ ...message, parts: message.parts.map(withUrl) }));
   const hasEarlier = page.items.length > 0 && firstNumberOf(page) > shown.last_number - shown.item_count + 1;
   return {
     messages: JSON.parse(JSON.stringify(messages, forBrowser)),
     before: hasEarlier ? firstNumberOf(page) : null,
     current_turn: shown.current_turn,
+    revision: shown.revision,
   };
 }
 

@@ -90,6 +90,8 @@ export interface Execution {
   /** The estimate that was charged when the step ended. If the step reports a cost later, only the part above this is charged. */
   prepaid?: Amounts;
   hasEmitted?: boolean;
+  /** The notes for a cost that is charged without a record. They name the model. */
+  costNotes?: { model: string };
   /** An error that a library has swallowed. The step fails with it, even if its function returns. */
   hidden?: { error: unknown };
 }

@@ -326,7 +326,7 @@ export class Run {
   #chargeStopped({ step, cost }: OpenStream): void {
     const { name, key, n } = step.call.entry;
     if (step.round === undefined) addTo(step.cost, cost());
-    else void this.journal.write({ name, key, n, status: "abandoned", round: step.round, cost: cost() });
+    else void this.journal.write({ name, key, n, status: "abandoned", round: step.round, cost: cost(), notes: step.costNotes });
   }
 
   // ---- called by the agent ----

@@ -173,7 +173,8 @@ async function tryWork(
     // Write an `abandoned` record instead, which charges the try's cost and releases its reservation.
     const isDropped = withdrawn.aborted && !(isEffect && hasStarted);
     const isAbandoned = reserves && (!isFinal || outer !== undefined || isDropped);
-    if (isAbandoned) void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, retry_after_ms });
+    if (isAbandoned)
+      void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, notes: step.costNotes, retry_after_ms });
     else addTo(cost, step.cost);
     if (isFinal) return { ...outcome, round };
     entry.notes.retries = tries;

@@ -56,6 +56,9 @@ async function useChat(name: string, send: (path: string, options?: RequestInit)
   assert.deepEqual(script.requests.at(-1), ["call: refund", "tool: Order 42 was refunded."]);
   page.messages = (await (await send(`/api/chat/${page.id}`)).json()).messages;
   assert.deepEqual(page.shown, ["refund output-available", "Anything else?"]);
+  assert.equal((await (await send("/api/chat")).json())[0].id, `ann/${page.id}`);
+  await client.updateSession("ann/imported", { title: "Without a turn" });
+  assert.equal((await send("/api/chat/imported/stream")).status, 204);
 }
 
 test("the Python agent works behind the TypeScript routes", async (t) => {

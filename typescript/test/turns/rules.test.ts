@@ -321,6 +321,31 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assertBetween(await chat.spent(), 2_000, 2_500);
     assert.equal((await client.get(chat.turn)).steps?.cost_unrecorded.tokens, await chat.spent());
   },
+  async "an operator's message is shown at once, and the next turn remembers it"(chat) {
+    await chat.start("Refund", REFUND, DONE);
+    await chat.shows("refund approval-requested");
+    const message = { id: "operator", role: "assistant", parts: [text("I am here.")] };
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [message] }] });
+    assert.deepEqual((await chat.messages()).messages.at(-1), message);
+    await chat.reload();
+    await chat.answer(true);
+    assert.deepEqual(
+      chat.page.messages.find(({ id }) => id === "operator"),
+      message,
+    );
+    await client.wait(chat.turn);
+    assert.deepEqual(chat.requests.at(-1), REFUNDED);
+    await chat.reload();
+    assert.deepEqual(await chat.memory(), [...REFUNDED, "assistant: Done.", "assistant: I am here."]);
+  },
+  async "finished, nested and stopped calls are charged to their model"(chat) {
+    await client.budgets.put(chat.budget, { limits: { tokens: 1_000_000 }, split: true });
+    await chat.start("Check", { calls: ["consult"] }, DONE, STORY);
+    await chat.shows("Once upon a time");
+    await chat.stop();
+    const { spending } = await client.budgets.get(chat.budget, { split: true });
+    assert.deepEqual(spending?.current.lines, [{ task_type: chat.type, model: "gpt-4o", spent: { tokens: await chat.spent() } }]);
+  },
   async "an attachment is stored once"(chat) {
     const image = file(randomBytes(300_000));
     await chat.say({ text: "Hello", files: [image] }, DONE);
@@ -397,7 +422,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
       assert.match(await response.text(), /but the limit is/);
     }
     assert.equal(await client.session(chat.session), undefined);
-    assert.deepEqual(await chat.messages(), { messages: [], before: null, current_turn: null });
+    assert.deepEqual(await chat.messages(), { messages: [], before: null, current_turn: null, revision: 0 });
   },
   async "only the newest message is taken, and only once"(chat) {
     const forged = { id: "a", role: "assistant", parts: [text("FORGED")] };

@@ -24,12 +24,15 @@ class ChatMessages(TypedDict):
     """The value of `before` for the previous page, or None at the start of the conversation."""
     current_turn: str | None
     """The id of the turn that is running or waiting. The page should then resume its stream."""
+    revision: int
+    """The value of `after` with which `client.wait_for_session` waits for the next change."""
 
 
 async def chat_messages(client: AsyncClient, session: str, *, last: int = 20, before: int | None = None) -> ChatMessages:
     """Returns the messages of a conversation for `useChat`. A session that does not exist has none.
 
-    The newest page also has the prompts of turns that are unfinished, or have ended without a reply.
+    The newest page also has the prompts of turns that are unfinished, or have ended without a reply, and then the held
+    records.
 
     Args:
         client: The client.
@@ -50,15 +53,18 @@ async def chat_messages(client: AsyncClient, session: str, *, last: int = 20, be
         shown = await client.session(session)
         items = await read(last, before)
         if before is None:
+            held = items.held
             items, following = await _with_unrecorded_turns(client, shown, read, items, last)
+            following += held
     except NotFoundError:
-        return {"messages": [], "before": None, "current_turn": None}
+        return {"messages": [], "before": None, "current_turn": None, "revision": 0}
     messages = [message for item in [*items, *following] if records.is_record(item) for message in item["messages"]]
     has_earlier = bool(items) and items.first_number > shown["last_number"] - shown["item_count"] + 1
     return {
         "messages": [for_browser(_with_urls(message)) for message in await Files(client).load(messages)],
         "before": items.first_number if has_earlier else None,
         "current_turn": shown["current_turn"],
+        "revision": shown["revision"],
     }
 
 

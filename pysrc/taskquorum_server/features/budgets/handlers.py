@@ -67,14 +67,22 @@ class SpendingLimits:
     def show(self, call: Call, status: int) -> None:
         """Responds with the budget or quota named in the path."""
         tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.params["id"]
-        revision, text, own_revision = call.state.budget_or_quota(self.kind, tenant, name)
-        if text is None:
-            raise NotFoundError(
-                f"the {self.kind} {name[:100]!r} was not found. Check the name and the tenant, or create the {self.kind}",
-                field="id",
-                revision=revision,
-            )
-        show(call, text, revision, own_revision, status)
+        with_split = "include" in call.query
+
+        def respond(found: tuple[int, bytes | None, int]) -> None:
+            revision, text, own_revision = found
+            if text is None:
+                raise NotFoundError(
+                    f"the {self.kind} {name[:100]!r} was not found. Check the name and the tenant, or create the {self.kind}",
+                    field="id",
+                    revision=revision,
+                )
+            if with_split:
+                call.json(text, revision)  # It has no ETag, because the customers' sum changes without the budget's revision.
+            else:
+                show(call, text, revision, own_revision, status)
+
+        reads.run(call, lambda: call.state.budget_or_quota(self.kind, tenant, name, with_split), respond)
 
     def delete(self, call: Call) -> None:
         """Deletes a budget or quota. Tasks that need the budget wait until it exists again. Tasks that need the quota fail."""
@@ -88,7 +96,10 @@ class SpendingLimits:
     def listing(self, call: Call) -> None:
         """Lists a tenant's budgets or quotas, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT)
-        lists.answer(call, call.state.budgets_or_quotas, {"kind": self.kind, "tenant": tenant})
+        filters = {"kind": self.kind, "tenant": tenant}
+        if "prefix" in call.query:
+            filters["prefix"] = call.query["prefix"]
+        lists.answer(call, call.state.budgets_or_quotas, filters)
 
 
 def _check_has_limits(body: BudgetPut) -> None:

@@ -7,7 +7,10 @@ from typing import Final
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, WORKS
 from taskquorum_server.features.budgets import handlers, schema
 from taskquorum_server.features.tasks.answers import TaskState
+from taskquorum_server.http import query
 from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, OF_TENANT, document_routes, route
+
+_INCLUDE: Final = query.choice("include", ("split",), "Add the spending by task type and model.")
 
 ROUTES: Final = (
     route(
@@ -20,7 +23,7 @@ ROUTES: Final = (
     ),
     *document_routes(
         "/budgets", handlers.BUDGETS, schema.BudgetPut, schema.BudgetShown, "budget (docs/guides/budgets.md)", read=LOOKS,
-        write=OPERATES,
+        write=OPERATES, read_query=(_INCLUDE,), list_query=(query.PREFIX,),
     ),
     route(
         "answer_budget", "POST", "/budgets/{id}/answer", handlers.answer, "Answer an exhausted budget's question", "operator",

@@ -31,6 +31,8 @@ class BudgetPut(Struct, forbid_unknown_fields=True):
 
     `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
     `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
+
+    With `split`, this budget and those below it record their spending by task type and model.
     """
 
     limits: Annotated[dict[Name, Amount], Meta(max_length=BUDGET_UNITS_MAX), MONEY_AS_TEXT] | UnsetType = UNSET
@@ -39,6 +41,7 @@ class BudgetPut(Struct, forbid_unknown_fields=True):
     period: Literal["day", "week", "month"] | UnsetType = UNSET
     timezone: Name | UnsetType = UNSET
     each: Limits | UnsetType = UNSET
+    split: bool = False
 
 
 class BudgetAnswer(Struct, forbid_unknown_fields=True):
@@ -89,6 +92,36 @@ class BudgetQuestion(Struct):
     asked_at: datetime
 
 
+class SpendingLine(Struct):
+    """`model` is null for costs outside model calls."""
+
+    task_type: str
+    model: str | None
+    spent: dict[str, int]
+
+
+class PeriodSpending(Struct):
+    """`other` is the part of `total` that was spent before the split began, or did not fit into the 32 lines."""
+
+    total: dict[str, int]
+    lines: list[SpendingLine]
+    other: dict[str, int]
+
+
+class Spending(Struct):
+    """The spending since the last renewal or reset, and that of the period before."""
+
+    current: PeriodSpending
+    previous: PeriodSpending
+
+
+class CustomersSpending(Spending):
+    """The sum of the `count` budgets below a budget with `each`. `complete` is false if there were too many to add up."""
+
+    count: int
+    complete: bool
+
+
 class BudgetShown(Struct, kw_only=True):
     id: str
     tenant: str
@@ -107,6 +140,11 @@ class BudgetShown(Struct, kw_only=True):
     renews_at: datetime | UnsetType = UNSET
     previous_spent: dict[str, int] | UnsetType = UNSET
     """The amounts that had been spent when the budget was last renewed or reset."""
+    split: bool | UnsetType = UNSET
+    spending: Spending | UnsetType = UNSET
+    """Present only with `include=split`."""
+    customers: CustomersSpending | UnsetType = UNSET
+    """Present only with `include=split`, for a budget with `each`."""
     question: BudgetQuestion | UnsetType = UNSET
     version: int
     revision: int

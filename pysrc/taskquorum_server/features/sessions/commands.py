@@ -13,6 +13,7 @@ from taskquorum_server.features.sessions.schema import SessionUpdate
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.node import commands as cmd
 
+TITLE_BYTES_MAX: Final = 255
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
@@ -26,9 +27,18 @@ def checked_name(name: str, field: str) -> str:
     return name
 
 
+def checked_title(title: str, field: str) -> str:
+    if (size := len(title.encode())) > TITLE_BYTES_MAX:
+        raise InvalidError(f"the title of a session must have at most {TITLE_BYTES_MAX} bytes, got {size}", field=field)
+    return title
+
+
 def turn_of(task: TaskSubmit, base: str) -> cmd.Turn | None:
     if task.session is not UNSET:
-        return cmd.Turn(checked_name(task.session, f"{base}/session"), when_busy=task.when_busy)
+        title = checked_title(task.session_title, f"{base}/session_title")
+        return cmd.Turn(checked_name(task.session, f"{base}/session"), when_busy=task.when_busy, title=title)
+    if task.session_title:
+        raise InvalidError("session_title needs a session. Set session, or remove session_title", field=f"{base}/session_title")
     if task.when_busy != "queue":
         raise InvalidError("when_busy needs a session. Set session, or remove when_busy", field=f"{base}/when_busy")
     return None

@@ -1,40 +1,55 @@
-"""Handlers that read, list and delete sessions. Only a turn changes a session's state and items."""
+"""Handlers that read, list, change and delete sessions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import contextlib
+import math
+from collections.abc import Callable
+from typing import Final
 
-from taskquorum.common.protocol import DEFAULT_TENANT, LIST_LIMIT_MAX
-from taskquorum.errors import NotFoundError
-from taskquorum_server._native import Refusal
+import msgspec
+
+from taskquorum.common.protocol import DEFAULT_TENANT, FORCED_DELETE_WAIT_MS, LIST_LIMIT_MAX
+from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.sessions.commands import checked_name
-from taskquorum_server.http import lists, problems, reads, rejection_text
+from taskquorum_server.features.sessions.commands import checked_name, checked_title, update_of
+from taskquorum_server.features.sessions.schema import SessionDeleting, SessionWrite, SessionWritten
+from taskquorum_server.features.sessions.waiting import revision_of, wait_for_change
+from taskquorum_server.features.tasks import idempotency
+from taskquorum_server.http import lists, reads, rejection_text
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
+
+DELETE_PAUSE_MS: Final = 100
+_write: Final = msgspec.json.Decoder(SessionWrite)
 
 
 def _named(call: Call) -> tuple[str, str]:
     return call.query.get("tenant", DEFAULT_TENANT), checked_name(call.name("id"), "id")
 
 
-def _answer(call: Call, read: Callable[[str, str], tuple[int, bytes | None]]) -> None:
+def _answer(call: Call, read: Callable[[str, str], tuple[int, bytes | None]], after: int | None = None) -> None:
     tenant, name = _named(call)
 
-    def respond(found: tuple[int, bytes | None]) -> None:
-        revision, text = found
+    async def respond() -> None:
+        if after is not None:
+            tenancy.check_session(call, tenant, name)
+            await wait_for_change(call, tenant, name, after, call.query.get("wait_ms", 0))
+        revision, text = await reads.result(call, lambda: read(tenant, name))
         tenancy.check_session(call, tenant, name)
         if text is None:
             raise NotFoundError(rejection_text.of_reason("unknown_session", ()), field="id", revision=revision)
         call.json(text, revision)
 
-    call.read(lambda: reads.run(call, lambda: read(tenant, name), respond))
+    call.read(lambda: call.run(respond()))
 
 
 def get(call: Call) -> None:
-    """Returns a session with its state, its counts and its current turn."""
-    _answer(call, lambda tenant, name: call.state.session(tenant, name, True))
+    """Returns a session with its state and its current turn. With `after` and `wait_ms`, it first waits for a change."""
+    if "wait_ms" in call.query and "after" not in call.query:
+        raise InvalidError("wait_ms needs after. Pass the session's revision, or 0 for a new session", field="after")
+    _answer(call, lambda tenant, name: call.state.session(tenant, name, True), call.query.get("after"))
 
 
 def items(call: Call) -> None:
@@ -45,27 +60,61 @@ def items(call: Call) -> None:
 
 
 def listing(call: Call) -> None:
-    """Lists a tenant's sessions, ordered by name."""
-    lists.answer(call, call.state.sessions, {"tenant": call.query.get("tenant", DEFAULT_TENANT)})
+    """Lists a tenant's sessions, ordered by name or by their last use."""
+
+    def read(query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        try:
+            return call.state.sessions(query)
+        except ValueError as error:
+            if "too many sessions" in str(error):
+                raise InvalidError(str(error), code="too_many_sessions", field="prefix") from error
+            raise
+
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    lists.answer(
+        call, read, {"tenant": tenant, "prefix": call.query.get("prefix", ""), "by_use": call.query.get("order") == "used"}
+    )
+
+
+def update(call: Call) -> None:
+    """Changes a session's items, state or title. Items that arrive during a turn are held, and follow the turn's own."""
+    tenant, name = _named(call)
+    text = call.request.body
+    body = call.decode(_write)
+    command = cmd.UpdateConversation(
+        tenant,
+        name,
+        update=update_of(body, "/append"),
+        title=None if body.title is msgspec.UNSET else checked_title(body.title, "/title"),
+        must_exist=not body.create,
+        idempotency_key=idempotency.idempotency_key(call),
+    )
+
+    def applied(outcome: Outcome) -> None:
+        call.object(SessionWritten(outcome.revision, held=not outcome.succeeded), outcome.revision)
+
+    idempotency.propose(call, idempotency.Hashed(command, text, f"session {name}".encode()), applied)
 
 
 def delete(call: Call) -> None:
-    """Deletes a session with its state, its items and its turns. No turn may be unfinished."""
-    tenant, name = _named(call)
+    """Deletes a session with its state, its items and its turns. Without `force`, no turn may be unfinished."""
+    call.run(_delete(call, *_named(call)))
 
-    def delete_portion(create_revision: int) -> None:
-        def applied(outcomes: Sequence[Outcome]) -> None:
-            outcome = outcomes[0]
-            # Deleting a large session takes several commands. If a command after the first finds no session, retention has
-            # deleted the rest in the meantime, so the request has succeeded.
-            if outcome.refusal and not (create_revision and outcome.refusal == Refusal.NOT_FOUND):
-                raise problems.from_outcome(outcome)
-            if outcome.refusal or call.state.session(tenant, name, False)[1] is None:
-                call.object({"revision": outcome.revision}, outcome.revision)
-            else:
-                call.is_audited = False  # The first proposal has written the audit record.
-                delete_portion(outcome.create_revision)
 
-        call.propose_all((cmd.DeleteConversation(tenant, name, create_revision=create_revision),), applied, call.fail)
-
-    delete_portion(0)
+async def _delete(call: Call, tenant: str, name: str) -> None:
+    is_forced = call.query.get("force", False)
+    deadline = call.loop.time() + call.query.get("wait_ms", FORCED_DELETE_WAIT_MS if is_forced else math.inf) / 1000
+    outcome = await call.apply(cmd.DeleteConversation(tenant, name, force=is_forced))
+    call.is_audited = False  # The first proposal has written the audit record.
+    # A large session takes several commands. If a later one finds no session, retention has deleted the rest.
+    next_portion = cmd.DeleteConversation(tenant, name, create_revision=outcome.create_revision)
+    with contextlib.suppress(NotFoundError):
+        while (revision := revision_of(call, tenant, name)) is not None:
+            if call.loop.time() >= deadline:
+                call.object(SessionDeleting(outcome.revision, deleting=True), outcome.revision, 202)
+                return
+            if revision not in (0, outcome.revision):
+                # The command has not changed the session, for example because a killed attempt has yet to stop.
+                await wait_for_change(call, tenant, name, revision, DELETE_PAUSE_MS)
+            outcome = await call.apply(next_portion)
+    call.object({"revision": outcome.revision}, outcome.revision)

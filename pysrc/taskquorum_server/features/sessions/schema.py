@@ -27,23 +27,54 @@ class SessionUpdate(Struct, forbid_unknown_fields=True):
     keep_last: Amount | UnsetType = UNSET
 
 
+class SessionWrite(SessionUpdate, forbid_unknown_fields=True):
+    """A client's changes to a session. The state and the new items may take 1 MiB together.
+
+    `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+    is added. An empty `title` removes the title. With `create` set to false, a missing session gives 404.
+
+    While a turn that has started is unfinished, only `title` and `append` are accepted, and the items follow the turn's own.
+    """
+
+    title: str | UnsetType = UNSET
+    create: bool = True
+
+
+class SessionWritten(Struct):
+    """`held` is true if the items wait for the end of a turn."""
+
+    revision: int
+    held: bool
+
+
+class SessionDeleting(Struct):
+    """The deletion continues in the background."""
+
+    revision: int
+    deleting: bool
+
+
 class SessionShown(Struct, kw_only=True):
     """A session. A list of sessions leaves out `state` and `recent_turns`.
 
     Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
-    `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended.
-    `recent_turns` has the ids of the last 100 turns that follow the newest completed one, oldest first.
+    `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
+    `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
+    `retryable_turn` is the only turn whose retry the session would accept. `revision` changes with every change.
     """
 
     id: str
     tenant: str
+    title: str | None
+    revision: int
     item_count: int
     last_number: int
     bytes: int
     turns: int
     unfinished_turns: int
     current_turn: str | None
-    newest_turn: str
+    newest_turn: str | None
+    retryable_turn: str | None
     created_at: datetime
     used_at: datetime
     deleting: bool
@@ -56,9 +87,12 @@ class SessionItems(Struct):
 
     `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
     again from the start if `dropped` has changed since your last request.
+
+    The last page of a request without `before` has `held`: the items that clients have appended during the current turn.
     """
 
     items: Annotated[list[Any], _ANY_ITEMS]
     last_number: int
     dropped: int
     more: bool
+    held: Annotated[list[Any], _ANY_ITEMS] | UnsetType = UNSET

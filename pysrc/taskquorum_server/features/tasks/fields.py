@@ -15,7 +15,7 @@ from taskquorum_server.features.tasks.schema import TaskSubmit
 
 ONLY_ON_TURNS: Final = {
     name: f"a graph or a child task cannot set {name}. Submit a single task as the turn, and let it await the others"
-    for name in ("session", "when_busy")
+    for name in ("session", "when_busy", "session_title")
 }
 
 

@@ -301,7 +301,7 @@ def tenant_of(name: str | UnsetType, base: str = "", caller_tenant: str | None =
 
 
 _SINGLE: Final = AppliedFields(
-    SPEC_FIELDS | {"id", "tenant", "idempotency_key", "decompose", "session", "when_busy"},
+    SPEC_FIELDS | {"id", "tenant", "idempotency_key", "decompose", "session", "when_busy", "session_title"},
     "{name} cannot be set on a single task. Remove the field",
 )
 

@@ -162,6 +162,8 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     max_cost: MaxCost | UnsetType = UNSET
     session: Name | UnsetType = UNSET
     when_busy: WhenBusy = "queue"
+    session_title: str = ""
+    """The session's title, if this turn creates the session."""
     parent_task_id: None = None
     """Only null is accepted. A running task adds children with `expand`."""
 

@@ -110,6 +110,7 @@ class TaskSpec(Part):
 class Turn(Part):
     session: str
     when_busy: str = "queue"
+    title: str = ""
 
 
 class Submit(Command):
@@ -432,6 +433,7 @@ class PutBudget(Command):
     condition: KeyCondition | None = None
     renewal: Renewal | None = None
     each: Mapping[str, int] = {}
+    split: bool = False
 
 
 class DeleteBudget(Command):
@@ -780,3 +782,15 @@ class DeleteConversation(Command):
     tenant: str
     id: str
     create_revision: int = 0
+    force: bool = False
+
+
+class UpdateConversation(Command):
+    NAME = "update_conversation"
+    tenant: str
+    id: str
+    update: ConversationUpdate | None = None
+    title: str | None = None
+    must_exist: bool = False
+    idempotency_key: str = ""
+    body_hash: str = ""

@@ -35,6 +35,9 @@ pub struct PutBudget {
     #[prost(message, repeated, tag = "7")]
     #[serde(deserialize_with = "json::amounts")]
     pub each: Vec<Amount>,
+    /// Makes this budget and those below it record their spending by task type and model. Added in machine version 13.
+    #[prost(bool, tag = "8")]
+    pub split: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

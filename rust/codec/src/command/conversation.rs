@@ -14,6 +14,9 @@ pub struct Turn {
     #[prost(enumeration = "WhenBusy", tag = "2")]
     #[serde(deserialize_with = "json::named::<WhenBusy, _>")]
     pub when_busy: i32,
+    /// The session's title, if this turn creates the session. Added in machine version 13.
+    #[prost(string, tag = "3")]
+    pub title: String,
 }
 
 /// The action to take if a session has an unfinished turn. A turn has started once it has been assigned to an agent.
@@ -41,7 +44,7 @@ impl WhenBusy {
     }
 }
 
-/// The changes that a turn makes to its session. `drop_last` applies first, then `keep_last`, and then `append`.
+/// The changes that a turn or a client makes to a session. `drop_last` applies first, then `keep_last`, and then `append`.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConversationUpdate {
@@ -60,6 +63,35 @@ pub struct ConversationUpdate {
     pub keep_last: Option<u64>,
 }
 
+impl ConversationUpdate {
+    pub fn removes_items(&self) -> bool {
+        self.drop_last > 0 || self.keep_last.is_some()
+    }
+}
+
+/// Changes a session without a turn. Added in machine version 13.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpdateConversation {
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    #[prost(string, tag = "2")]
+    pub id: String,
+    #[prost(message, optional, tag = "3")]
+    pub update: Option<ConversationUpdate>,
+    /// The new title, or `None` to keep the title. An empty one removes it.
+    #[prost(string, optional, tag = "4")]
+    pub title: Option<String>,
+    /// If false, a missing session is created.
+    #[prost(bool, tag = "5")]
+    pub must_exist: bool,
+    #[prost(string, tag = "6")]
+    pub idempotency_key: String,
+    #[prost(bytes = "vec", tag = "7")]
+    #[serde(deserialize_with = "json::hex")]
+    pub body_hash: Vec<u8>,
+}
+
 /// Deletes a session with its turns. A large session takes several commands, and the outcome of the last one has `succeeded` set.
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -72,4 +104,7 @@ pub struct DeleteConversation {
     /// so that they cannot delete a new session with the same name.
     #[prost(uint64, tag = "3")]
     pub create_revision: u64,
+    /// Kills the unfinished turns, and also deletes the turns' forks. Added in machine version 13.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
 }

@@ -61,6 +61,12 @@ pub struct BudgetRow {
     /// [`ChildTerms::first_each`]. Added in machine version 13.
     #[prost(message, repeated, tag = "15")]
     pub based_on: Vec<Amount>,
+    /// True if this budget and those below it record their spending by task type and model. Added in machine version 13.
+    #[prost(bool, tag = "16")]
+    pub is_split: bool,
+    /// True if the budget has a [`super::BudgetSplitRow`]. Added in machine version 13.
+    #[prost(bool, tag = "17")]
+    pub has_split_row: bool,
 }
 
 /// What a budget passes on to its automatic budgets. Their rows are rewritten in portions after a change, so a reader must apply

@@ -36,7 +36,7 @@ pub struct ConversationRow {
     pub create_revision: u64,
     #[prost(uint64, tag = "12")]
     pub created_wall_us: u64,
-    /// The last time at which a turn was submitted, retried or ended.
+    /// The last time at which a turn was submitted, retried or ended, or a client changed the session.
     #[prost(uint64, tag = "13")]
     pub used_wall_us: u64,
     #[prost(bool, tag = "14")]
@@ -44,11 +44,38 @@ pub struct ConversationRow {
     /// Number of items that have ever been removed from the end. Their numbers are used again.
     #[prost(uint64, tag = "15")]
     pub dropped: u64,
+    /// This field and the following ones were added in machine version 13.
+    #[prost(string, tag = "16")]
+    pub title: String,
+    /// The revision of the last change.
+    #[prost(uint64, tag = "17")]
+    pub revision: u64,
+    /// Number of items that clients have appended during the current turn. See [`Self::held_numbers`].
+    #[prost(uint64, tag = "18")]
+    pub held_count: u64,
+    #[prost(uint64, tag = "19")]
+    pub held_bytes: u64,
+    /// True if a client has changed the items or the state since the newest turn ended. That turn cannot be retried.
+    #[prost(bool, tag = "20")]
+    pub newest_is_outdated: bool,
+    /// True if the deletion kills unfinished turns and includes forks.
+    #[prost(bool, tag = "21")]
+    pub is_forced: bool,
+    /// The last time at which a client removed items.
+    #[prost(uint64, tag = "22")]
+    pub trimmed_wall_us: u64,
 }
 
 impl ConversationRow {
     /// The item number under which the session's state is stored. Real items start at 1.
     pub const STATE: u64 = 0;
+    /// The number under which the first held item is stored. No real item reaches it.
+    pub const FIRST_HELD: u64 = 1 << 63;
+    pub const HELD_MAX: u64 = 100;
+
+    pub fn held_numbers(&self) -> std::ops::Range<u64> {
+        Self::FIRST_HELD..Self::FIRST_HELD + self.held_count
+    }
 
     /// Returns the session's sort key in the index that retention scans, which is normally the time of its last use.
     ///

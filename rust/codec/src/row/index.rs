@@ -37,6 +37,8 @@ pub const BY_LEASE: u8 = b'l';
 
 /// Index of each session's turns, newest first.
 pub const BY_CONVERSATION: u8 = b'n';
+/// Index of the forks of each session's turns. It has only forks that were made from machine version 13 on.
+pub const BY_FORKED_CONVERSATION: u8 = b'k';
 /// Index of all tenants' sessions by the time of their last use, or 0 if they have rows left to delete. Used by retention.
 pub const BY_USE: u8 = b'w';
 
@@ -252,6 +254,18 @@ pub fn by_conversation_prefix(tenant: &str, name: &str) -> Vec<u8> {
 
 pub fn by_conversation(tenant: &str, name: &str, created_wall_us: u64, id: TaskId) -> Vec<u8> {
     let mut out = by_conversation_prefix(tenant, name);
+    newest_first(&mut out, created_wall_us, id);
+    out
+}
+
+pub fn by_forked_conversation_prefix(tenant: &str, name: &str) -> Vec<u8> {
+    let mut out = by_conversation_prefix(tenant, name);
+    out[0] = BY_FORKED_CONVERSATION;
+    out
+}
+
+pub fn by_forked_conversation(tenant: &str, name: &str, created_wall_us: u64, id: TaskId) -> Vec<u8> {
+    let mut out = by_forked_conversation_prefix(tenant, name);
     newest_first(&mut out, created_wall_us, id);
     out
 }

@@ -91,6 +91,10 @@ pub fn shared(kind: SharedKind, name: &[u8]) -> Vec<u8> {
     [&[0, kind as u8], name].concat()
 }
 
+pub fn budget_split(tenant_name: &str, id: &str) -> Vec<u8> {
+    shared(SharedKind::BudgetSplit, &tenant_scoped(tenant_name, id))
+}
+
 /// Returns the key of a user's session.
 pub fn conversation(tenant_name: &str, name: &str) -> Vec<u8> {
     shared(SharedKind::Conversation, &tenant_scoped(tenant_name, name))

@@ -14,6 +14,7 @@ mod access;
 mod audit;
 mod blob;
 mod budget;
+mod budget_split;
 mod conflict;
 mod conversation;
 mod document;
@@ -41,6 +42,7 @@ pub use budget::{
     AMOUNT_MAX, BudgetId, BudgetQuestion, BudgetRow, BudgetUnit, ChildTerms, MONEY, QuotaRow, Reservation, Spending, amount_text,
     current_budget, with_period_of,
 };
+pub use budget_split::{BudgetSplitRow, SplitLine, add_spending};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
 pub use conversation::{ConversationRow, ConversationUsageRow};
 pub use document::DocumentRow;

@@ -47,10 +47,12 @@ pub enum SharedKind {
     ConversationValue = 82,
     /// The total size of a tenant's sessions ([`super::ConversationUsageRow`]), keyed by tenant.
     ConversationUsage = 83,
+    /// A [`super::BudgetSplitRow`], keyed by tenant and the budget's id.
+    BudgetSplit = 84,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 20] = [
+    pub const ALL: [SharedKind; 21] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -71,6 +73,7 @@ impl SharedKind {
         Self::Conversation,
         Self::ConversationValue,
         Self::ConversationUsage,
+        Self::BudgetSplit,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -127,3 +127,12 @@ fn a_submit_drops_its_warnings_before_version_13() {
     body.adapt_to(12);
     assert_eq!(body.machine_version(), 1);
 }
+
+#[test]
+fn titles_updates_forced_deletions_and_splits_need_version_13() {
+    let grown = common::customers::grown_bodies().map(|(_, body)| body);
+    for mut body in grown.into_iter().chain([common::customers::update_conversation()]) {
+        body.adapt_to(12);
+        assert_eq!(body.machine_version(), 13, "{}", body.name());
+    }
+}

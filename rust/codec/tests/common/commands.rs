@@ -89,7 +89,7 @@ pub fn bodies() -> Vec<Body> {
         super::blobs::bodies(),
         super::journal::bodies(),
         vec![super::constraints::confirm_stop(), super::constraints::reset_budget(), super::constraints::delete_task()],
-        vec![super::conversations::delete_conversation()],
+        vec![super::conversations::delete_conversation(), super::customers::update_conversation()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,

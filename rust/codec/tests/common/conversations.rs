@@ -8,12 +8,17 @@ use super::commands::entry;
 use super::sample::*;
 
 pub fn delete_conversation() -> Body {
-    Body::DeleteConversation(DeleteConversation { tenant: text("default"), id: text("user-42"), create_revision: 3 })
+    Body::DeleteConversation(DeleteConversation {
+        tenant: text("default"),
+        id: text("user-42"),
+        create_revision: 3,
+        force: false,
+    })
 }
 
 /// Returns samples of the existing commands that gained fields in machine version 12.
 pub fn grown_bodies() -> Vec<(&'static str, Body)> {
-    let turn = Turn { session: text("user-42"), when_busy: WhenBusy::Interrupt as i32 };
+    let turn = Turn { session: text("user-42"), when_busy: WhenBusy::Interrupt as i32, title: String::new() };
     let submit = Submit { turn: Some(turn.into()), ..Submit::default() };
     let update =
         ConversationUpdate { state: Some(b"{}".to_vec()), append: vec![b"1".to_vec()], drop_last: 2, keep_last: Some(0) };
@@ -46,6 +51,7 @@ pub fn samples() -> Vec<Sample> {
         used_wall_us: 13,
         is_deleting: true,
         dropped: 15,
+        ..ConversationRow::default()
     };
     let rows = [
         row_sample("conversation", conversation),

@@ -71,6 +71,10 @@ impl StateContext<'_> {
             let kind = if row.is_some() { EventKind::BudgetPut } else { EventKind::BudgetDeleted };
             self.budget_event(kind, tenant, id.to_owned());
         }
+        let had_split_row = stored.as_ref().is_some_and(|stored| stored.has_split_row);
+        if had_split_row && !row.as_ref().is_some_and(|row| row.has_split_row) {
+            self.delete_split(tenant, id);
+        }
         let was_automatic = stored.is_some_and(|stored| stored.is_automatic);
         let is_automatic = row.as_ref().is_some_and(|row| row.is_automatic);
         if was_automatic != is_automatic {

@@ -17,6 +17,7 @@ use codec::row::{
 };
 use codec::{Outcome, Refusal, TaskId};
 
+use crate::admission::budget_split::Charge;
 use crate::admission::cost_limit::{check_max_cost, inherit_cost_limits};
 use crate::admission::queue::{Blocked, queue_position};
 use crate::cluster::shares::Stock;
@@ -155,6 +156,7 @@ impl StateContext<'_> {
         let renewal = with_period_of(before.renewal.as_ref(), renewal.as_ref());
         let mut row =
             BudgetRow { asks: command.asks, renewal, each: command.each.clone(), is_automatic: false, ..before.clone() };
+        row.is_split = command.split;
         row.set_limits(&command.limits, self.revision);
         row.each.sort_by(|a, b| a.name.cmp(&b.name));
         if !row.each.is_empty() && (&row.each, row.asks, &row.renewal) != (&before.each, before.asks, &before.renewal) {
@@ -187,6 +189,7 @@ impl StateContext<'_> {
             return refuse(Refusal::NotFound, "", "the budget does not exist");
         };
         let mut row = BudgetRow::clone(&found);
+        self.reset_split(tenant, id, &found)?;
         let take = |unit: &mut BudgetUnit| Amount { name: unit.name.clone(), amount: std::mem::take(&mut unit.spent) };
         row.previous_spent = row.units.iter_mut().map(take).collect();
         if let Some(renewal) = row.renewal.as_mut().filter(|_| command.next_wall_us > 0) {
@@ -387,13 +390,13 @@ impl StateContext<'_> {
         })
     }
 
-    /// Replaces the reservation `old` with `new` in all of their budgets, and charges `spent` to those budgets.
+    /// Replaces the reservation `old` with `new` in all of their budgets, and applies `charge` to those budgets.
     pub(super) fn move_reservation(
         &mut self,
         tenant: &str,
         old: Option<&Reservation>,
         new: Option<&Reservation>,
-        spent: &[Amount],
+        charge: Charge<'_>,
     ) -> ApplyResult {
         let Some(budgets) = new.or(old).map(|reservation| &reservation.budgets) else { return Ok(()) };
         for id in budgets {
@@ -405,8 +408,9 @@ impl StateContext<'_> {
                     return broken(format!("budget {id}: more {} given back than were reserved", unit.name));
                 };
                 unit.reserved = others + counted(new, unit);
-                unit.spent = unit.spent.saturating_add(amount_of(spent, &unit.name).unwrap_or(0)).min(AMOUNT_MAX);
+                unit.spent = unit.spent.saturating_add(amount_of(charge.amounts, &unit.name).unwrap_or(0)).min(AMOUNT_MAX);
             }
+            self.split_charge((tenant, id), &before, &mut row, charge)?;
             if row != *before || !self.knows_cost_limits() {
                 self.write_budget(tenant, id, row)?;
             }
@@ -416,7 +420,7 @@ impl StateContext<'_> {
 
     /// Makes the reservation that [`StateContext::room_in_budget`] returned.
     pub(super) fn reserve(&mut self, row: &mut TaskRow, reservation: Option<Reservation>) -> ApplyResult {
-        self.move_reservation(&row.tenant, None, reservation.as_ref(), &[])?;
+        self.move_reservation(&row.tenant, None, reservation.as_ref(), Charge::default())?;
         row.reservation = reservation.map(Box::new);
         Ok(())
     }
@@ -435,7 +439,7 @@ impl StateContext<'_> {
         if let Some(short) = self.shortage(&row.tenant, Some(old), &new)? {
             return refuse(Refusal::BudgetExhausted, format!("/cost/{}", short.unit), self.shortage_text(&short));
         }
-        self.move_reservation(&row.tenant, Some(old), Some(&new), &[])?;
+        self.move_reservation(&row.tenant, Some(old), Some(&new), Charge::default())?;
         row.reservation = Some(new.into());
         Ok(true)
     }
@@ -454,7 +458,12 @@ impl StateContext<'_> {
             }
         }
         let party = ConflictParty { task_id: id.to_vec(), epoch: row.epoch, name: row.finished_by.clone() };
-        self.move_reservation(&row.tenant, Some(&reservation), None, &spent)?;
+        self.move_reservation(
+            &row.tenant,
+            Some(&reservation),
+            None,
+            Charge { amounts: &spent, task_type: &row.task_type, notes: &[] },
+        )?;
         for budget in &reservation.budgets {
             self.record_overdraft(&row.tenant, budget, &spent, &party)?;
             self.free(&row.tenant, HeldBack::Budget, budget);

@@ -6,6 +6,7 @@
 mod automatic_budget;
 pub(crate) mod budget;
 mod budget_question;
+pub(crate) mod budget_split;
 pub(crate) mod claims;
 pub(crate) mod conflict_record;
 mod conflict_rules;

@@ -5,6 +5,7 @@ use codec::row::{ConflictParty, HeldBack, Reservation, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::admission::budget::{amount_of, budget_of, counted};
+use crate::admission::budget_split::Charge;
 use crate::admission::queue::QueuePosition;
 use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::state_context::StateContext;
@@ -128,9 +129,9 @@ impl StateContext<'_> {
 
     /// Reserves a step's estimate after [`StateContext::has_room_for_step`] succeeded. Returns `None` if the task has no budget.
     pub(crate) fn reserve_for_step(&mut self, row: &mut TaskRow, estimate: &[Amount]) -> ApplyResult<Option<Reservation>> {
-        let Some(budgets) = self.draw_on_deposit(row, estimate, &[])? else { return Ok(None) };
+        let Some(budgets) = self.draw_on_deposit(row, estimate, &[], &[])? else { return Ok(None) };
         let reservation = Reservation { budgets, amounts: estimate.to_vec(), revision: self.revision };
-        self.move_reservation(&row.tenant, None, Some(&reservation), &[])?;
+        self.move_reservation(&row.tenant, None, Some(&reservation), Charge::default())?;
         Ok(Some(reservation))
     }
 
@@ -141,13 +142,19 @@ impl StateContext<'_> {
         row: &mut TaskRow,
         reserved: Option<&Reservation>,
         cost: &[Amount],
+        notes: &[u8],
     ) -> ApplyResult {
         let budgets = match reserved {
             Some(reserved) => {
-                self.move_reservation(&row.tenant, Some(reserved), None, cost)?;
+                self.move_reservation(
+                    &row.tenant,
+                    Some(reserved),
+                    None,
+                    Charge { amounts: cost, task_type: &row.task_type, notes },
+                )?;
                 reserved.budgets.clone()
             }
-            None => self.draw_on_deposit(row, cost, cost)?.unwrap_or_default(),
+            None => self.draw_on_deposit(row, cost, cost, notes)?.unwrap_or_default(),
         };
         let party = ConflictParty { task_id: id.to_vec(), epoch: row.epoch, name: row.assigned_agent_id.clone() };
         for budget in &budgets {
@@ -158,13 +165,24 @@ impl StateContext<'_> {
     }
 
     /// Reduces the task's reservation by up to `amounts` and charges `spent`. Returns the ids of the affected budgets.
-    fn draw_on_deposit(&mut self, row: &mut TaskRow, amounts: &[Amount], spent: &[Amount]) -> ApplyResult<Option<Vec<String>>> {
+    fn draw_on_deposit(
+        &mut self,
+        row: &mut TaskRow,
+        amounts: &[Amount],
+        spent: &[Amount],
+        notes: &[u8],
+    ) -> ApplyResult<Option<Vec<String>>> {
         let Some(deposit) = &mut row.reservation else { return Ok(None) };
         let before = Reservation::clone(deposit);
         for own in &mut deposit.amounts {
             own.amount = own.amount.saturating_sub(amount_of(amounts, &own.name).unwrap_or(0));
         }
-        self.move_reservation(&row.tenant, Some(&before), Some(deposit), spent)?;
+        self.move_reservation(
+            &row.tenant,
+            Some(&before),
+            Some(deposit),
+            Charge { amounts: spent, task_type: &row.task_type, notes },
+        )?;
         Ok(Some(before.budgets))
     }
 }

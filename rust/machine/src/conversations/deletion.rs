@@ -1,14 +1,15 @@
 //! Deletes sessions, on request or when they expire. The turns are deleted first, then the values, and finally the session's row.
 
 use codec::command::DeleteConversation;
-use codec::row::{Cf, ConversationRow, ReadError, StateRead, index, key};
+use codec::row::{Cf, ConversationRow, PendingCancelRow, ReadError, StateRead, index, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use super::rows::Name;
 use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse_for};
+use crate::core::limits::FORCED_SCAN_MAX;
 use crate::core::machine::Machine;
 use crate::state::entities::entity_name;
-use crate::tasks::deletion::Portion;
+use crate::tasks::deletion::{Portion, refuse_needed};
 
 impl Machine {
     /// Returns the index keys of up to `limit` sessions that have rows left to delete, or were last used before `before_us`.
@@ -35,7 +36,15 @@ impl ApplyContext<'_> {
             return refuse_for(Refusal::NotFound, "id", "unknown_session", &[]);
         };
         let mut portion = Portion::default();
-        let succeeded = self.delete_portion(name, &mut portion)?;
+        let succeeded = if self.state.conversation(name)?.is_forced {
+            self.delete_or_postpone(name, &mut portion)?
+        } else {
+            if command.force {
+                self.check_not_needed(name)?;
+                self.state.conversation(name)?.is_forced = true;
+            }
+            self.delete_portion(name, &mut portion)?
+        };
         self.forget_tasks(portion.ids)?;
         self.forget_values()?;
         Ok(Outcome { succeeded, create_revision, ..Outcome::accepted(self.state.revision) })
@@ -52,7 +61,7 @@ impl ApplyContext<'_> {
             // Skip the session if its time in the index has changed, because it may have been used since the leader listed it.
             let listed = self.state.edit_conversation(name)?.row().as_ref().filter(|row| row.listed_wall_us() == Some(time));
             match listed.map(|row| time > 0 || row.is_deleting) {
-                Some(true) => self.delete_or_postpone(name, &mut portion)?,
+                Some(true) => _ = self.delete_or_postpone(name, &mut portion)?,
                 Some(false) => self.delete_items(name, &mut portion)?,
                 None => {}
             }
@@ -61,30 +70,68 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes the next batch of a session's rows. If that is rejected, for example because a turn is unfinished, marks the
-    /// session as just used, so that retention tries again later.
-    fn delete_or_postpone(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult {
+    /// session as just used, so that retention tries again later. A forced deletion stays due. Returns true if the session is gone.
+    fn delete_or_postpone(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult<bool> {
         match self.delete_portion(name, portion) {
             Err(Stop::Refused(_)) => {
                 let wall_us = self.state.wall_us;
                 let row = self.state.conversation(name)?;
-                (row.is_deleting, row.used_wall_us) = (false, wall_us);
-                Ok(())
+                if !row.is_forced {
+                    (row.is_deleting, row.used_wall_us) = (false, wall_us);
+                }
+                Ok(false)
             }
-            other => other.map(drop),
+            other => other,
         }
+    }
+
+    /// Returns up to `limit` of the session's turns and, with `with_forks`, as many of their forks.
+    fn tasks_of_conversation(&self, name: Name<'_>, with_forks: bool, limit: usize) -> ApplyResult<Vec<TaskId>> {
+        let forks = with_forks.then(|| index::by_forked_conversation_prefix(name.tenant, name.id));
+        let mut ids = Vec::new();
+        for prefix in forks.into_iter().chain([index::by_conversation_prefix(name.tenant, name.id)]) {
+            let found = self.state.view.scan(Cf::Index, &prefix, &prefix, limit)?;
+            ids.extend(found.iter().filter_map(|(index_key, _)| index::id_at_end(index_key)));
+        }
+        Ok(ids)
+    }
+
+    /// Rejects a forced deletion before it has killed anything, if a task outside the session needs a result.
+    fn check_not_needed(&self, name: Name<'_>) -> ApplyResult {
+        let row_key = name.row_key();
+        let is_inside = |id| self.machine.row(id).is_some_and(|row| row.run.as_ref().is_some_and(|run| run.schedule == row_key));
+        let ids = self.tasks_of_conversation(name, true, FORCED_SCAN_MAX)?;
+        ids.into_iter().find(|id| !self.machine.live_dependents(*id).all(is_inside)).map_or(Ok(()), refuse_needed)
+    }
+
+    /// Has later commands kill the next unfinished turns and forks. Returns true while the deletion must wait for one of them.
+    fn kill_portion(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult<bool> {
+        let machine = self.machine;
+        let row_key = name.row_key();
+        let mut live = self.tasks_of_conversation(name, true, portion.rows_left() + 1)?;
+        live.extend(machine.runs_of(&row_key).map(|(_, id)| *id).take(portion.rows_left()));
+        live.retain(|id| machine.tasks.contains_key(id));
+        for id in live.iter().take(portion.rows_left()) {
+            self.cancel_later(*id, PendingCancelRow { kill_reason: "session_deleted".into(), ..PendingCancelRow::default() });
+            portion.add_rows(1, 0);
+        }
+        Ok(!live.is_empty() || machine.runs_of(&row_key).next().is_some())
     }
 
     /// Deletes as much of a session as fits into one command. It adds turns to `portion` for deletion, and deletes the items and
     /// the state once no turn is left. Returns true if the whole session is gone.
     fn delete_portion(&mut self, name: Name<'_>, portion: &mut Portion) -> ApplyResult<bool> {
+        let row = self.state.conversation(name)?;
+        row.is_deleting = true;
+        let is_forced = row.is_forced;
+        if is_forced && self.kill_portion(name, portion)? {
+            return Ok(false);
+        }
         if self.machine.runs_of(&name.row_key()).next().is_some() {
             let current = TaskId::from_slice(&self.state.conversation(name)?.current_turn).unwrap_or_default();
             return refuse_for(Refusal::Conversation, "", "session_busy", &[&current]);
         }
-        self.state.conversation(name)?.is_deleting = true;
-        let prefix = index::by_conversation_prefix(name.tenant, name.id);
-        let turns = self.state.view.scan(Cf::Index, &prefix, &prefix, portion.rows_left() + 1)?;
-        for id in turns.iter().filter_map(|(index_key, _)| index::id_at_end(index_key)) {
+        for id in self.tasks_of_conversation(name, is_forced, portion.rows_left() + 1)? {
             if !self.add_tree(id, portion)? {
                 return Ok(false);
             }

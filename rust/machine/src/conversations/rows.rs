@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use codec::Refusal;
 use codec::row::{self, Cf, ConversationRow, ConversationUsageRow, ReadError, index, key, row_hash};
 
-use crate::core::apply_context::{ApplyResult, broken};
+use crate::core::apply_context::{ApplyResult, broken, refuse_for};
+use crate::core::signal::Signal;
 use crate::core::state_context::StateContext;
 use crate::state::entities::Entity;
 
@@ -63,17 +65,41 @@ impl StateContext<'_> {
         self.edit_conversation(name)?.row().as_mut().map_or_else(|| broken("the session of a turn is missing"), Ok)
     }
 
+    /// Returns the staged row of a session for a new turn or update, and creates the session if it does not exist.
+    pub(super) fn use_conversation(&mut self, name: Name<'_>, field: &str) -> ApplyResult<&mut ConversationRow> {
+        let (revision, wall_us) = (self.revision, self.wall_us);
+        let row = self.edit_conversation(name)?.row().get_or_insert_with(|| ConversationRow {
+            first_item: 1,
+            next_item: 1,
+            stored_from: 1,
+            stored_until: 1,
+            bytes: name.id.len() as u64,
+            create_revision: revision,
+            created_wall_us: wall_us,
+            ..ConversationRow::default()
+        });
+        if row.is_deleting {
+            return refuse_for(Refusal::Conversation, field, "session_deleting", &[]);
+        }
+        row.used_wall_us = wall_us;
+        Ok(row)
+    }
+
     /// Returns the total size of a tenant's sessions before the current command.
     pub(crate) fn conversation_bytes(&self, tenant: &str) -> u64 {
         self.entity::<ConversationUsageRow>(&key::tenant_scoped(tenant, "")).map_or(0, |used| used.bytes)
     }
 
     pub(super) fn write_conversations(&mut self) {
-        while let Some((row_key, ConversationEdit { before, after, .. })) = self.conversations.pop_first() {
+        while let Some((row_key, ConversationEdit { before, mut after, .. })) = self.conversations.pop_first() {
             let (before, hash) = before.unzip();
             if before == after {
                 continue;
             }
+            if let Some(row) = after.as_mut().filter(|_| self.machine.tracks_conversation_changes()) {
+                row.revision = self.revision;
+            }
+            self.signals.push(Signal::Conversation { row_key: row_key.clone() });
             let [was_listed, is_listed] = [&before, &after].map(|row| row.as_ref().and_then(ConversationRow::listed_wall_us));
             for (time, value) in [(was_listed, None), (is_listed, Some(Vec::new()))] {
                 if let Some(time) = time.filter(|_| was_listed != is_listed) {

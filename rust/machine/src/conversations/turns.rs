@@ -1,7 +1,7 @@
 //! Adds turns to a session, decides what happens when it is busy, and keeps its record of turns up to date.
 
 use codec::command::{Submit, Turn, WhenBusy};
-use codec::row::{ConversationRow, ScheduledRun, Status};
+use codec::row::{ScheduledRun, Status};
 use codec::{Refusal, TaskId};
 
 use super::rows::Name;
@@ -17,28 +17,22 @@ impl ApplyContext<'_> {
         entity_name(&command.tenant, "/session", &turn.session)?;
         check_turn(command)?;
         let name = Name { tenant: &command.tenant, id: &turn.session };
-        let (revision, wall_us, schedule) = (self.state.revision, self.state.wall_us, name.row_key());
+        let schedule = name.row_key();
         let edit = self.state.edit_conversation(name)?;
         if std::mem::replace(&mut edit.has_new_turn, true) {
             return refuse_for(Refusal::Invalid, "/session", "two_turns", &[]);
         }
-        let row = edit.row().get_or_insert_with(|| ConversationRow {
-            first_item: 1,
-            next_item: 1,
-            stored_from: 1,
-            stored_until: 1,
-            bytes: name.id.len() as u64,
-            create_revision: revision,
-            created_wall_us: wall_us,
-            ..ConversationRow::default()
-        });
-        if row.is_deleting {
-            return refuse_for(Refusal::Conversation, "/session", "session_deleting", &[]);
+        let is_new = edit.row().is_none();
+        let row = self.state.use_conversation(name, "/session")?;
+        if is_new {
+            row.title.clone_from(&turn.title);
         }
-        (row.newest_turn, row.newest_has_returned, row.used_wall_us) = (id.to_vec(), false, wall_us);
+        row.newest_turn = id.to_vec();
+        row.newest_has_returned = false;
+        row.newest_is_outdated = false;
         row.turns += 1;
         self.apply_when_busy(&schedule, turn.when_busy())?;
-        Ok(ScheduledRun { schedule, turn: revision })
+        Ok(ScheduledRun { schedule, turn: self.state.revision })
     }
 
     fn apply_when_busy(&mut self, row_key: &[u8], policy: WhenBusy) -> ApplyResult {
@@ -59,7 +53,7 @@ impl ApplyContext<'_> {
         }
     }
 
-    fn oldest_turn(&mut self, row_key: &[u8]) -> ApplyResult<Option<TaskId>> {
+    pub(super) fn oldest_turn(&mut self, row_key: &[u8]) -> ApplyResult<Option<TaskId>> {
         for id in self.machine.roots_of_runs(row_key) {
             // Skip tasks without a session. `roots_of_runs` also returns clones of a turn's descendants, which are not turns.
             if self.is_live(id) && self.task(id)?.session().is_some() {
@@ -69,8 +63,8 @@ impl ApplyContext<'_> {
         Ok(None)
     }
 
-    /// Rejects the retry of an ended turn if its session is being deleted, has a newer turn, or has already received this turn's
-    /// result. The session may then differ from what the turn's recorded steps have read.
+    /// Rejects the retry of an ended turn if its session is being deleted, has a newer turn or a client's update, or has already
+    /// received this turn's result. The session may then differ from what the turn's recorded steps have read.
     ///
     /// A received result does not prevent the retry if the turn was only waiting for its children after its function had
     /// returned, because that function does not run again.
@@ -83,6 +77,9 @@ impl ApplyContext<'_> {
             () if conversation.is_deleting => refuse_for(Refusal::Conversation, "", "session_deleting", &[]),
             () if conversation.newest_turn != id.0 => refuse_for(Refusal::Conversation, "", "turn_superseded", &[&id]),
             () if would_run_again => refuse_for(Refusal::Conversation, "", "turn_returned", &[&id]),
+            () if conversation.newest_is_outdated && !conversation.newest_has_returned => {
+                refuse_for(Refusal::Conversation, "", "turn_superseded", &[&id])
+            }
             () => Ok(()),
         }
     }

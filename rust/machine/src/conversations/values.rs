@@ -27,15 +27,17 @@ impl ApplyContext<'_> {
 }
 
 impl StateContext<'_> {
-    fn apply_update(&mut self, name: Name<'_>, update: &ConversationUpdate) -> ApplyResult {
+    /// Applies an update, and appends the held items behind its own.
+    pub(super) fn apply_update(&mut self, name: Name<'_>, update: &ConversationUpdate) -> ApplyResult {
+        let held = self.take_held_items(name)?;
         let row = self.conversation(name)?;
         let kept_until = row.next_item.saturating_sub(update.drop_last).max(row.first_item);
         row.dropped += row.next_item - kept_until;
         row.first_item = row.first_item.max(kept_until.saturating_sub(update.keep_last.unwrap_or(u64::MAX)));
-        row.next_item = kept_until + update.append.len() as u64;
+        row.next_item = kept_until + (update.append.len() + held.len()) as u64;
         let stored_until = row.stored_until;
         row.stored_until = stored_until.max(row.next_item);
-        for (number, item) in (kept_until..).zip(&update.append) {
+        for (number, item) in (kept_until..).zip(update.append.iter().chain(&held)) {
             self.set_conversation_value(name, number, Some(item), number < stored_until)?;
         }
         if let Some(state) = &update.state {

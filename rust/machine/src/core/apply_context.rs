@@ -182,6 +182,7 @@ impl<'a> ApplyContext<'a> {
     #[inline]
     pub(super) fn finish(mut self) -> ApplyResult<Effects> {
         self.state.write_conflicts()?;
+        self.state.write_splits()?;
         self.finish_conversations()?;
         let effort = self.effort();
         self.tasks.check(self.state.revision, &mut self.state.counters)?;

@@ -72,6 +72,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
         Body::ResetBudget(c) => context.state.reset_budget(c),
         Body::DeleteTask(c) => context.delete_task(c),
         Body::DeleteConversation(c) => context.delete_conversation(c),
+        Body::UpdateConversation(c) => context.update_for_client(c),
         Body::SkipTime(c) => Ok(context.state.skip_time(c)),
         Body::BeginBlob(c) => context.state.begin_blob(c),
         Body::ReportBlob(c) => context.state.report_blob(c),
@@ -93,6 +94,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
     context.assign_directly()?;
     context.finish_drains();
     context.wake_next_runs();
+    context.release_held_items()?;
     context.count_references(Some(body))?;
     Ok(outcome)
 }

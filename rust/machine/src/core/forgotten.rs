@@ -22,6 +22,7 @@ pub(crate) struct ForgottenTask {
     /// The task's parent, and the task's position among that parent's children.
     pub(super) parent: Option<(TaskId, u32)>,
     pub(super) session: Option<Box<str>>,
+    pub(super) forked_session: Box<str>,
     stored_bytes: i64,
     pub(super) hash: u128,
 }
@@ -39,6 +40,7 @@ impl ForgottenTask {
             completed_wall_us: row.completed_wall_us,
             parent: parent_of(row).map(|parent| (parent, row.submit_position)),
             session: row.session().map(Box::from),
+            forked_session: row.forked_session.as_str().into(),
             stored_bytes: stored_bytes(row),
             hash: row_hash(Cf::Task, &id.0, value),
         }

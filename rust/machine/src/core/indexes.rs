@@ -30,6 +30,9 @@ impl Machine {
             if let Some(session) = row.session() {
                 batch.set_index(index::by_conversation(tenant, session, created_wall_us, id), true);
             }
+            if !row.forked_session.is_empty() && self.indexes_forks() {
+                batch.set_index(index::by_forked_conversation(tenant, &row.forked_session, created_wall_us, id), true);
+            }
         }
         let ended_before = before.filter(|before| before.status.ended()).map(|before| before.completed_wall_us);
         let ended_now = now.ended().then_some(row.completed_wall_us);
@@ -81,6 +84,9 @@ impl Machine {
         }
         if let Some(session) = &task.session {
             batch.set_index(index::by_conversation(tenant, session, created_wall_us, id), false);
+        }
+        if !task.forked_session.is_empty() && self.indexes_forks() {
+            batch.set_index(index::by_forked_conversation(tenant, &task.forked_session, created_wall_us, id), false);
         }
         if self.has_status_row(status, is_old) {
             batch.set_index(index::by_status(tenant, status, created_wall_us, id), false);

@@ -116,6 +116,10 @@ pub enum Signal {
     KeyPlaces {
         key: Vec<u8>,
     },
+    /// The session with this row key has changed or has been deleted.
+    Conversation {
+        row_key: Vec<u8>,
+    },
     /// A budget's question may have opened or closed.
     Budget {
         tenant: String,

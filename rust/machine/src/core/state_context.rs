@@ -10,6 +10,7 @@ use codec::command::SkipTime;
 use codec::row::{Cf, Change, Event, EventKind, EventRowBuilder, MemberRow, Status, row_hash};
 
 use crate::Signal;
+use crate::admission::budget_split::SplitEdits;
 use crate::admission::conflict_record::ConflictEdits;
 use crate::blobs::references::ReferringRows;
 use crate::cluster::document::Documents;
@@ -72,6 +73,7 @@ pub(crate) struct StateContext<'a> {
     pub(crate) documents: Option<Documents>,
     pub(crate) conflicts: ConflictEdits,
     pub(crate) conversations: ConversationEdits,
+    pub(crate) splits: SplitEdits,
     pub(crate) forgotten_audits: BTreeSet<Vec<u8>>,
     /// Keys of the resources, such as budgets and quotas, that the command has freed. The tasks waiting for them are checked
     /// again at the end of the command. See [`crate::admission::queue`].
@@ -116,6 +118,7 @@ impl<'a> StateContext<'a> {
             documents: None,
             conflicts: ConflictEdits::default(),
             conversations: ConversationEdits::new(),
+            splits: SplitEdits::new(),
             forgotten_audits: BTreeSet::new(),
             freed: BTreeSet::new(),
             deleted_keys: DeletedKeys::default(),

@@ -47,9 +47,19 @@ const DOUBTS_VERSION: u32 = 12;
 /// First machine version in which a retry or fork from a step marks the effects that it keeps, and puts those of dropped children
 /// in doubt. It accepts warnings with a submit, gives automatic budgets a limit of their own and updates them in portions, and
 /// holds turns back while sessions are too large. A stopped or retried call counts toward a task's unrecorded cost.
+///
+/// Sessions get titles, revisions, updates by clients and an index of their forks, and budgets can split their spending.
 const CUSTOMERS_VERSION: u32 = 13;
 
 impl Machine {
+    pub(crate) fn tracks_conversation_changes(&self) -> bool {
+        self.meta.machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn indexes_forks(&self) -> bool {
+        self.meta.machine_version >= CUSTOMERS_VERSION
+    }
+
     pub(crate) fn writes_groups(&self) -> bool {
         self.meta.machine_version >= GROUPS_VERSION
     }

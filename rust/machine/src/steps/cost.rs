@@ -144,18 +144,26 @@ impl ApplyContext<'_> {
             let (row, state) = self.task_and_state(id)?;
             state.close_quota(&row.tenant, &open.quota, record.retry_after_ms);
         }
-        self.settle(id, &open, &record.cost, record.retry_after_ms == 0)
+        let notes = record.entry.as_ref().map_or(&[][..], |entry| &entry.notes);
+        self.settle(id, &open, &record.cost, record.retry_after_ms == 0, notes)
     }
 
     /// Charges a step's cost and releases its reservation. If `by_estimate` is set and the step had started, the estimate is
     /// charged for any unit (such as tokens) that is missing from `reported`.
-    fn settle(&mut self, id: TaskId, open: &OpenStep, reported: &[Amount], by_estimate: bool) -> ApplyResult<Vec<Amount>> {
+    fn settle(
+        &mut self,
+        id: TaskId,
+        open: &OpenStep,
+        reported: &[Amount],
+        by_estimate: bool,
+        notes: &[u8],
+    ) -> ApplyResult<Vec<Amount>> {
         let mut cost = reported.to_vec();
         if by_estimate && open.is_running {
             cost.extend(open.estimate.iter().filter(|unit| amount_of(reported, &unit.name).is_none()).cloned());
         }
         let (row, state) = self.task_and_state(id)?;
-        state.charge_step(id, row, open.reservation.as_ref(), &cost)?;
+        state.charge_step(id, row, open.reservation.as_ref(), &cost, notes)?;
         state.end_call(&row.tenant, open, &cost)?;
         add_amounts(&mut self.steps_of(id)?.spent, &cost);
         Ok(cost)
@@ -166,7 +174,7 @@ impl ApplyContext<'_> {
     pub(crate) fn settle_open_steps(&mut self, id: TaskId) -> ApplyResult {
         let Some(steps) = &mut self.task(id)?.steps else { return Ok(()) };
         for open in std::mem::take(&mut steps.open) {
-            let cost = self.settle(id, &open, &[], true)?;
+            let cost = self.settle(id, &open, &[], true, &[])?;
             self.measure_cost(id, &cost)?;
             add_amounts(&mut self.steps_of(id)?.lost, &cost);
         }

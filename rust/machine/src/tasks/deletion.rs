@@ -112,9 +112,13 @@ impl ApplyContext<'_> {
             return refuse(Refusal::WrongState, "", format!("the live task {id} cannot be deleted"));
         }
         if self.machine.is_needed(*id) || self.machine.is_part_of_result(&|cf, key| self.state.view.get(cf, key), *id, row)? {
-            let detail = format!("the needed task {id} cannot be deleted");
-            return refuse(Refusal::WrongState, "", detail);
+            return refuse_needed(*id);
         }
         Ok(())
     }
+}
+
+pub(crate) fn refuse_needed(id: TaskId) -> ApplyResult {
+    let detail = format!("the needed task {id} cannot be deleted");
+    refuse(Refusal::WrongState, "", detail)
 }

@@ -388,7 +388,11 @@ impl Machine {
 
     /// Returns whether a live task depends on this task and so still needs its result.
     pub(super) fn is_needed(&self, id: TaskId) -> bool {
-        self.dependents.range(pairs_of(id)).next().is_some()
+        self.live_dependents(id).next().is_some()
+    }
+
+    pub(crate) fn live_dependents(&self, id: TaskId) -> impl Iterator<Item = TaskId> {
+        self.dependents.range(pairs_of(id)).map(|(_, dependent)| *dependent)
     }
 }
 

@@ -10,6 +10,7 @@ mod script;
 mod admission_backlog;
 mod audit;
 mod blobs;
+mod conversation_updates;
 mod conversations;
 mod cost_limits;
 mod customers;

@@ -301,3 +301,13 @@ fn an_old_log_updates_automatic_budgets_with_the_same_results() {
         assert_eq!(scenarios[0].step(line), scenarios[1].step(line), "{line}");
     }
 }
+
+#[test]
+fn an_old_log_gives_sessions_no_revision() {
+    for version in [12, 13] {
+        let mut scenario = Scenario { cluster: of_version(version).expect("the rows load"), ..Scenario::new() };
+        scenario.step("submit t session=s");
+        let row = crate::common::conversations::conversation(&scenario.cluster, "s").expect("a session");
+        assert_eq!(row.revision > 0, version == 13);
+    }
+}

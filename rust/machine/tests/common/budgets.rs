@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use codec::command::*;
-use codec::row::{self, BudgetRow, Cf, QuotaRow, SharedKind, TaskRow, key};
+use codec::row::{self, BudgetRow, BudgetSplitRow, Cf, QuotaRow, SharedKind, TaskRow, key};
 
 use super::Cluster;
 
@@ -59,6 +59,7 @@ pub fn rows_of<M: codec::Message + Default>(cluster: &Cluster, kind: SharedKind)
 /// Checks that each budget's reserved amounts and each quota's running count match the tasks and steps that use them. Only a task
 /// that is ready or held by an agent may have a reservation or a quota.
 pub fn check(cluster: &Cluster) {
+    check_splits(cluster);
     let tasks: Vec<TaskRow> = cluster.rows.tasks().map(|(_, row)| row).collect();
     for row in &tasks {
         let in_play = row.status().held() || row.status() == row::Status::Ready;
@@ -92,4 +93,18 @@ pub fn check(cluster: &Cluster) {
             .filter(|call| call.is_running && !call.borrows && call.quota == id && call.quota_revision == quota.create_revision);
         assert_eq!(quota.running, (running + calls.count()) as u64, "tasks and steps with {id}");
     }
+}
+
+/// Checks that no split exceeds its total, or outlives its budget.
+fn check_splits(cluster: &Cluster) {
+    let mut splits = rows_of::<BudgetSplitRow>(cluster, SharedKind::BudgetSplit);
+    for (id, budget) in rows_of::<BudgetRow>(cluster, SharedKind::Budget).iter().filter(|(_, budget)| budget.has_split_row) {
+        let mut split = splits.remove(id).expect("a split");
+        split.keep_units_of(budget);
+        for unit in &budget.units {
+            let amounts = split.current.iter().flat_map(|line| &line.spent).filter(|spent| spent.name == unit.name);
+            assert!(amounts.map(|spent| spent.amount).sum::<u64>() <= unit.spent, "the split of {id} exceeds its total");
+        }
+    }
+    assert!(splits.is_empty(), "a split has outlived its budget");
 }

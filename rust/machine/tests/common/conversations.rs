@@ -20,6 +20,11 @@ pub fn items(cluster: &Cluster, name: &str) -> Vec<String> {
     (row.first_item..row.next_item).map(|number| value(cluster, name, number).expect("an item")).collect()
 }
 
+pub fn held(cluster: &Cluster, name: &str) -> Vec<String> {
+    let row = conversation(cluster, name).unwrap_or_default();
+    row.held_numbers().map(|number| value(cluster, name, number).expect("a held item")).collect()
+}
+
 pub fn check(cluster: &Cluster) {
     let of_kind = |kind: SharedKind| cluster.rows.family(Cf::Key).filter(move |(key, _)| key.starts_with(&[0, kind as u8]));
     let mut values: BTreeMap<&[u8], &[u8]> = of_kind(SharedKind::ConversationValue).collect();
@@ -31,10 +36,18 @@ pub fn check(cluster: &Cluster) {
         assert!([row.stored_from, row.first_item, row.next_item, row.stored_until].is_sorted(), "{name}: {row:?}");
         let mut size = |number| values.remove(&key::conversation_value(tenant, name, number)[..]).map(<[u8]>::len);
         let items: usize = (row.stored_from..row.stored_until).map(|number| size(number).expect("an item")).sum();
-        assert_eq!(row.bytes as usize, name.len() + items + size(ConversationRow::STATE).unwrap_or(0), "the size of {name}");
+        let held: usize = row.held_numbers().map(|number| size(number).expect("a held item")).sum();
+        assert_eq!(row.held_bytes as usize, held, "the held bytes of {name}");
+        assert_eq!(
+            row.bytes as usize,
+            name.len() + items + held + size(ConversationRow::STATE).unwrap_or(0),
+            "the size of {name}"
+        );
         let own = turns.extract_if(.., |(_, task)| task.tenant == tenant && task.session() == Some(name));
         let unfinished: Vec<_> = own.filter(|(_, task)| !task.status().ended()).collect();
         assert_eq!(row.unfinished_turns as usize, unfinished.len(), "the unfinished turns of {name}");
+        let has_started = unfinished.iter().any(|(_, task)| task.attempts > 0 || task.steps.is_some());
+        assert!(row.held_count == 0 || has_started, "{name} holds items although no turn has started");
         let mut released = unfinished.iter().filter(|(_, task)| task.status() != row::Status::Blocked);
         assert!(released.all(|(id, _)| row.current_turn == id.0), "only the current turn of {name} may run");
         listed.extend(row.listed_wall_us().map(|time| index::by_use(time, row_key)));
@@ -42,6 +55,14 @@ pub fn check(cluster: &Cluster) {
     }
     assert!(values.is_empty() && turns.is_empty(), "values or turns have outlived their session");
     assert_eq!(BTreeSet::from_iter(cluster.rows.index_keys(&[index::BY_USE])), listed);
+    let forks = cluster.rows.tasks().filter(|(_, task)| !task.forked_session.is_empty());
+    let forks: BTreeSet<_> = forks
+        .map(|(id, task)| index::by_forked_conversation(&task.tenant, &task.forked_session, task.created_wall_us, id))
+        .collect();
+    assert!(
+        cluster.rows.index_keys(&[index::BY_FORKED_CONVERSATION]).iter().all(|key| forks.contains(key)),
+        "a deleted fork is still listed"
+    );
     let usage = budgets::rows_of::<ConversationUsageRow>(cluster, SharedKind::ConversationUsage);
     assert_eq!(usage.values().map(|used| used.bytes).sum::<u64>(), total);
 }

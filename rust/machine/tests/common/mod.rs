@@ -17,7 +17,8 @@ use codec::{Command, EntryPayload, TaskId};
 use machine::{Applied, LoadPath, Machine};
 
 /// Indexes whose entries are not tasks.
-const OTHER_INDEXES: [u8; 9] = [
+const OTHER_INDEXES: [u8; 10] = [
+    index::BY_FORKED_CONVERSATION,
     index::BY_USE,
     index::BY_LIVE,
     index::BY_KEY_AGE,

@@ -215,7 +215,9 @@ impl ApplyHost for Host {
         self.is_newly_loaded = true;
         self.feed.replaced();
         // Installing a snapshot does not report which rows changed, so every watcher has to read its data again.
-        self.completions.hint(&mut Hints::of_all(self.subscriptions.agents()));
+        let mut hints = Hints::of_all(self.subscriptions.agents());
+        hints.conversations.extend(self.subscriptions.conversations());
+        self.completions.hint(&mut hints);
         self.completions.all_blobs(false);
         self.notify(Event::SnapshotInstalled(report));
     }
@@ -286,6 +288,9 @@ impl Host {
                 }
                 Signal::LockTurn { asked, token } if self.subscriptions.in_lock(*asked) => {
                     hints.locks.insert(*asked, *token);
+                }
+                Signal::Conversation { row_key } if self.subscriptions.in_conversation(row_key) => {
+                    hints.conversations.insert(row_key.clone());
                 }
                 Signal::Schedules => hints.schedules = true,
                 Signal::Blob(id) => hints.blobs.push(id.clone()),

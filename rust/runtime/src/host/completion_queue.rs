@@ -64,6 +64,10 @@ pub enum Notice {
         asked: u64,
         token: u64,
     },
+    /// A session changed or was deleted.
+    Conversation {
+        row_key: Vec<u8>,
+    },
     /// Events up to this revision can be read.
     Events {
         revision: u64,
@@ -99,6 +103,7 @@ struct Inside {
     tasks: BTreeMap<TaskId, Status>,
     agents: BTreeMap<Arc<str>, AgentNews>,
     locks: BTreeMap<u64, u64>,
+    conversations: BTreeSet<Vec<u8>>,
     events: Option<u64>,
     schedules: bool,
     blobs: BTreeSet<BlobId>,
@@ -113,6 +118,7 @@ impl Inside {
     fn is_empty(&self) -> bool {
         let hints = self.tasks.is_empty() && self.agents.is_empty() && self.locks.is_empty();
         hints
+            && self.conversations.is_empty()
             && self.events.is_none()
             && !self.schedules
             && self.blobs.is_empty()
@@ -139,6 +145,9 @@ impl Inside {
         }
         if let Some((asked, token)) = self.locks.pop_first() {
             return Some(Notice::Lock { asked, token });
+        }
+        if let Some(row_key) = self.conversations.pop_first() {
+            return Some(Notice::Conversation { row_key });
         }
         if let Some((task, status)) = self.tasks.pop_first() {
             return Some(Notice::Task { task, status });
@@ -224,6 +233,7 @@ impl CompletionQueue {
                 inside.agents.entry(agent).or_default().merge(news);
             }
             inside.locks.append(&mut hints.locks);
+            inside.conversations.append(&mut hints.conversations);
             inside.events = hints.events.take().or(inside.events);
             inside.schedules |= hints.schedules;
             inside.blobs.extend(std::mem::take(&mut hints.blobs));
@@ -282,6 +292,7 @@ pub struct Hints {
     pub tasks: BTreeMap<TaskId, Status>,
     pub agents: BTreeMap<Arc<str>, AgentNews>,
     pub locks: BTreeMap<u64, u64>,
+    pub conversations: BTreeSet<Vec<u8>>,
     pub events: Option<u64>,
     pub schedules: bool,
     pub blobs: Vec<BlobId>,
@@ -300,7 +311,7 @@ impl Hints {
 
     pub fn is_empty(&self) -> bool {
         let none = self.tasks.is_empty() && self.agents.is_empty() && self.locks.is_empty();
-        none && self.events.is_none() && !self.schedules && self.blobs.is_empty()
+        none && self.conversations.is_empty() && self.events.is_none() && !self.schedules && self.blobs.is_empty()
     }
 }
 

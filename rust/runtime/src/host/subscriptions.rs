@@ -1,4 +1,4 @@
-//! Tracks the tasks, agents, lock waits and events that the Python server is watching, with reference counts.
+//! Tracks the tasks, agents, lock waits, sessions and events that the Python server is watching, with reference counts.
 //!
 //! The apply thread checks every state change against these sets, so the check must be cheap. It costs one atomic load while a
 //! set is empty. Only watched items produce change notifications, so the sets also bound the number of such notifications in the
@@ -63,12 +63,20 @@ pub struct Subscriptions {
     agents: Counted<Arc<str>>,
     /// Watched lock waits, keyed by the revision of the acquire command.
     locks: Counted<u64>,
+    /// Watched sessions, by row key.
+    conversations: Counted<Vec<u8>>,
     events: AtomicUsize,
 }
 
 impl Default for Subscriptions {
     fn default() -> Self {
-        Self { tasks: Counted::new(), agents: Counted::new(), locks: Counted::new(), events: AtomicUsize::new(0) }
+        Self {
+            tasks: Counted::new(),
+            agents: Counted::new(),
+            locks: Counted::new(),
+            conversations: Counted::new(),
+            events: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -87,6 +95,10 @@ impl Subscriptions {
         self.locks.watch(asked, watch)
     }
 
+    pub fn watch_conversation(&self, row_key: Vec<u8>, watch: bool) -> bool {
+        self.conversations.watch(row_key, watch)
+    }
+
     pub fn watch_events(&self, watch: bool) {
         if watch {
             self.events.fetch_add(1, Ordering::SeqCst);
@@ -98,9 +110,10 @@ impl Subscriptions {
 
     /// Returns whether a request is waiting for a change. The permanent watch of [`ANY_AGENT`] does not count.
     pub fn has_waiters(&self) -> bool {
-        let [tasks, agents, locks, events] =
-            [&self.tasks.size, &self.agents.size, &self.locks.size, &self.events].map(|size| size.load(Ordering::Relaxed));
-        tasks + locks + events > 0 || agents > usize::from(self.in_agent(ANY_AGENT))
+        let [tasks, agents, locks, conversations, events] =
+            [&self.tasks.size, &self.agents.size, &self.locks.size, &self.conversations.size, &self.events]
+                .map(|size| size.load(Ordering::Relaxed));
+        tasks + locks + conversations + events > 0 || agents > usize::from(self.in_agent(ANY_AGENT))
     }
 
     pub fn in_task(&self, task: TaskId) -> bool {
@@ -112,12 +125,20 @@ impl Subscriptions {
         self.agents.counts.lock().keys().cloned().collect()
     }
 
+    pub fn conversations(&self) -> Vec<Vec<u8>> {
+        self.conversations.counts.lock().keys().cloned().collect()
+    }
+
     pub fn in_agent(&self, agent_id: &str) -> bool {
         self.agents.has(agent_id)
     }
 
     pub fn in_lock(&self, asked: u64) -> bool {
         self.locks.has(&asked)
+    }
+
+    pub fn in_conversation(&self, row_key: &[u8]) -> bool {
+        self.conversations.has(row_key)
     }
 
     pub fn in_events(&self) -> bool {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use codec::TaskId;
 use codec::row::{self, BudgetId, BudgetRow, Cf, HeldBack, QuotaRow, SharedKind, StateRead, TaskRow};
 
+use super::budget_split::write_split;
 use super::json::Object;
 use super::key::KeyAnswer;
 use super::list::Page;
@@ -76,7 +77,7 @@ pub(super) fn units(out: &mut Vec<u8>, budget: &BudgetRow) {
 ///
 /// # Errors
 /// Returns [`QueryError::Query`] for an unknown kind.
-pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str) -> Result<Option<KeyAnswer>> {
+pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str, with_split: bool) -> Result<Option<KeyAnswer>> {
     let kind = kind_of(kind)?;
     if tenant.len() > 255 {
         return Ok(None);
@@ -86,7 +87,7 @@ pub fn budget_or_quota(rows: &dyn StateRead, kind: &str, tenant: &str, id: &str)
     let value = if kind == SharedKind::Budget { as_it_applies(rows, tenant, id, stored.is_some())? } else { stored };
     let Some(value) = value else { return Ok(None) };
     let mut json = Vec::new();
-    let revision = write(&mut json, rows, kind, (tenant, id), &value)?;
+    let revision = write(&mut json, rows, kind, (tenant, id), &value, with_split)?;
     Ok(Some(KeyAnswer { json, revision }))
 }
 
@@ -108,7 +109,7 @@ pub fn budgets_or_quotas(rows: &dyn StateRead, query: &NameQuery) -> Result<Page
     let prefix = row::key::shared(kind, &row::key::tenant_scoped(&query.tenant, ""));
     by_name(rows, query, &prefix, |out, id, value| {
         let current = if kind == SharedKind::Budget { as_it_applies(rows, &query.tenant, id, true)? } else { None };
-        write(out, rows, kind, (&query.tenant, id), current.as_deref().unwrap_or(value)).map(|_| ())
+        write(out, rows, kind, (&query.tenant, id), current.as_deref().unwrap_or(value), false).map(|_| ())
     })
 }
 
@@ -133,7 +134,14 @@ pub fn due_budgets(rows: &dyn StateRead, wall_us: u64, after: (&str, &str), limi
 }
 
 /// Writes a budget or quota as a JSON object and returns its revision.
-fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id): (&str, &str), value: &[u8]) -> Result<u64> {
+fn write(
+    out: &mut Vec<u8>,
+    rows: &dyn StateRead,
+    kind: SharedKind,
+    (tenant, id): (&str, &str),
+    value: &[u8],
+    with_split: bool,
+) -> Result<u64> {
     let mut object = Object::new(out);
     object.text("id", id);
     object.text("tenant", tenant);
@@ -146,6 +154,12 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: SharedKind, (tenant, id)
         }
         if row.is_automatic {
             object.boolean("automatic", true);
+        }
+        if row.is_split {
+            object.boolean("split", true);
+        }
+        if with_split {
+            write_split(&mut object, rows, (tenant, id), &row)?;
         }
         if row.limits().iter().chain(&row.each).any(|unit| unit.name == row::MONEY) {
             object.text("currency", &super::cost::currency(rows)?.0);
@@ -257,7 +271,7 @@ mod tests {
         put(&mut rows, SharedKind::Budget, "b", budget(10, 4, 8));
         put(&mut rows, SharedKind::Budget, "a", budget(10, 0, 0));
         put(&mut rows, SharedKind::Quota, "q", encode(&QuotaRow { closed_until_cluster_us: 2_001_000, ..QuotaRow::default() }));
-        let b = budget_or_quota(&rows, "budget", "default", "b").expect("read").expect("there");
+        let b = budget_or_quota(&rows, "budget", "default", "b", false).expect("read").expect("there");
         let units = json!({"tokens": {"limit": 10, "reserved": 4, "spent": 8, "left": -2}});
         assert_eq!((b.revision, &parsed(&b.json)["units"]), (7, &units));
         let query = NameQuery { kind: "budget".into(), tenant: "default".into(), limit: 1, ..NameQuery::default() };
@@ -265,9 +279,9 @@ mod tests {
         let rest = budgets_or_quotas(&rows, &NameQuery { cursor: first.next_cursor.clone(), ..query }).expect("page");
         assert_eq!((&parsed(&first.items)[0]["id"], &parsed(&rest.items)[0]["id"]), (&json!("a"), &json!("b")));
         assert_eq!(rest.next_cursor, None);
-        let q = budget_or_quota(&rows, "quota", "default", "q").expect("read").expect("there");
+        let q = budget_or_quota(&rows, "quota", "default", "q", false).expect("read").expect("there");
         assert_eq!(parsed(&q.json)["closed_until"], json!("1970-01-01T00:00:11.000000Z"));
-        assert!(budget_or_quota(&rows, "nothing", "default", "q").is_err());
+        assert!(budget_or_quota(&rows, "nothing", "default", "q", false).is_err());
     }
 
     /// The budget has 400 tokens left and the task needs 2,000. The explanation must show both numbers.

@@ -86,6 +86,10 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         }
         Body::DeleteTask(c) => object.id("task_id", &c.task_id),
         Body::DeleteConversation(c) => named(&mut object, &c.tenant, &c.id),
+        Body::UpdateConversation(c) => {
+            named(&mut object, &c.tenant, &c.id);
+            c.update.iter().for_each(|update| super::conversation::update(object.value("session"), update));
+        }
         Body::SkipTime(c) => object.number("skip_ms", c.skip_ms),
         Body::BeginBlob(c) => super::blob::begin_blob(&mut object, c),
         Body::ReportBlob(c) => super::blob::report_blob(&mut object, c),

@@ -1,16 +1,19 @@
 //! Reads users' sessions and their items.
 
+use std::collections::BTreeMap;
+
 use codec::TaskId;
 use codec::command::ConversationUpdate;
-use codec::row::{self, Cf, ConversationRow, StateRead, Status, TaskRow, index, key};
+use codec::row::{self, Cf, ConversationRow, StateRead, TaskRow, index, key};
 
 use super::json::{self, Object};
-use super::list::Page;
+use super::list::{Page, after_cursor, cursor_at};
 use super::named::{NameQuery, by_name};
-use super::task_filter::Searched;
-use super::{Result, get, limits};
+use super::{QueryError, Result, get, limits};
 
 const RECENT_TURNS_MAX: usize = 100;
+/// Maximum number of sessions that one request sorts by their last use.
+const SORTED_MAX: usize = 10_000;
 
 fn find(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<ConversationRow>> {
     if tenant.len().max(id.len()) > machine::limits::NAME_BYTES_MAX {
@@ -27,14 +30,15 @@ pub fn conversation(rows: &dyn StateRead, tenant: &str, id: &str, with_state: bo
     fields(&mut object, tenant, id, &row);
     if with_state {
         object.raw_or_null("state", rows.get(Cf::Key, &key::conversation_value(tenant, id, ConversationRow::STATE))?.as_deref());
-        object.ids("recent_turns", recent_turns(rows, tenant, id)?.iter().map(|turn| &turn.0[..]));
+        object.ids("recent_turns", recent_turns(rows, tenant, id, &row)?.iter().map(|turn| &turn.0[..]));
     }
     object.end();
     Ok(Some(out))
 }
 
-/// Returns the turns that were submitted after the newest completed one, oldest first.
-fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Vec<TaskId>> {
+/// Returns the turns that were submitted after the newest one that has returned, oldest first. It leaves out an ended
+/// turn if a client has removed items since.
+fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str, row: &ConversationRow) -> Result<Vec<TaskId>> {
     let prefix = index::by_conversation_prefix(tenant, id);
     let mut newest = Vec::new();
     index::scan_keys(rows, &prefix, &prefix, &mut |key| {
@@ -43,8 +47,9 @@ fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Vec<Task
     })?;
     let mut recent = Vec::new();
     for turn in newest {
-        match get::<Searched>(rows, Cf::Task, &turn.0)? {
-            Some(task) if task.status() == Status::Completed => break,
+        match get::<TaskRow>(rows, Cf::Task, &turn.0)? {
+            Some(task) if task.result_bytes > 0 => break,
+            Some(task) if task.status().ended() && task.completed_wall_us <= row.trimmed_wall_us => {}
             Some(_) => recent.push(turn),
             None => {}
         }
@@ -53,12 +58,15 @@ fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Vec<Task
     Ok(recent)
 }
 
-/// Returns one page of sessions without their states, ordered by name.
+/// Returns one page of sessions without their states, ordered by name or by their last use.
 ///
 /// # Errors
-/// Returns [`super::QueryError::Query`] for a cursor from a different query.
+/// Returns [`QueryError::Query`] for a cursor from a different query, or if there are too many sessions to sort.
 pub fn conversations(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     query.check_tenant()?;
+    if query.by_use {
+        return by_use(rows, query);
+    }
     by_name(rows, query, &key::conversation(&query.tenant, ""), |out, id, value| {
         let mut object = Object::new(out);
         fields(&mut object, &query.tenant, id, &row::decode(value)?);
@@ -67,9 +75,43 @@ pub fn conversations(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     })
 }
 
+fn by_use(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
+    let prefix = key::conversation(&query.tenant, &query.prefix);
+    let mut found = Vec::new();
+    rows.scan(Cf::Key, &prefix, &prefix, &mut |row_key, value| {
+        found.push((row_key.to_vec(), row::decode::<ConversationRow>(value)));
+        found.len() <= SORTED_MAX
+    })?;
+    if found.len() > SORTED_MAX {
+        return Err(QueryError::Query(format!("too many sessions to sort: more than {SORTED_MAX} match. Pass a longer prefix")));
+    }
+    let count = query.count.then_some(found.len() as u64);
+    // A session's position starts with these bytes, so that a cursor from another list is rejected.
+    let list = [&[index::BY_USE][..], &prefix, &[0]].concat();
+    let start = query.cursor.as_ref().map_or(Ok(Vec::new()), |cursor| after_cursor(cursor, &list))?;
+    let mut sorted = BTreeMap::new();
+    for (row_key, row) in found {
+        let row = row?;
+        let position = [&list[..], &(!row.used_wall_us).to_be_bytes(), &row_key[prefix.len()..]].concat();
+        sorted.insert(position, (row_key, row));
+    }
+    let mut remaining = sorted.range(start..);
+    let page: Vec<_> = remaining.by_ref().take(query.limit.clamp(1, limits::PAGE_ITEMS_MAX)).collect();
+    let next_cursor = remaining.next().and(page.last()).map(|(position, _)| cursor_at(position));
+    let mut items = Vec::new();
+    json::array(&mut items, page, |out, (_, (row_key, row))| {
+        let mut object = Object::new(out);
+        fields(&mut object, &query.tenant, key::conversation_name(row_key).map_or("", |(_, id)| id), row);
+        object.end();
+    });
+    Ok(Page { items, next_cursor, count })
+}
+
 fn fields(object: &mut Object<'_>, tenant: &str, id: &str, row: &ConversationRow) {
     object.text("id", id);
     object.text("tenant", tenant);
+    object.text_or_null("title", &row.title);
+    object.number("revision", row.revision);
     object.number("item_count", row.next_item - row.first_item);
     object.number("last_number", row.next_item - 1);
     object.number("bytes", row.bytes);
@@ -77,6 +119,8 @@ fn fields(object: &mut Object<'_>, tenant: &str, id: &str, row: &ConversationRow
     object.number("unfinished_turns", row.unfinished_turns);
     object.id("current_turn", if row.unfinished_turns > 0 { &row.current_turn } else { &[] });
     object.id("newest_turn", &row.newest_turn);
+    let may_retry = !(row.is_deleting || row.newest_has_returned || row.newest_is_outdated);
+    object.id("retryable_turn", if may_retry { &row.newest_turn } else { &[] });
     object.time("created_at", row.created_wall_us);
     object.time("used_at", row.used_wall_us);
     object.boolean("deleting", row.is_deleting);
@@ -112,6 +156,11 @@ pub fn conversation_items(
     object.number("last_number", next - 1);
     object.number("dropped", row.dropped);
     object.boolean("more", next < end);
+    if before.is_none() && next >= end {
+        let read = |number| rows.get(Cf::Key, &key::conversation_value(tenant, id, number));
+        let held = row.held_numbers().map(read).collect::<std::result::Result<Vec<_>, _>>()?;
+        json::array(object.value("held"), held.iter().flatten(), |out, item| json::raw(out, item));
+    }
     object.end();
     Ok(Some(out))
 }

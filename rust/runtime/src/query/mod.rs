@@ -11,6 +11,7 @@ mod assignments;
 mod audit;
 mod blob;
 mod budget;
+mod budget_split;
 mod capacity;
 mod changed_inputs;
 mod children;

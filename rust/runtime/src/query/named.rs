@@ -23,6 +23,12 @@ pub struct NameQuery {
     /// Whether to count all items.
     #[serde(default)]
     pub count: bool,
+    /// Selects the names that start with this.
+    #[serde(default)]
+    pub prefix: String,
+    /// For sessions, puts the most recently used first.
+    #[serde(default)]
+    pub by_use: bool,
 }
 
 impl NameQuery {
@@ -44,7 +50,8 @@ pub(super) fn by_name(
     prefix: &[u8],
     mut write: impl FnMut(&mut Vec<u8>, &str, &[u8]) -> Result<()>,
 ) -> Result<Page> {
-    by_key(rows, query, prefix, |out, key, value| write(out, &String::from_utf8_lossy(&key[prefix.len()..]), value))
+    let selected = [prefix, query.prefix.as_bytes()].concat();
+    by_key(rows, query, &selected, |out, key, value| write(out, &String::from_utf8_lossy(&key[prefix.len()..]), value))
 }
 
 /// Like [`by_name`], but passes the whole key to `write`.

@@ -245,6 +245,7 @@ mod tests {
             Body::AnswerBudget(AnswerBudget { raise_by: vec![Amount::default()], ..Default::default() }),
             Body::DeleteTask(codec::command::DeleteTask { task_id: id() }),
             Body::DeleteConversation(codec::command::DeleteConversation::default()),
+            Body::UpdateConversation(codec::command::UpdateConversation::default()),
             Body::ResetBudget(codec::command::ResetBudget::default()),
             Body::SkipTime(SkipTime::default()),
             Body::SignalTask(SignalTask::default()),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::command::Body;
-use codec::row::{self, BudgetId, BudgetRow, Cf, Reservation, SharedKind, StateRead, TaskRow, key};
+use codec::row::{self, BudgetId, BudgetRow, BudgetSplitRow, Cf, Reservation, SharedKind, StateRead, TaskRow, key};
 use machine::Machine;
 
 use super::replay::Executed;
@@ -34,6 +34,7 @@ impl Budgets {
     pub fn command(&mut self, executed: &Executed) {
         self.put |= matches!(executed.command.body, Some(Body::PutBudget(_) | Body::DeleteBudget(_) | Body::AnswerBudget(_)));
         self.put |= matches!(&executed.command.body, Some(Body::Retry(retry)) if !retry.limits.is_empty());
+        self.put |= matches!(executed.command.body, Some(Body::ResetBudget(_)));
         self.touched.extend(executed.on_steps().map(|(id, ..)| id));
         self.touched.extend(executed.events.iter().filter_map(|event| TaskId::from_slice(&event.id).ok()));
     }
@@ -70,6 +71,7 @@ impl Budgets {
         }
         for (name, budget) in &found {
             self.check(name, budget, put)?;
+            check_split(rows, name, budget)?;
         }
         self.before = found;
         Ok(())
@@ -102,6 +104,23 @@ impl Budgets {
         }
         Ok(())
     }
+}
+
+/// See invariants.md: split-within-total.
+fn check_split(rows: &Rows, name: &[u8], budget: &BudgetRow) -> Check {
+    let mut split: BudgetSplitRow = rows.decoded(Cf::Key, &key::shared(SharedKind::BudgetSplit, name)).unwrap_or_default();
+    split.keep_units_of(budget);
+    for unit in &budget.units {
+        let amounts = split.current.iter().flat_map(|line| &line.spent).filter(|spent| spent.name == unit.name);
+        let sum: u64 = amounts.map(|spent| spent.amount).sum();
+        if sum > unit.spent {
+            return broken(
+                "a split never exceeds its total",
+                format!("{sum} {} are split, but {} are spent", unit.name, unit.spent),
+            );
+        }
+    }
+    Ok(())
 }
 
 fn reservations_of(row: TaskRow) -> Vec<Reservation> {

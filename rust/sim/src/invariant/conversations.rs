@@ -1,10 +1,11 @@
 //! A model of users' sessions. It checks that turns start in the order of their submits (invariants.md: turns-keep-order), and
 //! that a session holds the updates of exactly the accepted results, once per turn (invariants.md: update-with-result).
+//! A client's items are appended exactly once, and never during a turn (invariants.md: held-items-follow-turn).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
-use codec::command::{Body, Complete};
+use codec::command::{Body, Complete, ConversationUpdate, UpdateConversation};
 use codec::row::{Cf, ConversationRow, EventKind, StateRead, key};
 
 use super::replay::Executed;
@@ -13,6 +14,7 @@ use super::{Check, broken};
 use crate::client::TENANT;
 
 const ORDER: &str = "turns keep their order";
+const HELD: &str = "a client's items wait exactly until the running turn ends";
 const UPDATE: &str = "an update is applied exactly when its result is";
 
 #[derive(Default)]
@@ -22,6 +24,17 @@ struct Session {
     queue: Vec<TaskId>,
     state: Option<Vec<u8>>,
     items: Vec<Vec<u8>>,
+    held: Vec<Vec<u8>>,
+}
+
+impl Session {
+    fn apply(&mut self, update: ConversationUpdate) {
+        self.items.truncate(self.items.len().saturating_sub(update.drop_last as usize));
+        self.items.drain(..self.items.len().saturating_sub(update.keep_last.unwrap_or(u64::MAX) as usize));
+        self.items.extend(update.append);
+        self.items.append(&mut self.held);
+        self.state = update.state.or(self.state.take());
+    }
 }
 
 #[derive(Default)]
@@ -29,6 +42,7 @@ pub struct Conversations {
     sessions: BTreeMap<String, Session>,
     /// The name of each turn's session.
     turns: BTreeMap<TaskId, String>,
+    started: BTreeSet<TaskId>,
     returned: BTreeSet<TaskId>,
 }
 
@@ -46,13 +60,23 @@ impl Conversations {
                 }
             }
             Some(Body::Complete(complete)) if executed.outcome.conflict.is_empty() => self.complete(complete)?,
+            Some(Body::UpdateConversation(command)) => self.update(command),
             Some(Body::DeleteConversation(delete)) => drop(self.sessions.remove(&delete.id)),
             _ => {}
         }
         for event in executed.events.iter().filter(|event| event.kind().aggregate() == "task") {
             let Ok(id) = TaskId::from_slice(&event.id) else { continue };
-            let Some(Session { queue, .. }) = self.turns.get(&id).and_then(|name| self.sessions.get_mut(name)) else { continue };
+            let Some(Session { queue, items, held, .. }) = self.turns.get(&id).and_then(|name| self.sessions.get_mut(name))
+            else {
+                continue;
+            };
+            if event.kind() == EventKind::TaskAssigned {
+                self.started.insert(id);
+            }
             if event.status().ended() {
+                if queue.first() == Some(&id) {
+                    items.append(held);
+                }
                 queue.retain(|other| *other != id);
             } else if !queue.contains(&id) {
                 queue.push(id);
@@ -70,12 +94,20 @@ impl Conversations {
         if !self.returned.insert(id) {
             return broken(UPDATE, format!("the turn {id} has changed its session twice"));
         }
-        let update = complete.session.clone().unwrap_or_default();
-        session.items.truncate(session.items.len().saturating_sub(update.drop_last as usize));
-        session.items.drain(..session.items.len().saturating_sub(update.keep_last.unwrap_or(u64::MAX) as usize));
-        session.items.extend(update.append);
-        session.state = update.state.or(session.state.take());
+        if let Some(update) = complete.session.clone() {
+            session.apply(*update);
+        }
         Ok(())
+    }
+
+    fn update(&mut self, command: &UpdateConversation) {
+        let session = self.sessions.entry(command.id.clone()).or_default();
+        let update = command.update.clone().unwrap_or_default();
+        if session.queue.first().is_some_and(|turn| self.started.contains(turn)) {
+            session.held.extend(update.append);
+        } else {
+            session.apply(update);
+        }
     }
 
     pub fn entry(&self, rows: &Rows) -> Check {
@@ -83,6 +115,10 @@ impl Conversations {
             let row: ConversationRow = rows.decoded(Cf::Key, &key::conversation(TENANT, name)).unwrap_or_default();
             let value = |number| rows.get(Cf::Key, &key::conversation_value(TENANT, name, number)).ok().flatten();
             let items: Option<Vec<_>> = (row.first_item..row.next_item).map(value).collect();
+            let held: Option<Vec<_>> = row.held_numbers().map(value).collect();
+            if held.as_ref() != Some(&session.held) {
+                return broken(HELD, format!("the session {name} holds back {held:?} instead of {:?}", session.held));
+            }
             if items.as_ref() != Some(&session.items) || value(ConversationRow::STATE) != session.state {
                 let (found, expected) = ((items, value(ConversationRow::STATE)), (&session.items, &session.state));
                 return broken(UPDATE, format!("the session {name} holds {found:?}, but its accepted results give {expected:?}"));

@@ -107,9 +107,11 @@ impl History {
     pub(super) fn budget_body(part: bool, limit: Option<u64>) -> Body {
         let (id, parent) = if part { ("part", "whole") } else { ("whole", "") };
         match limit {
-            Some(limit) => {
-                Body::PutBudget(PutBudget { asks: limit % 2 == 1, ..budgets::budget(id, &format!("tokens:{limit}"), parent) })
-            }
+            Some(limit) => Body::PutBudget(PutBudget {
+                asks: limit % 2 == 1,
+                split: limit % 3 > 0,
+                ..budgets::budget(id, &format!("tokens:{limit}"), parent)
+            }),
             None => Body::DeleteBudget(DeleteBudget { tenant: "default".into(), id: id.into(), condition: None }),
         }
     }

@@ -125,6 +125,9 @@ impl Generator<'_> {
 
     fn session_action(&self) -> Option<String> {
         let (session, busy) = (self.one_of(&["u", "u", "v"]), self.one_of(&["queue", "queue", "reject", "interrupt", "replace"]));
+        if self.below(4) == 0 {
+            return Some(format!("update-session {session} append={}", self.below(1_000)));
+        }
         Some(format!("submit {} session={session} busy={busy} {}", self.new, self.fields()))
     }
 

@@ -104,7 +104,7 @@ impl Observer {
         self.note_request(scenario, words, target);
         let epoch = words.number("epoch").map(|epoch| epoch as u32).or(before.get(&target).map(|row| row.epoch));
         let mut verdicts = vec![(target, self.note_report(scenario, words, (target, epoch.unwrap_or(0))))];
-        let holds_updates = self.turns.holds_updates(scenario, words, target, self.rows.get(&target));
+        let holds_updates = self.turns.holds_updates(scenario, words, target, &self.rows);
         verdicts.push((target, vec![(Promise::UpdateComesWithResult, holds_updates)]));
         self.note_revocations(scenario.cluster.cluster_us);
         for id in self.rows.keys().copied().collect::<Vec<_>>() {

@@ -8,11 +8,15 @@ use machine::RetentionCursor;
 use super::{Scenario, Words};
 use crate::common::conversations;
 
-/// Parses the options `session=NAME [busy=reject|interrupt|replace]` of `submit`.
+/// Parses the options `session=NAME [busy=reject|interrupt|replace] [title=]` of `submit`.
 pub(super) fn turn(words: &Words<'_>) -> Option<Box<Turn>> {
     let policies = [WhenBusy::Reject, WhenBusy::Interrupt, WhenBusy::Replace];
     let when_busy = policies.into_iter().find(|policy| words.options.get("busy") == Some(&policy.name()));
-    Some(Turn { session: (*words.options.get("session")?).into(), when_busy: when_busy.map_or(0, |policy| policy as i32) }.into())
+    let title = words.options.get("title").copied().unwrap_or_default().into();
+    Some(
+        Turn { session: (*words.options.get("session")?).into(), title, when_busy: when_busy.map_or(0, |policy| policy as i32) }
+            .into(),
+    )
 }
 
 /// Parses the options `state=JSON`, `append=JSON,...`, `drop=` and `keep=` of `complete`.
@@ -29,11 +33,22 @@ pub(super) fn update(words: &Words<'_>) -> Option<Box<ConversationUpdate>> {
 impl Scenario {
     pub(crate) fn conversation_command(&mut self, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            // Syntax: `drop-session NAME [created=]`
+            // Syntax: `drop-session NAME [created=] [force=1]`
             "drop-session" => Body::DeleteConversation(DeleteConversation {
                 tenant: "default".into(),
                 id: words.at(1).into(),
                 create_revision: words.number("created").unwrap_or(0),
+                force: words.number("force").is_some(),
+            }),
+            // Syntax: `update-session NAME [title=] [existing=1] [key=]`, with the options of `update`
+            "update-session" => Body::UpdateConversation(UpdateConversation {
+                tenant: "default".into(),
+                id: words.at(1).into(),
+                update: update(words).map(|update| *update),
+                title: words.options.get("title").map(|title| (*title).into()),
+                must_exist: words.number("existing").is_some(),
+                idempotency_key: words.options.get("key").copied().unwrap_or_default().into(),
+                body_hash: Vec::new(),
             }),
             // `expire-sessions MS` runs retention with that limit for sessions.
             "expire-sessions" => {

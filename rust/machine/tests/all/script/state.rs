@@ -111,7 +111,7 @@ impl Scenario {
                 let each = budgets::amounts(words.options.get("each").copied().unwrap_or_default());
                 let renewal =
                     words.options.get("period").map(|period| Renewal { period: (*period).into(), ..Renewal::default() });
-                Body::PutBudget(PutBudget { asks: words.flag("asks"), each, renewal, ..budget })
+                Body::PutBudget(PutBudget { asks: words.flag("asks"), split: words.flag("split"), each, renewal, ..budget })
             }
             "drop-budget" => Body::DeleteBudget(DeleteBudget { tenant, id, condition: None }),
             "quota" => Body::PutQuota(PutQuota {
