@@ -92,7 +92,7 @@ def test_a_person_signs_in_sees_one_tenant_and_approves_under_their_own_name(cli
 
     assert page.page.locator("#tenant option").all_inner_texts() == ["acme"]
     links = page.page.locator("nav[aria-label=Views] a:visible").evaluate_all("links => links.map(link => link.dataset.view)")
-    assert links == ["tasks", "inbox", "graphs", "schedules", "agents", "budgets", "locks", "conflicts"]
+    assert links == ["tasks", "inbox", "conversations", "graphs", "schedules", "agents", "budgets", "locks", "conflicts"]
     for view in links:
         page.open(view)
         assert "globex" not in page.page.locator("#view").inner_text()

@@ -8,14 +8,17 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from taskquorum import Client
+from taskquorum import Agent, Client
 from tests.support.browser import Watched, browser, missing
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
+from tests.support.conversations import chat, talk
+from tests.support.fleet import agent_in_thread
 from tests.support.stage import at_work, fill
 from tools.docs.example_run import finished_run
 
 PICTURES: Final = {
     "dashboard-run": ("tasks/{run}?step=write+report", "light"),
+    "dashboard-conversation": ("conversations/ann/parcel", "light"),
     "live-cluster": ("cluster", "light"),
     "live-cluster-dark": ("cluster", "dark"),
     "live-graph": ("graphs/{graph}", "light"),
@@ -48,10 +51,16 @@ def take(folder: Path, names: list[str], work_s: float) -> None:
                 print(f"{folder / name}.png: {size:,} bytes")
                 page.close()
 
-            # This one comes first, because the other examples include faults that raise alerts.
+            # These come first, because the other examples include faults that raise alerts.
             if "dashboard-run" in names:
                 shoot("dashboard-run", {"run": finished_run(urls, client)})
-            if others := [name for name in names if name != "dashboard-run"]:
+            if "dashboard-conversation" in names:
+                agent = Agent(urls, drain_grace_s=0)
+                agent.add("chat", chat)
+                with agent_in_thread(agent):
+                    talk(client, "ann/parcel")
+                    shoot("dashboard-conversation", {})
+            if others := [name for name in names if name.startswith("live-")]:
                 ids = fill(client, STEP_S)
                 first = Watched(chromium, cluster.leader().url)
                 first.open("cluster")

@@ -35,7 +35,7 @@ import { bindTenant, boundTenant, here, href, route, setTenant, tenant } from ".
 
 const INBOX_PAUSE_MS = 2_000;
 /** @type {Record<string, string>} The views that have a separate module for a single object. */
-const DETAIL_VIEWS = { tasks: "task", graphs: "graph" };
+const DETAIL_VIEWS = { tasks: "task", graphs: "graph", conversations: "conversation", budgets: "budget" };
 
 /** @param {string} id */
 const at = (id) => /** @type {HTMLElement} */ (document.getElementById(id));

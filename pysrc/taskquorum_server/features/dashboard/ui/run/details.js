@@ -61,6 +61,7 @@ function actions(run, row) {
     row.step && button("Fork from here…", () => rewind(owner.task, row.step, true, run.currency)),
     from.step &&
       RETRYABLE.has(retried.task.status) &&
+      run.mayRetry(retried.task) &&
       button(from === row ? "Retry from here…" : "Retry from this child…", () =>
         rewind(retried.task, from.step, false, run.currency),
       ),

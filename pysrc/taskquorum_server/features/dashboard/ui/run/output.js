@@ -7,7 +7,7 @@ import { redraw } from "../route.js";
 import { HELD } from "./store.js";
 
 /** @import { Task } from "./steps.js" */
-/** @typedef {{type: string, step: string, attempt: number, text: string}} Piece */
+/** @typedef {{type: string, step: string, attempt: number, text: string, part?: any}} Piece */
 
 const CHARACTERS_MAX = 500_000;
 const PIECES_MAX = 500;
@@ -75,7 +75,10 @@ class Output {
     // A retry continues the stream after its end, so the position before the end is kept.
     if (type !== "end") this.#after = /^id: (.*)/m.exec(message)?.[1] ?? this.#after;
     if (type === "discard") this.pieces = this.pieces.filter((piece) => piece.step !== step);
-    if (type === "custom") this.pieces.push({ type, step, attempt, text: `${kind}: ${JSON.stringify(value)}` });
+    if (type === "custom") {
+      const part = kind === "ui" ? value : undefined;
+      this.pieces.push({ type, step, attempt, text: `${kind}: ${JSON.stringify(value)}`, part });
+    }
     if (type === "gap" && this.pieces.at(-1)?.type !== "gap") this.pieces.push({ type, step, attempt, text: "" });
     if (type === "text") {
       // The text of steps that run in parallel is kept apart.
@@ -130,6 +133,21 @@ document.addEventListener("visibilitychange", () => {
 export function emittingSteps(task) {
   const pieces = HELD.has(task.status) ? (outputs.get(task.id)?.pieces ?? []) : [];
   return [...new Set(pieces.filter((piece) => piece.step && piece.attempt === task.attempts).map((piece) => piece.step))];
+}
+
+/**
+ * Returns a task's text and tool calls so far, as the parts of a chat message.
+ * @param {Task} task
+ */
+export function streamedParts(task) {
+  /** @type {Map<unknown, Record<string, any>>} */
+  const parts = new Map();
+  for (const piece of outputs.get(task.id)?.pieces ?? []) {
+    const { type, text, part } = piece;
+    if (type === "text") parts.set(piece, { type, text });
+    else if (part?.toolCallId && typeof part.type === "string") parts.set(part.toolCallId, part);
+  }
+  return [...parts.values()];
 }
 
 /**

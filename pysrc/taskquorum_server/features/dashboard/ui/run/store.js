@@ -4,6 +4,7 @@
 import { find, Problem, request } from "../api.js";
 import { ENDED } from "../parts.js";
 import { labelOf, mismatchOf, raisingSteps, read, readSteps, sum } from "./steps.js";
+import { placeOf } from "./turn.js";
 
 /** @import { Cost, Journal, Task } from "./steps.js" */
 /** @typedef {{task: Task, journal: Journal | null}} Loaded A task with its events, children and steps. */
@@ -40,6 +41,8 @@ export class Run {
   focus = null;
   /** @type {any} The explanation of the root's status. */
   why = null;
+  /** @type {import("./turn.js").TurnPlace | null} Null unless the root is a turn. */
+  turn = null;
   /** Changes whenever the rows must be computed again. */
   version = 0;
   /** @type {Set<string>} The tasks that the current load has read. */
@@ -57,6 +60,14 @@ export class Run {
 
   get currency() {
     return this.costs.get(this.id)?.currency ?? "";
+  }
+
+  /**
+   * Returns false for a turn whose session would refuse a retry.
+   * @param {Task} task
+   */
+  mayRetry(task) {
+    return !task.session || this.turn?.isRetryable === true;
   }
 
   get isPartial() {
@@ -102,6 +113,7 @@ export class Run {
     this.#fresh = new Set();
     const { task } = await this.#read(this.id, signal);
     this.id = task.id; // The URL may spell the id in upper case.
+    this.turn = task.session ? await placeOf(task, this.turn, signal) : null;
     this.cause = FAILED.has(task.status) ? await this.#findCause(signal) : null;
     const wanted = this.selection(query).task;
     const selected = (await this.#reveal(wanted, signal)) ? wanted : this.id;

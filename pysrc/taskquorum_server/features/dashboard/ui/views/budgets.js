@@ -1,23 +1,25 @@
 // Budgets, with their open questions and what is spent and reserved of them, and the quotas of providers.
 
 import { grantBudget, refuseBudget } from "../actions.js";
-import { get } from "../api.js";
+import { enc, get } from "../api.js";
 import { h } from "../dom.js";
 import { exactly, number } from "../format.js";
+import { pageLinks, prefixSearch } from "../name_list.js";
 import { ago, bar, button, part, quantity, state, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
 export const title = "Budgets and quotas";
 export const kinds = ["budget", "quota", "task"];
 
-export async function load({ query: { cursor } }, signal) {
+export async function load({ query: { cursor, prefix } }, signal) {
   const query = { tenant: tenant(), limit: 200, consistency: "local" };
-  const [budgets, quotas] = await Promise.all([get("/budgets", { ...query, cursor }, signal), get("/quotas", query, signal)]);
+  const [budgets, quotas] = await Promise.all([get("/budgets", { ...query, cursor, prefix }, signal), get("/quotas", query, signal)]);
   return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
 }
 
 const amount = (row, name) => name in row.of && quantity(row.of[name], row.unit, row.currency, row.unit === "money" ? row.currency : "");
 const runs = ({ id }) => h("a.wrapped", { href: href("tasks", { budget: id, tenant: tenant() }), title: "Show its tasks" }, h("b", null, id));
+const details = ({ id }) => h("a.wrapped", { href: href(`budgets/${enc(id)}`, { tenant: tenant() }) }, "Spending and limits");
 const period = (budget) => h(
   "span.wrapped.note",
   null,
@@ -25,14 +27,14 @@ const period = (budget) => h(
 );
 const used = ({ spent, reserved, limit }) => (limit > 0 ? (spent + reserved) / limit : 1);
 
-export function draw({ budgets, next, quotas }, { query: { cursor } }) {
+export function draw({ budgets, next, quotas }, { query }) {
   const rows = budgets.flatMap((budget) => {
     const each = Object.entries(budget.each ?? {}).map(([unit, limit]) => [unit, { limit }, true]);
     return [...Object.entries(budget.units), ...each].map(([unit, of, isEach], at) => ({ ...budget, unit, of, isEach, first: at === 0 }));
   });
   const tone = ({ of }) => (of.left <= 0 ? "bad" : of.left < of.limit / 10 ? "wait" : "");
   const columns = [
-    { name: "Budget", fill: true, cell: (row) => row.first && [runs(row), period(row)] },
+    { name: "Budget", fill: true, cell: (row) => row.first && [runs(row), period(row), details(row)] },
     { name: "Parent", from: "m", cell: (row) => row.first && (row.parent ?? "–") },
     { name: "Unit", cell: (row) => row.unit },
     {
@@ -65,21 +67,17 @@ export function draw({ budgets, next, quotas }, { query: { cursor } }) {
     part(
       "Budgets",
       { note: "A task reserves its estimate when it starts, and is charged its actual cost when it finishes." },
+      prefixSearch("Search budgets", query.prefix),
       table(
         {
           caption: "Budgets",
           columns,
           rows,
           key: (row) => `${row.id} ${row.unit}${row.isEach ? " each" : ""}`,
-          empty: `The tenant ${tenant()} has no budgets.`,
+          empty: query.prefix ? "No budget's name starts with this text." : `The tenant ${tenant()} has no budgets.`,
         },
       ),
-      (cursor || next) && h(
-        "nav.pages",
-        { key: "pages", "aria-label": "Pages of budgets" },
-        cursor && h("a", { href: href("budgets") }, "First"),
-        next && h("a", { href: href("budgets", { cursor: next }) }, "Next"),
-      ),
+      pageLinks("Pages of budgets", query, next),
     ),
     part(
       "Quotas",

@@ -21,7 +21,7 @@ import {
   taskLink,
   taskState,
 } from "../parts.js";
-import { redraw, reload, replaceQuery, route } from "../route.js";
+import { href, redraw, reload, replaceQuery, route } from "../route.js";
 import { drawDetails, rewind } from "../run/details.js";
 import { emittingSteps, followOnly } from "../run/output.js";
 import { keyOf, rowsOf } from "../run/rows.js";
@@ -163,8 +163,10 @@ function tools(run) {
   return h(
     "span.tools",
     null,
+    run.turn?.previous && h("a.button", { href: `#/tasks/${run.turn.previous}` }, "Previous turn"),
+    run.turn?.next && h("a.button", { href: `#/tasks/${run.turn.next}` }, "Next turn"),
     (task.join || task.parent_task_id || task.dependencies.length > 0) && h("a.button", { href: `#/graphs/${task.id}` }, "Graph"),
-    ["parked", "failed"].includes(task.status) && button("Retry…", retry),
+    ["parked", "failed"].includes(task.status) && run.mayRetry(task) && button("Retry…", retry),
     RESCHEDULABLE.has(task.status) && !task.cancel_requested && button("Reschedule…", () => rescheduleTask(task)),
     !ENDED.has(task.status) && !(task.join && !task.attempts) && button("Send signal…", () => sendSignal(task)),
     ENDED.has(task.status) &&
@@ -239,6 +241,7 @@ function summary(run, root) {
   const knowsAll = attempts.length === task.attempts;
   const journal = run.tasks.get(run.id)?.journal;
   const steps = journal?.steps.size;
+  const conversation = href(`conversations/${encodeURIComponent(task.session)}`, { tenant: task.tenant });
   const hasForgotten = Boolean(journal?.generation) && task.checkpoint !== null;
   return h(
     "div.run-summary",
@@ -258,6 +261,7 @@ function summary(run, root) {
         task.attempts ? `${number(task.attempts)}${knowsAll && replays ? ` (${plural(replays, "replay")})` : ""}` : null,
       ],
       ["Agent", task.assigned_agent_id && agentLink(task.assigned_agent_id)],
+      ["Conversation", task.session && h("a", { href: conversation }, task.session)],
       ["Part of", task.parent_task_id && taskLink(task.parent_task_id)],
       ["Forked from", task.forked_from && taskLink(task.forked_from)],
     ]),
