@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from taskquorum import AsyncClient, ConflictError, InvalidError, NotFoundError, ProblemError, Task
 from taskquorum.cli.commands import application_for
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -79,7 +80,7 @@ def test_an_update_applies_once_and_a_refused_one_changes_nothing(site, name):
         with pytest.raises(ProblemError, match=message):
             client.update_session(name, **changes)
     session = client.session(name)
-    assert (session["state"], session["newest_turn"], session["revision"]) == ({"a": 1}, None, written["revision"])
+    assert (session["state"], session["newest_turn"], session["revision"]) == ({"a": 1}, "", written["revision"])
     assert not client.update_session(name, drop_last=1, keep_last=1, append=[5], state=None)["held"]
     assert (client.session_items(name), client.session(name)["state"]) == ([None, 5], None)
 
@@ -137,6 +138,22 @@ def test_a_forced_deletion_kills_turns_and_forks(site, name):
     for task_id in (first, fork, *turns):
         with pytest.raises(NotFoundError):
             client.get(task_id)
+
+
+def test_a_forced_deletion_is_refused_only_for_an_outside_task_that_needs_a_child(site, name):
+    async def expands(ctx, data):
+        await ctx.expand([Task("without-agent", name="first"), Task("without-agent", name="second", dependencies=["first"])])
+
+    client = site.client
+    turn_id = site.submit(expands, session=name)
+    child, _ = until(lambda: list(client.search(parent=turn_id)), "the children")
+    reader = client.submit(Task("without-agent", dependencies=[child.id]))
+    with pytest.raises(ConflictError):
+        client.delete_session(name, force=True)
+    assert client.session(name)["current_turn"] == turn_id
+    client.cancel(reader.id)
+    client.delete_session(name, force=True)
+    assert list(client.sessions(prefix=name)) == []
 
 
 def test_a_forced_deletion_that_outlasts_its_request_is_accepted(site):

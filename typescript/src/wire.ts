@@ -993,7 +993,8 @@ export interface components {
          *         Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
          *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
          *         `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
-         *         `retryable_turn` is the only turn whose retry the session would accept. `revision` changes with every change.
+         *         `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
+         *         `revision` grows with every change.
          */
         SessionShown: {
             id: string;
@@ -1006,7 +1007,7 @@ export interface components {
             turns: number;
             unfinished_turns: number;
             current_turn: string | null;
-            newest_turn: string | null;
+            newest_turn: string;
             retryable_turn: string | null;
             /** Format: date-time */
             created_at: string;

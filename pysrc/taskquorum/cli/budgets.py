@@ -132,5 +132,6 @@ def spending(name: NameArgument, server: ServerOption = SERVER, json: JsonOption
         for line in (*periods[period]["lines"], other):
             for unit, amount in line["spent"].items():
                 if amount:
-                    rows.append([period, line["task_type"], line["model"], unit, amount_text(unit, amount, currency)])
+                    spent = amount_text(unit, amount, currency) if on_terminal() else amount
+                    rows.append([period, line["task_type"], line["model"], unit, spent])
     print_rows(("period", "task_type", "model", "unit", "spent"), rows)

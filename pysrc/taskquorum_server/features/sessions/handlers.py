@@ -14,7 +14,7 @@ from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.sessions.commands import checked_name, checked_title, update_of
 from taskquorum_server.features.sessions.schema import SessionDeleting, SessionWrite, SessionWritten
-from taskquorum_server.features.sessions.waiting import revision_of, wait_for_change
+from taskquorum_server.features.sessions.waiting import is_deleting, revision_of, wait_for_change
 from taskquorum_server.features.tasks import idempotency
 from taskquorum_server.http import lists, reads, rejection_text
 from taskquorum_server.http.call import Call
@@ -103,7 +103,8 @@ def delete(call: Call) -> None:
 
 async def _delete(call: Call, tenant: str, name: str) -> None:
     is_forced = call.query.get("force", False)
-    deadline = call.loop.time() + call.query.get("wait_ms", FORCED_DELETE_WAIT_MS if is_forced else math.inf) / 1000
+    may_stall = is_forced or is_deleting(call, tenant, name)
+    deadline = call.loop.time() + call.query.get("wait_ms", FORCED_DELETE_WAIT_MS if may_stall else math.inf) / 1000
     outcome = await call.apply(cmd.DeleteConversation(tenant, name, force=is_forced))
     call.is_audited = False  # The first proposal has written the audit record.
     # A large session takes several commands. If a later one finds no session, retention has deleted the rest.
@@ -113,7 +114,7 @@ async def _delete(call: Call, tenant: str, name: str) -> None:
             if call.loop.time() >= deadline:
                 call.object(SessionDeleting(outcome.revision, deleting=True), outcome.revision, 202)
                 return
-            if revision not in (0, outcome.revision):
+            if may_stall and revision not in (0, outcome.revision):
                 # The command has not changed the session, for example because a killed attempt has yet to stop.
                 await wait_for_change(call, tenant, name, revision, DELETE_PAUSE_MS)
             outcome = await call.apply(next_portion)

@@ -60,7 +60,8 @@ class SessionShown(Struct, kw_only=True):
     Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
     `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
     `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
-    `retryable_turn` is the only turn whose retry the session would accept. `revision` changes with every change.
+    `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
+    `revision` grows with every change.
     """
 
     id: str
@@ -73,7 +74,7 @@ class SessionShown(Struct, kw_only=True):
     turns: int
     unfinished_turns: int
     current_turn: str | None
-    newest_turn: str | None
+    newest_turn: str
     retryable_turn: str | None
     created_at: datetime
     used_at: datetime

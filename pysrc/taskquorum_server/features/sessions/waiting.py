@@ -10,14 +10,20 @@ from taskquorum_server.features.tasks.wait import Timeout
 from taskquorum_server.http.caller import Caller, until
 
 
-class _Revision(msgspec.Struct):
+class _Session(msgspec.Struct):
     revision: int
+    deleting: bool
 
 
 def revision_of(caller: Caller, tenant: str, name: str) -> int | None:
     """Returns None if the session does not exist."""
     _, text = caller.state.session(tenant, name, False)
-    return None if text is None else msgspec.json.decode(text, type=_Revision).revision
+    return None if text is None else msgspec.json.decode(text, type=_Session).revision
+
+
+def is_deleting(caller: Caller, tenant: str, name: str) -> bool:
+    _, text = caller.state.session(tenant, name, False)
+    return text is not None and msgspec.json.decode(text, type=_Session).deleting
 
 
 async def wait_for_change(caller: Caller, tenant: str, name: str, after: int, wait_ms: int) -> None:

@@ -1,7 +1,7 @@
 //! Deletes sessions, on request or when they expire. The turns are deleted first, then the values, and finally the session's row.
 
 use codec::command::DeleteConversation;
-use codec::row::{Cf, ConversationRow, PendingCancelRow, ReadError, StateRead, index, key};
+use codec::row::{Cf, ConversationRow, PendingCancelRow, ReadError, StateRead, TaskRow, index, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use super::rows::Name;
@@ -10,6 +10,7 @@ use crate::core::limits::FORCED_SCAN_MAX;
 use crate::core::machine::Machine;
 use crate::state::entities::entity_name;
 use crate::tasks::deletion::{Portion, refuse_needed};
+use crate::tasks::task::parent_of;
 
 impl Machine {
     /// Returns the index keys of up to `limit` sessions that have rows left to delete, or were last used before `before_us`.
@@ -98,10 +99,27 @@ impl ApplyContext<'_> {
 
     /// Rejects a forced deletion before it has killed anything, if a task outside the session needs a result.
     fn check_not_needed(&self, name: Name<'_>) -> ApplyResult {
-        let row_key = name.row_key();
-        let is_inside = |id| self.machine.row(id).is_some_and(|row| row.run.as_ref().is_some_and(|run| run.schedule == row_key));
-        let ids = self.tasks_of_conversation(name, true, FORCED_SCAN_MAX)?;
-        ids.into_iter().find(|id| !self.machine.live_dependents(*id).all(is_inside)).map_or(Ok(()), refuse_needed)
+        let mut ids = self.tasks_of_conversation(name, true, FORCED_SCAN_MAX)?;
+        let mut position = 0;
+        while let Some(&id) = ids.get(position) {
+            if !self.machine.live_dependents(id).all(|dependent| self.is_inside(name, dependent)) {
+                return refuse_needed(id);
+            }
+            if ids.len() < FORCED_SCAN_MAX {
+                let prefix = index::by_parent_prefix(id);
+                let children = self.state.view.scan(Cf::Index, &prefix, &prefix, FORCED_SCAN_MAX - ids.len())?;
+                ids.extend(children.iter().filter_map(|(index_key, _)| index::plain_id_at_end(index_key)));
+            }
+            position += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a live task is a turn of the session, a fork of one, or a descendant of either.
+    fn is_inside(&self, name: Name<'_>, id: TaskId) -> bool {
+        let ancestors = std::iter::successors(self.machine.row(id), |row| self.machine.row(parent_of(row)?));
+        let is_own = |row: &TaskRow| row.tenant == name.tenant && row.session().unwrap_or(&row.forked_session) == name.id;
+        ancestors.take(FORCED_SCAN_MAX).any(|row| is_own(&row))
     }
 
     /// Has later commands kill the next unfinished turns and forks. Returns true while the deletion must wait for one of them.

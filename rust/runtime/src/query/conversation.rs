@@ -118,7 +118,11 @@ fn fields(object: &mut Object<'_>, tenant: &str, id: &str, row: &ConversationRow
     object.number("turns", row.turns);
     object.number("unfinished_turns", row.unfinished_turns);
     object.id("current_turn", if row.unfinished_turns > 0 { &row.current_turn } else { &[] });
-    object.id("newest_turn", &row.newest_turn);
+    if row.newest_turn.is_empty() {
+        object.text("newest_turn", ""); // Typed clients rely on a string here.
+    } else {
+        object.id("newest_turn", &row.newest_turn);
+    }
     let may_retry = !(row.is_deleting || row.newest_has_returned || row.newest_is_outdated);
     object.id("retryable_turn", if may_retry { &row.newest_turn } else { &[] });
     object.time("created_at", row.created_wall_us);

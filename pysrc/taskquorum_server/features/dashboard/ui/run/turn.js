@@ -17,7 +17,9 @@ const PAGES_MAX = 50;
 export async function placeOf(task, known, signal) {
   const session = await get(`/sessions/${enc(task.session)}`, { tenant: task.tenant, consistency: "local" }, signal);
   const neighbours = known?.newest === session.newest_turn ? known : await neighboursOf(task, signal);
-  return { ...neighbours, newest: session.newest_turn, isRetryable: session.retryable_turn === task.id };
+  // The retry of a turn that has expanded into children runs only those children again.
+  const retriesChildren = Boolean(task.join) && session.newest_turn === task.id && !session.deleting;
+  return { ...neighbours, newest: session.newest_turn, isRetryable: retriesChildren || session.retryable_turn === task.id };
 }
 
 /**
