@@ -29,6 +29,7 @@ SHARED_NODES = 3
 DOCS = Path(__file__).parents[2] / "docs"
 SECTIONS = ("concepts", "operations", "reference", "internals")
 NOT_RUN_HERE = {
+    "reference/chat.md",  # tests/manual runs it.
     "concepts/choosing.md",  # tests/manual runs it.
     "reference/model-calls.md",  # tests/manual runs it.
     "operations/containers.md",  # tests/docker runs it.

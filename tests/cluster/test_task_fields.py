@@ -66,6 +66,7 @@ def samples(completed_id: str) -> Json:
         "max_cost": {"tokens": 90},
         "session": unique(),
         "when_busy": "reject",
+        "session_title": "Refund",
     }
 
 
@@ -167,21 +168,23 @@ def fork(node: Node, task: Json) -> str:
     return send(node, "POST", f"/tasks/{task_id}/fork", {"from_step": 1})["id"]
 
 
-NOT_IN_GRAPH = {"decompose", "tenant", "idempotency_key", "session", "when_busy"}
+NOT_IN_GRAPH = {"decompose", "tenant", "idempotency_key", "session", "when_busy", "session_title"}
 REFUSED: dict[Callable[..., str], set[str]] = {
-    single: {"when_busy"},  # `when_busy` is rejected without `session`.
-    array: {"when_busy"},
+    single: {"when_busy", "session_title"},  # Both are rejected without `session`.
+    array: {"when_busy", "session_title"},
     graph: NOT_IN_GRAPH,
     decompose: {
         "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible", "quotas", "concurrency", "rate_limit",
-        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate", "session", "when_busy",
+        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate", "session", "when_busy", "session_title",
     },
     template: NOT_IN_GRAPH,
     expand: NOT_IN_GRAPH,
     planned: NOT_IN_GRAPH,
     awaited: NOT_IN_GRAPH | {"id", "dependencies"},
-    schedule: {"id", "idempotency_key", "not_before", "deadline", "dependencies", "tenant", "session", "when_busy"},
-    fork: {"when_busy"},
+    schedule: {
+        "id", "idempotency_key", "not_before", "deadline", "dependencies", "tenant", "session", "when_busy", "session_title",
+    },
+    fork: {"when_busy", "session_title"},
 }  # fmt: skip
 """The fields that each path refuses. It must apply all others."""
 NOT_FORKED = {"id", "idempotency_key", "gang", "session"}

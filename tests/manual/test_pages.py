@@ -14,11 +14,12 @@ RUN_ELSEWHERE = {
     "docs/internals/": "tests/cluster/test_documents.py",
     "docs/reference/": "tests/cluster/test_documents.py",
     "docs/concepts/scheduling.md": "tests/cluster/test_documents.py",
+    "docs/guides/chat.md": "typescript/test/turns/guide.test.ts",
 }
 """Pages whose commands need other machines or clusters of their own, and the test that is responsible for them."""
 
 ALL_PAGES = ["README.md", *sorted(page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md"))]
-PAGES = [page for page in ALL_PAGES if not page.startswith(tuple(RUN_ELSEWHERE))]
+PAGES = [page for page in ALL_PAGES if not page.startswith(tuple(RUN_ELSEWHERE))] + ["docs/reference/chat.md"]
 
 
 @pytest.mark.cluster
