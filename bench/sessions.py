@@ -55,6 +55,14 @@ async def chat(ctx: Context, text: str) -> None:
     ctx.session.append(text, await ctx.step("reply", lambda messages: TEXT, [*await ctx.session.items(last=20), text]))
 
 
+async def spend(ctx: Context, steps: int) -> None:
+    async def name_model(number: int) -> None:
+        ctx.note_model(f"model-{number % 4}")
+
+    for number in range(steps):
+        await ctx.step("model", name_model, number, estimate={"tokens": 10})
+
+
 async def call_model(number: int) -> int:
     await asyncio.sleep(random.uniform(0.2, 1.5))
     if random.random() < 0.2:
@@ -65,15 +73,15 @@ async def call_model(number: int) -> int:
 def serve(servers: str, version: str) -> None:
     """Runs an agent whose step names include `version`, so that it cannot replay the turns of another version."""
 
-    async def numbered(ctx: Context, number: int) -> list[int]:
-        earlier = await ctx.session.items(last=1)
+    async def numbered(ctx: Context, number: int) -> list[list[Any]]:
+        earlier = await ctx.session.items()
         ctx.session.append(await ctx.step(f"reply-{version}", call_model, number))
         await ctx.step(f"check-{version}", call_model, number)
-        return earlier
+        return [earlier, await ctx.session.items()]
 
     logging.disable(logging.ERROR)
     agent = Agent(servers, slots=1_000, version=version, strict_replay=True)
-    for function in (started, note, remember, chat, numbered):
+    for function in (started, note, remember, chat, spend, numbered):
         agent.add(function.__name__, function)
     agent.run()
 
@@ -191,12 +199,14 @@ def erasure(cluster: Cluster, client: Client, agents: Agents) -> Figures:
 
 
 def kills(cluster: Cluster, client: Client, agents: Agents) -> Figures:
-    """Kills agents and leaders while turns with failing model calls run, and starts an incompatible version halfway."""
+    """Kills agents and leaders while operators write and turns with failing model calls run. It changes the code halfway."""
     agents.start()
     retry = {"max_attempts": 100, "backoff_ms": 50, "max_backoff_ms": 200}
     faults = ["agent"] * AGENT_KILLS + ["leader"] * LEADER_KILLS + [""] * (TURNS - AGENT_KILLS - LEADER_KILLS)
     random.shuffle(faults)
     ids, dead = [], None
+    names = [f"user-{user}" for user in range(SESSIONS)]
+    held_count = 0
     for number, fault in enumerate(faults):
         if number == TURNS // 2:
             agents.start("2")
@@ -204,18 +214,25 @@ def kills(cluster: Cluster, client: Client, agents: Agents) -> Figures:
             agents.restart_one()
         elif fault == "leader":
             (dead := cluster.leader(60)).kill()
-        turns = [Task("numbered", number, session=f"user-{user}", retry=retry) for user in range(SESSIONS)]
+        turns = [Task("numbered", number, session=name, retry=retry) for name in names]
         ids += [client.submit(turn).id for turn in turns]
+        held_count += sum(client.update_session(name, append=[str(number)])["held"] for name in names)
         time.sleep(3)
         if dead is not None:
             cluster.restart(dead)
             dead = None
     tasks = client.wait_many(ids, timeout_s=400)
     whole = [client.get(task.id) for task in tasks]
-    wrong_reads = sum(task.result != [task["task_data"] - 1] * bool(task["task_data"]) for task in whole)
-    wrong_sessions = sum(client.session_items(f"user-{user}") != list(range(TURNS)) for user in range(SESSIONS))
+    stored = {name: client.session_items(name) for name in names}
+    # Turns append numbers, and operators append texts. Both reads of a turn must have exactly the items before its own.
+    expected = [*range(TURNS), *map(str, range(TURNS))]
+    wrong_sessions = sum(sorted(items, key=lambda item: isinstance(item, str)) != expected for items in stored.values())
+    wrong_reads = 0
+    for task in whole:
+        items = stored[task["session"]]
+        wrong_reads += task.result != [items[: items.index(task["task_data"])]] * 2
     counts = {"turns": dict(Counter(task.status for task in whole)), "attempts": sum(task["attempts"] for task in whole)}
-    return counts | {"faults": wrong_reads + wrong_sessions}
+    return counts | {"held": held_count, "faults": wrong_reads + wrong_sessions}
 
 
 MEASURES: Final[dict[str, tuple[Callable[[Cluster, Client, Agents], Figures], int]]] = {
