@@ -12,6 +12,7 @@ from pydantic_ai.models.wrapper import WrapperModel
 from taskquorum import current
 from taskquorum.integrations.pydantic_ai import TaskquorumDurability, chat_turn
 from taskquorum.testing import replay
+from tests.integrations.fake_provider import Reply
 from tests.support.replaying import HOUR, Site
 from tests.support.waiting import until
 
@@ -97,6 +98,26 @@ def test_refusals_of_all_fallback_models_are_free_and_not_repeated(site, provide
     turn.start(max_cost="1 USD")
     assert turn.tokens() == 0
     assert [request.body["model"] for request in provider.requests] == ["gpt-4o-mini", "gpt-4o"]
+
+
+def test_outside_a_chat_turn_an_unused_fallback_reserves_nothing(site, provider):
+    budget = site.prefix + "money"
+    site.client.put_budget(budget, {"money": 1_000_000})
+    reserved = []
+
+    def script(request):
+        reserved.append(site.client.budget(budget)["units"]["money"]["reserved"])
+        return Reply("Hello.")
+
+    async def ask(ctx, has_fallback):
+        model = FallbackModel(CHEAPER_MODEL, MODEL) if has_fallback else CHEAPER_MODEL
+        await Agent(model, model_settings={"max_tokens": 1_000}, capabilities=[TaskquorumDurability()]).run("Hello")
+
+    provider.script = script
+    for has_fallback in (False, True):
+        assert site.run(ask, has_fallback, budget=budget, cost_estimate={"money": 1}).succeeded
+    assert reserved[0] > 1
+    assert reserved[1] == reserved[0]
 
 
 def test_the_budget_need_not_cover_an_unused_fallback(site):
