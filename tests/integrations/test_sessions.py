@@ -101,6 +101,27 @@ def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider,
     assert sent.count(RULE) == 1 and RULE not in json.dumps(session.items)
 
 
+@pytest.mark.parametrize("framework", [agents_sdk, streamed_agents_sdk, pydantic])
+def test_a_window_shorter_than_the_previous_run_has_its_prompt_and_reply(provider, framework):
+    provider.has_unique_call_ids = True
+    provider.script = tool_then_text
+    session = MemorySession()
+
+    async def turn(ctx, texts):
+        for text in texts:
+            await framework(2)(ctx, text)
+        await ctx.sleep(60)
+
+    for texts in (["First"], ["Why?", "Next"]):
+        task = TaskEnvironment(session=session, strict_replay=True)
+        task.run(turn, texts)
+        assert task.warnings == []
+    assert (len(provider.requests), len(session.items)) == (6, 12)
+    prompt, reply, newest = [message for message in messages_of(provider.requests[-2]) if message.get("content") != RULE]
+    assert (prompt["content"], newest["content"]) == ("Why?", "Next")
+    assert TEXT in str(reply)
+
+
 @pytest.mark.parametrize("framework", [agents_sdk, pydantic])
 @pytest.mark.parametrize(("last", "count"), [(1, 0), (2, 2), (3, 2), (4, 4), (5, 4), (6, 6)])
 def test_a_long_turn_is_shortened_to_its_prompt_and_newest_responses(provider, framework, last, count):
@@ -147,9 +168,7 @@ def test_a_pydantic_agent_needs_a_session_only_inside_a_task(provider):
         TaskEnvironment().run(task, "Why?")
 
 
-@pytest.mark.parametrize(
-    ("ending", "kept"), [("break", ["user-prompt"]), ("error", ["user-prompt", *["tool-call", "tool-return"] * 2])]
-)
+@pytest.mark.parametrize(("ending", "kept"), [("break", ["user-prompt"]), ("error", ["user-prompt", "tool-call", "tool-return"])])
 def test_a_pydantic_run_that_ends_early_keeps_its_prompt_and_finished_tool_calls(provider, ending, kept):
     calls, session = iter([lambda: "sunny", lambda: 1 / 0]), MemorySession()
     assistant = pydantic_ai.Agent("openai-chat:gpt-4o", capabilities=[TaskquorumDurability(), SessionHistory()])
@@ -289,6 +308,53 @@ def test_an_unfinished_call_is_remembered_beside_a_finished_one(provider, ending
 
     assert chat.say("Why?") == ending
     assert sorted(chat.remembered()) == [UNKNOWN, "Why?", "sunny"]
+
+
+@pytest.mark.parametrize("place", ["tool", "guard", "output function"])
+def test_a_response_whose_calls_all_failed_is_not_remembered(provider, place):
+    def refund() -> str:
+        raise ValueError("no such order")
+
+    def guard(*_, **__):
+        raise ValueError("blocked")
+
+    chat = Chat(provider, before=[Hooks(before_tool_execute=guard)] if place == "guard" else [])
+    chat.agent.tool_plain(refund)
+    is_output = place == "output function"
+    provider.script = lambda _: Reply(tool_calls=[("final_result" if is_output else "refund", {})])
+    assert chat.say("Why?", output_type=refund if is_output else str) == "ValueError"
+    assert [part["part_kind"] for item in chat.session.items for part in item["parts"]] == ["user-prompt"]
+
+
+def test_a_call_that_another_calls_error_interrupts_is_remembered(provider):
+    has_started = asyncio.Event()
+    chat = Chat(provider)
+
+    @chat.agent.tool_plain
+    async def refund() -> None:
+        has_started.set()
+        await asyncio.Event().wait()
+
+    @chat.agent.tool_plain
+    async def notify() -> None:
+        await has_started.wait()
+        raise ValueError("no address")
+
+    provider.script = lambda _: Reply(tool_calls=[("refund", {}), ("notify", {})])
+    assert chat.say("Why?") == "ValueError"
+    assert [part["content"] for part in chat.session.items[-1]["parts"]] == [UNKNOWN, UNKNOWN]
+
+
+def test_a_failed_call_gets_a_result_beside_one_that_asked_for_a_retry(provider):
+    chat = Chat(provider)
+
+    @chat.agent.tool_plain(sequential=True)
+    async def refund(order: int) -> None:
+        raise pydantic_ai.ModelRetry("Try another.") if order == 1 else ValueError("no such order")
+
+    provider.script = lambda _: Reply(tool_calls=[("refund", {"order": 1}), ("refund", {"order": 2})])
+    assert chat.say("Why?") == "ValueError"
+    assert [part["content"] for item in chat.session.items[2:] for part in item["parts"]] == ["Try another.", UNKNOWN]
 
 
 @pytest.mark.parametrize("place", ["read", "guardrail", "instructions"])

@@ -6,7 +6,12 @@ any reason, so the corrected result needs a test in this version. The run fails 
 names no test. With `--commit`, an older release's tests run with no expected differences.
 """
 
-EXPECTED_TO_DIFFER: dict[str, str] = {}
+_WINDOW_TEST = "tests/integrations/test_sessions.py::test_each_message_is_stored_once_and_a_window_starts_at_a_question"
+
+EXPECTED_TO_DIFFER: dict[str, str] = {
+    f"{_WINDOW_TEST}[2-remembered2-{framework}]": "After a run with more than `last` messages, the model got no history at all."
+    for framework in ("agents_sdk", "streamed_agents_sdk", "pydantic")
+}
 """The previous release's tests that must now fail, because they assert a bug that this version fixes. Each value describes the
 bug.
 

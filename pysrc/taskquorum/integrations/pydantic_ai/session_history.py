@@ -18,10 +18,7 @@ from pydantic_ai.capabilities import (
     WrapRunHandler,
     WrapToolExecuteHandler,
 )
-from pydantic_ai.exceptions import (
-    RunCancelled,
-    UsageLimitExceeded,
-)
+from pydantic_ai.exceptions import RunCancelled
 from pydantic_ai.messages import (
     ModelMessage,
     ModelMessagesTypeAdapter,
@@ -76,8 +73,8 @@ class SessionHistory(AbstractCapability[Any]):
     """The outputs of the latest response's finished calls, by id. After a stop, they reach the history too late to be stored."""
     _has_reached_calls: bool = field(default=False, init=False, repr=False)
     """Whether the run has begun to handle the latest response's calls, which include those of output functions."""
-    _has_started_tools: bool = field(default=False, init=False, repr=False)
-    """Whether any function tool of the latest response may have started."""
+    _started_calls: set[str] = field(default_factory=set, init=False, repr=False)
+    """The ids of the latest response's calls whose tools have started, without those that have failed."""
     _has_requested: bool = field(default=False, init=False, repr=False)
     _has_other_messages: bool = field(default=False, init=False, repr=False)
     """Whether the run's own history has received messages of earlier runs."""
@@ -141,8 +138,13 @@ class SessionHistory(AbstractCapability[Any]):
         args: dict[str, Any],
         handler: WrapToolExecuteHandler,
     ) -> Any:
-        self._has_started_tools = True
-        result = await handler(args)
+        self._started_calls.add(call.tool_call_id)
+        try:
+            result = await handler(args)
+        except Exception as error:
+            if not _is_stop(error):
+                self._started_calls.discard(call.tool_call_id)
+            raise
         self._outputs[call.tool_call_id] = result.return_value if isinstance(result, ToolReturn) else result
         return result
 
@@ -153,7 +155,7 @@ class SessionHistory(AbstractCapability[Any]):
         self._first = None
         self._outputs = {}
         self._has_reached_calls = False
-        self._has_started_tools = False
+        self._started_calls = set()
         try:
             return await handler(request_context)
         finally:
@@ -204,12 +206,11 @@ class SessionHistory(AbstractCapability[Any]):
 
     def _kept_after(self, error: BaseException, ctx: RunContext[Any], *, has_stored_messages: bool) -> list[ModelMessage]:
         """Returns the messages to store for a run that has ended early."""
-        # Pydantic AI checks the limit on tool calls before it starts any call of a response.
-        may_have_called = self._has_started_tools or (self._has_reached_calls and not isinstance(error, UsageLimitExceeded))
+        is_stopped = _is_stop(error)
+        may_have_called = bool(self._started_calls) or (is_stopped and self._has_reached_calls)
         own = self._with_results(self._own_messages(ctx.run_id), may_have_called=may_have_called)
         has_response = any(isinstance(message, ModelResponse) for message in own)
         if not self._has_requested:
-            is_stopped = isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
             if is_stopped and ctx.prompt is not None and not _has_further_capabilities(ctx):
                 return [*_without_prompts(own), ModelRequest([UserPromptPart(ctx.prompt)])]
             # A guardrail may have blocked the prompt or not yet checked it, so it must not reach the model in a later turn.
@@ -222,12 +223,16 @@ class SessionHistory(AbstractCapability[Any]):
         return own
 
     def _with_results(self, own: list[ModelMessage], *, may_have_called: bool) -> list[ModelMessage]:
-        """Returns the run's messages with a result for every call. A final response whose calls never started is left out."""
+        """Returns the run's messages with a result for every call.
+
+        A final response is left out if each of its calls has failed or never started.
+        """
         ends_with_request = bool(own) and isinstance(own[-1], ModelRequest)
         if self._unsent is not None:
             return own if ends_with_request else [*own, self._unsent]
         messages = [message for message in own if message.parts]
-        if may_have_called and (calls := _calls_without_result(self._history)):
+        has_some_results = [message.kind for message in messages[-2:]] == ["response", "request"]
+        if (may_have_called or has_some_results) and (calls := _calls_without_result(self._history)):
             messages.append(ModelRequest([self._result_of(call) for call in calls]))
         while messages and isinstance(messages[-1], ModelResponse):
             messages.pop()
@@ -237,6 +242,10 @@ class SessionHistory(AbstractCapability[Any]):
         if call.tool_call_id in self._outputs:
             return ToolReturnPart(call.tool_name, self._outputs[call.tool_call_id], call.tool_call_id)
         return ToolReturnPart(call.tool_name, _INTERRUPTED, call.tool_call_id, outcome="interrupted")
+
+
+def _is_stop(error: BaseException) -> bool:
+    return isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
 
 
 def _capabilities_in(root: AbstractCapability[Any] | None) -> list[AbstractCapability[Any]]:
