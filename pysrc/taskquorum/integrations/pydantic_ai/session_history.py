@@ -74,7 +74,7 @@ class SessionHistory(AbstractCapability[Any]):
     _has_reached_calls: bool = field(default=False, init=False, repr=False)
     """Whether the run has begun to handle the latest response's calls, which include those of output functions."""
     _started_calls: set[str] = field(default_factory=set, init=False, repr=False)
-    """The ids of the latest response's calls whose tools have started, without those that have failed."""
+    """The ids of the latest response's tool calls that have started. A call is removed if its tool fails."""
     _has_requested: bool = field(default=False, init=False, repr=False)
     _has_other_messages: bool = field(default=False, init=False, repr=False)
     """Whether the run's own history has received messages of earlier runs."""
