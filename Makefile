@@ -18,6 +18,8 @@ IN_COPY := MAKEFLAGS= $(PYTHON) -m tools.build_backend in-copy
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Packages are installed without bytecode, so Python must be allowed to cache the modules that it compiles on import.
 unexport PYTHONDONTWRITEBYTECODE
+# With an empty cache, mypy spends minutes on the frameworks' sources, so a fresh clone uses the cache of the last one.
+WITH_MYPY_CACHE := env MYPY_CACHE_DIR=$(CACHE)/mypy
 
 CARGO_ENVIRONMENT := $(shell $(PYTHON) -m tools.build_backend env 2>/dev/null)
 $(foreach variable,$(CARGO_ENVIRONMENT),$(eval export $(variable)))
@@ -30,8 +32,10 @@ CORES := $(shell getconf _NPROCESSORS_ONLN)
 # Prefix for a command that runs only on Linux. lossyfs needs Linux's FUSE.
 ON_LINUX := test "$$(uname)" != Linux ||
 NEXTEST_PROFILE := $(if $(CI),ci,default)
+# SHORT=1 leaves out slow repeats, as CI does for a commit. See docs/internals/testing.md.
+SLOW_REPEATS = $(foreach test,$(shell grep '^tests/' tests/slow_repeats.txt),'--deselect=$(test)')
 # $(call pytest-options,NAME) lists the slowest tests. In CI, it also records the time of every test in build/ci/NAME.xml.
-pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml)
+pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml) $(if $(SHORT),$(SLOW_REPEATS))
 # Most tests wait for other processes at times, so two workers for each core keep the machine busy. Each file stays on one
 # worker, because its tests share a cluster.
 WORKERS := --numprocesses $(shell echo $$(( $(CORES) > 4 ? 8 : 2 * $(CORES) ))) --dist loadfile
@@ -63,6 +67,14 @@ env:
 	@echo "make: installing the development tools into .venv"
 	@$(INSTALL) --no-compile -r tools/requirements/dev.txt
 	@touch $@
+
+##: packages	Install the locked Python packages into .venv with uv, which is much faster than pip (needs micromamba)
+.PHONY: packages
+packages: | tools
+	@test -x $(CACHE)/uv/bin/uv || micromamba create --yes --quiet --prefix $(CACHE)/uv --channel conda-forge uv
+	@test -x $(BIN)/python || $(PYO3_PYTHON) -m venv .venv
+	@$(CACHE)/uv/bin/uv pip install --quiet --python $(BIN)/python $(patsubst %,-r tools/requirements/%.txt,runtime build dev)
+	@touch .venv/.runtime .venv/.installed
 
 .venv/.peers: tools/requirements/peers.txt .venv/.installed
 	@echo "make: installing the clients of the queues that bench-sdk compares with into .venv"
@@ -303,7 +315,8 @@ test-compatibility: earlier
 ##: test-previous-release	Run the previous release's examples and black-box tests on this version (needs the git history) [COMMIT=c]
 .PHONY: test-previous-release
 test-previous-release: build $(if $(COMMIT),,test-previous-typescript)
-	$(BIN)/python -m tests.previous_release $(if $(COMMIT),--commit $(COMMIT)) $(WORKERS) $(call pytest-options,previous-release)
+	$(BIN)/python -m tests.previous_release $(if $(COMMIT),--commit $(COMMIT)) $(if $(SHORT),--skip-unchanged) \
+		$(WORKERS) $(call pytest-options,previous-release)
 
 ##: test-previous-typescript	Run only the previous release's TypeScript tests, on its own SDK and on this one (needs the git history)
 .PHONY: test-previous-typescript
@@ -391,7 +404,7 @@ verify: gates test
 gates: lint lint-javascript docs build
 	@$(IN_COPY) tests cargo clippy --release $(TEST_PROFILE) --workspace --all-targets --locked -- -D warnings
 	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
-	MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
+	$(WITH_MYPY_CACHE) MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
 ##: lint	Check formatting, lint rules, imports and types. This needs no build
 .PHONY: lint
@@ -403,7 +416,7 @@ lint: .venv/.installed
 	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/python tools/sync_client.py --check
 	$(BIN)/python tools/python_commands.py --check
-	$(BIN)/mypy
+	$(WITH_MYPY_CACHE) $(BIN)/mypy
 
 # A file of the dashboard opts in to both checks with the comment `// @ts-check`, which is the per-file form of `tsc --checkJs`.
 BIOME_FILES = typescript examples/chat $$(grep -rlx --include='*.js' '// @ts-check' pysrc/taskquorum_server/features/dashboard/ui)
@@ -512,19 +525,22 @@ SIM := $(CACHE)/target-sim/sim/sim
 sim-build: | tools
 	CARGO_TARGET_DIR=$(CACHE)/target-sim $(IN_COPY) simulator cargo build --profile sim --locked -p sim
 
-##: sim-cut	Run the simulator seeds that CI runs, even if they are already recorded
+# $(call seeds,N) is N, or a fifth of it with SHORT=1.
+seeds = $(if $(SHORT),$$(($(1) / 5)),$(1))
+
+##: sim-cut	Run the simulator seeds that CI runs, even if they are already recorded [SHORT=1]
 .PHONY: sim-cut
 sim-cut: sim-build
-	$(SIM) --profile all --voters 3,5,7 --first 1 --seeds 750 --threads $(CORES)
-	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds 150 --threads $(CORES)
-	$(SIM) --profile shared --voters 3,5 --first 1 --seeds 300 --threads $(CORES)
-	$(SIM) --profile steps --voters 3,5 --first 1 --seeds 150 --threads $(CORES)
-	$(SIM) --profile blobs --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
-	$(SIM) --profile retention --voters 3,5 --first 1 --seeds 100 --threads $(CORES)
-	$(SIM) --profile liveness --voters 3,5 --first 1 --seeds 40 --threads $(CORES)
-	$(SIM) --profile sessions --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
-	$(SIM) --profile support --voters 3,5 --first 1 --seeds 60 --threads $(CORES)
-	$(SIM) --profile lagging --voters 3,5 --first 1 --seeds 30 --threads $(CORES)
+	$(SIM) --profile all --voters 3,5,7 --first 1 --seeds $(call seeds,750) --threads $(CORES)
+	$(SIM) --profile ahead --voters 3,5 --first 1 --seeds $(call seeds,150) --threads $(CORES)
+	$(SIM) --profile shared --voters 3,5 --first 1 --seeds $(call seeds,300) --threads $(CORES)
+	$(SIM) --profile steps --voters 3,5 --first 1 --seeds $(call seeds,150) --threads $(CORES)
+	$(SIM) --profile blobs --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
+	$(SIM) --profile retention --voters 3,5 --first 1 --seeds $(call seeds,100) --threads $(CORES)
+	$(SIM) --profile liveness --voters 3,5 --first 1 --seeds $(call seeds,40) --threads $(CORES)
+	$(SIM) --profile sessions --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
+	$(SIM) --profile support --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
+	$(SIM) --profile lagging --voters 3,5 --first 1 --seeds $(call seeds,30) --threads $(CORES)
 
 ##: mutants	Check that the simulator finds every planted bug [ONLY=name SEEDS_MAX=5000]
 .PHONY: mutants
@@ -550,7 +566,7 @@ trust: build-failpoints lossyfs linear-check
 	$(BIN)/python -m tests.fault_suites run
 	$(BIN)/python -m tests.fault_suites report
 
-##: trust-cut	Run the short form of the simulator, the mutants and the fault suites, as CI does
+##: trust-cut	Run the short form of the simulator, the mutants and the fault suites, as `.ci/run --full` does
 .PHONY: trust-cut
 trust-cut: sim-cut mutants-cut trust-processes
 

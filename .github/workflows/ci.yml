@@ -3,13 +3,15 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "11 3 * * 1"
   workflow_call: # release.yml publishes the wheels that this workflow has tested.
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -36,7 +38,7 @@ jobs:
           restore-keys: ${{ runner.os }}-
       # Some tests run in a network namespace that has only loopback. By default, Ubuntu allows only root to configure one.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--full' || '' }}
         env:
           SUDO: sudo # Only the installation of packages and the fault suites run as root.
       - if: always()

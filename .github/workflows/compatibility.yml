@@ -1,5 +1,5 @@
 # Compiles every earlier version, and tests its nodes together with this version. ci.yml compiles only the previous version.
-# It also repeats the tests of the SDK and of replay on the newest Python, and the installation with the lowest dependencies.
+# It also repeats the tests of the SDK and of replay on the newest Python.
 name: compatibility
 on:
   schedule:
@@ -32,5 +32,3 @@ jobs:
       - run: make test-compatibility test-replay-earlier EARLIER=all
       - if: ${{ !cancelled() }}
         run: make test-newest-python
-      - if: ${{ !cancelled() }}
-        run: make test-install ONLY=lowest_dependency_versions

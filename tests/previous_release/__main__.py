@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 import taskquorum
-from tests.previous_release.selection import EXPECTED_TO_DIFFER, NOT_BLACK_BOX, TESTS
+from tests.previous_release.selection import EXPECTED_TO_DIFFER, NOT_BLACK_BOX, RUN_OTHER_FILES, TESTS
 from tests.support.checkout import ROOT
 from tests.support.seaweedfs import isolated
 from tests.support.skip import Skip
@@ -27,6 +27,9 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.previous_release", description=__doc__, allow_abbrev=False)
     parser.add_argument("--commit", default=PREVIOUS, help="the release whose tests are run (default: %(default)s)")
     parser.add_argument("--only", nargs="+", metavar="TEST", help="run these files or tests of the release instead of the list")
+    parser.add_argument(
+        "--skip-unchanged", action="store_true", help="leave out the files that `make test` runs in the same form"
+    )
     parser.add_argument("--junitxml", type=Path, metavar="FILE", help="save pytest's report in this file")
     options, for_pytest = parser.parse_known_args()
     if options.junitxml is not None:
@@ -41,6 +44,10 @@ def main() -> int:
         # `TESTS` and `EXPECTED_TO_DIFFER` describe the previous release. With an older `--commit`, run only the test files that
         # exist there, and expect all of them to pass.
         tests = options.only or [test for test in TESTS if is_previous or (release / test.partition("::")[0]).exists()]
+        if options.skip_unchanged:
+            tests = [test for test in tests if not is_unchanged(test, release)]
+        if not tests:
+            sys.exit("No test is left to run.")
         settings = {"package": str(PACKAGE), "expected_to_differ": EXPECTED_TO_DIFFER if is_previous else {}}
         (release / "conftest.json").write_text(json.dumps(settings | {"is_complete": options.only is None}))
         shutil.copy(Path(__file__).with_name("hooks.py"), release / "conftest.py")
@@ -51,6 +58,15 @@ def main() -> int:
             print(f"The tests of {options.commit} were skipped: {reason}")
             return 1 if "CI" in os.environ else 0
         return subprocess.run(command, cwd=release, check=False).returncode
+
+
+def is_unchanged(test: str, release: Path) -> bool:
+    """Returns whether this checkout has the same test file as the release, and the file contains the programs that it runs."""
+    if test.startswith(RUN_OTHER_FILES):
+        return False
+    file = test.partition("::")[0]
+    current = ROOT / file
+    return current.is_file() and current.read_bytes() == (release / file).read_bytes()
 
 
 def _check_installation() -> None:

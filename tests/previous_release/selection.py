@@ -79,6 +79,9 @@ TESTS = (
 )
 """Files and tests that use the public interface. Together they must take less than five minutes on two cores."""
 
+RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/test_examples.py")
+"""The tests that run the release's pages and examples. `--skip-unchanged` keeps them, because those can change on their own."""
+
 NOT_BLACK_BOX = (
     "tests/integrations/test_framework_state.py::test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool",
     "tests/integrations/test_tool_variables.py::test_a_replay_that_lacks_a_change_to_a_module_variable_warns",
