@@ -61,7 +61,7 @@ def main() -> int:
 
 
 def is_unchanged(test: str, release: Path) -> bool:
-    """Returns whether this checkout has the same test file as the release, and the file contains the programs that it runs."""
+    """Returns whether the test's file is identical in this checkout. Tests of pages and examples always count as changed."""
     if test.startswith(RUN_OTHER_FILES):
         return False
     file = test.partition("::")[0]

@@ -80,7 +80,10 @@ TESTS = (
 """Files and tests that use the public interface. Together they must take less than five minutes on two cores."""
 
 RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/test_examples.py")
-"""The tests that run the release's pages and examples. `--skip-unchanged` keeps them, because those can change on their own."""
+"""The tests that run the release's manual pages and examples.
+
+`--skip-unchanged` never skips them, because a page or an example can change while its test file stays the same.
+"""
 
 NOT_BLACK_BOX = (
     "tests/integrations/test_framework_state.py::test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool",

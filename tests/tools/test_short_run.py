@@ -1,4 +1,4 @@
-"""Checks which tests `SHORT=1` leaves out."""
+"""Checks which tests are left out of CI's short run for a commit (`make SHORT=1`)."""
 
 import shutil
 
