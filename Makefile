@@ -359,12 +359,12 @@ test-keycloak: build
 		-Dartifact=org.keycloak:keycloak-quarkus-dist:26.7.3:tar.gz
 	$(BIN)/python -m tests.integrations -m long -k keycloak
 
-##: test-install	Install the last commit with pip into empty environments, and use each installation [ONLY=pattern]
+##: test-install	Install the last commit with pip into empty environments, and use each installation
 .PHONY: test-install
 test-install: build client
 	@rm -rf build/server-wheel
 	@$(BACKEND) wheel build/server-wheel --server-only
-	$(BIN)/python -m pytest -m install -s tests/packaging $(if $(ONLY),-k "$(ONLY)")
+	$(BIN)/python -m pytest -m install -s tests/packaging
 
 ##: test-release	Build the release wheels for Python 3.11 and 3.14, audit them, and run the demo from each (needs micromamba)
 .PHONY: test-release
