@@ -1,6 +1,7 @@
 """Tests what a product does with sessions on a real node: it lists, writes, waits for and deletes them, and splits their cost."""
 
 import asyncio
+import contextlib
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from typer.testing import CliRunner
 
-from taskquorum import AsyncClient, ConflictError, InvalidError, NotFoundError, ProblemError, Task
+from taskquorum import AsyncClient, BudgetExhausted, ConflictError, InvalidError, NotFoundError, ProblemError, Task
 from taskquorum.cli.commands import application_for
 from tests.support.waiting import until
 
@@ -75,6 +76,7 @@ def test_an_update_applies_once_and_a_refused_one_changes_nothing(site, name):
         ({"title": "ü" * 128}, "255 bytes"),
         ({"append": [0] * 1_001}, "1,?000"),
         ({"append": ["x" * (1 << 20)]}, "limit"),
+        ({"append": [{"chat": 1, "messages": [{"id": "1", "role": "user", "content": "Hi"}]}]}, "field `parts`"),
         ({"append": [4], "idempotency_key": site.prefix}, "idempotency key"),
     ):
         with pytest.raises(ProblemError, match=message):
@@ -188,6 +190,38 @@ def test_a_customers_spending_is_split_by_model_for_two_periods(site):
     assert lines(client.budget(site.prefix, split=True)["customers"]["current"]) == ({"large": 20, None: 2}, 0)
     assert [one["id"] for one in request(site, "GET", "/budgets", params={"prefix": ann}).body["items"]] == [ann]
     assert "large" in run_command(site, "budget", "spending", site.prefix)
+
+
+def test_spending_beyond_32_lines_counts_as_other(site):
+    async def spends(ctx, data):
+        async def call_model(model):
+            ctx.note_model(model)
+
+        for number in range(35):
+            await ctx.step("model", call_model, f"model-{number}", estimate={"tokens": 1})
+
+    site.client.put_budget(site.prefix, limits={"tokens": 100}, split=True)
+    site.run(spends, budget=site.prefix)
+    period = site.client.budget(site.prefix, split=True)["spending"]["current"]
+    assert (len(period["lines"]), period["other"]) == (32, {"tokens": 3})
+
+
+@pytest.mark.parametrize("resumes", [False, True])
+def test_only_a_task_that_asks_for_it_resumes_over_its_budget(site, resumes):
+    async def spends(ctx, data):
+        await ctx.step("first", str, estimate={"tokens": 10})
+        await ctx.ask("Go on?")
+        with contextlib.suppress(BudgetExhausted):
+            await ctx.step("second", str, estimate={"tokens": 1})
+
+    client = site.client
+    client.put_budget(site.prefix, limits={"tokens": 100})
+    task_id = site.submit(spends, budget=site.prefix, resume_over_budget=resumes)
+    client.wait(task_id, until="input_required", timeout_s=30)
+    client.put_budget(site.prefix, limits={"tokens": 5})
+    client.give_input(task_id, True)
+    assert client.wait(task_id, timeout_s=30).status == ("completed" if resumes else "failed")
+    assert client.budget(site.prefix)["units"]["tokens"]["spent"] == 10
 
 
 def test_the_command_line_writes_lists_waits_and_deletes(site, name):

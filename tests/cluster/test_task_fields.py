@@ -67,6 +67,7 @@ def samples(completed_id: str) -> Json:
         "session": unique(),
         "when_busy": "reject",
         "session_title": "Refund",
+        "resume_over_budget": True,
     }
 
 
@@ -176,6 +177,7 @@ REFUSED: dict[Callable[..., str], set[str]] = {
     decompose: {
         "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible", "quotas", "concurrency", "rate_limit",
         "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate", "session", "when_busy", "session_title",
+        "resume_over_budget",
     },
     template: NOT_IN_GRAPH,
     expand: NOT_IN_GRAPH,

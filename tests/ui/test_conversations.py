@@ -37,14 +37,29 @@ def test_a_conversation_is_found_read_and_followed(node, client, page):
     assert page.page.locator("main img").count() == 0
 
 
-def test_a_long_session_pages_back_and_shows_any_item(client, page):
+def test_a_long_session_pages_back_and_shows_any_item(node, client, page):
     odd = {"chat": 1, "turn": 5, "messages": [{"role": {}, "parts": [{"type": "text", "text": {"toString": 1}}]}]}
-    client.update_session("long", append=["oldest", *[None] * 18, 2**63 + 1, odd])
+    client.update_session("long", append=["oldest", *[None] * 18, 2**63 + 1])
+
+    async def appends(ctx, item):
+        ctx.session.append(item)
+
+    with serving(node, appends):
+        client.submit(Task("appends", odd, session="long"), wait=True)
     page.open("conversations/long")
     page.see(str(2**63 + 1))
     follow(page, "Earlier messages")
     page.see("oldest")
     assert page.page.locator(".chat-message").count() == 1
+
+
+def test_a_lost_turn_precedes_a_later_message(client, page):
+    client.cancel(client.submit(Task("without-agent", {"message": message("user", "Anyone?")}, session="lost")).id)
+    client.update_session("lost", append=[{"chat": 1, "messages": [message("assistant", "I am here.")]}])
+    page.open("conversations/lost")
+    page.see("I am here.")
+    shown = page.page.locator("main").inner_text()
+    assert shown.index("Anyone?") < shown.index("I am here.")
 
 
 def test_a_turn_links_to_its_neighbours_and_offers_no_refused_retry(node, client, page):

@@ -354,6 +354,7 @@ export interface components {
             reads?: string[];
             writes?: string[];
             conflict_policy?: ("negotiate" | "priority" | "reject" | "rollback_retry" | "timestamp" | "wait") | components["schemas"]["ConflictRule"];
+            resume_over_budget?: boolean;
             hold_while_waiting?: boolean;
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
@@ -516,6 +517,14 @@ export interface components {
             revision: number;
             create_revision: number;
             version: number;
+        };
+        /**
+         * LateItems
+         * @description Clients have appended the items from `first_number` on after `turn` was submitted.
+         */
+        LateItems: {
+            turn: string;
+            first_number: number;
         };
         /** LogLine */
         LogLine: {
@@ -988,11 +997,12 @@ export interface components {
         };
         /**
          * SessionShown
-         * @description A session. A list of sessions leaves out `state` and `recent_turns`.
+         * @description A session. A list of sessions leaves out `state`, `recent_turns` and `late_items`.
          *
          *         Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
          *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
          *         `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
+         *         `late_items` places those turns among the items, unless more than 100 items or 256 KiB follow them.
          *         `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
          *         `revision` grows with every change.
          */
@@ -1016,6 +1026,7 @@ export interface components {
             deleting: boolean;
             state?: unknown;
             recent_turns?: string[];
+            late_items?: components["schemas"]["LateItems"][];
         };
         /**
          * SessionUpdate
@@ -1385,6 +1396,7 @@ export interface components {
             reads?: string[];
             writes?: string[];
             conflict_policy?: ("negotiate" | "priority" | "reject" | "rollback_retry" | "timestamp" | "wait") | components["schemas"]["ConflictRule"];
+            resume_over_budget?: boolean;
             hold_while_waiting?: boolean;
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
@@ -1563,11 +1575,13 @@ export interface components {
              * @enum {string}
              */
             when_busy?: "interrupt" | "queue" | "reject" | "replace";
+            /** @default  */
+            session_title?: string;
             /**
              * @description The session's title, if this turn creates the session.
-             * @default
+             * @default false
              */
-            session_title?: string;
+            resume_over_budget?: boolean;
             /**
              * @description Only null is accepted. A running task adds children with `expand`.
              * @default null
@@ -1678,6 +1692,7 @@ export type Holder = components['schemas']['Holder'];
 export type JoinState = components['schemas']['JoinState'];
 export type KeptEffect = components['schemas']['KeptEffect'];
 export type KeyVersion = components['schemas']['KeyVersion'];
+export type LateItems = components['schemas']['LateItems'];
 export type LogLine = components['schemas']['LogLine'];
 export type Negotiate = components['schemas']['Negotiate'];
 export type OutputAnswer = components['schemas']['OutputAnswer'];

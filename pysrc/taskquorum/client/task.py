@@ -253,6 +253,8 @@ class Task:
     """
     session_title: str | None = None
     """The session's title, of at most 255 bytes. It applies only if this turn creates the session."""
+    resume_over_budget: bool = False
+    """Whether a task that has steps resumes if its budget is exhausted by then. Its function can then catch the next refusal."""
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
@@ -359,6 +361,7 @@ class Task:
             "labels": _mapping(self, "labels"),
             "when_busy": self.when_busy != "queue" and self.when_busy,
             "session_title": self.session_title,
+            "resume_over_budget": self.resume_over_budget,
         }
         opt_out = {} if self.hold_while_waiting else {"hold_while_waiting": False}
         return (

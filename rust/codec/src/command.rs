@@ -328,7 +328,7 @@ impl Body {
             }
             _ => false,
         };
-        is_new || self.has_task(|task| !task.warnings.is_empty())
+        is_new || self.has_task(|task| !task.warnings.is_empty() || task.resume_over_budget)
     }
 
     fn is_of_version_12(&self) -> bool {

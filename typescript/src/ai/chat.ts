@@ -68,10 +68,7 @@ export async function chatTurn<Tools extends ToolSet, Own extends Runtime = Runt
   check(general);
   const respond: Respond = async (draft, history, prompt) => {
     const earlier = (unpack(history) as ModelMessage[]).map((message) => ({ ...message, [EARLIER]: true }));
-    const final = await streamReply(ctx, draft, [...earlier, ...(prompt as ModelMessage[])], general);
-    const [messages, restarts] = newPart(earlier.length, final, (message) => EARLIER in message);
-    const items = await replaced(pack(messages) as unknown[], (part) => (isPackedBytes(part) ? unpack(part) : undefined));
-    return [items, restarts];
+    return streamReply(ctx, draft, [...earlier, ...(prompt as ModelMessage[])], general);
   };
   return runTurn(ctx, data, FORMAT, respond, general);
 }
@@ -94,13 +91,15 @@ function check(options: ChatTurnOptions): void {
   }
 }
 
-/** Returns the final history, as `prepareStep` has left it. */
-async function streamReply(
-  ctx: Context,
-  draft: Draft,
-  messages: ModelMessage[],
-  options: ChatTurnOptions,
-): Promise<ModelMessage[]> {
+async function remember(given: ModelMessage[], final: ModelMessage[]): ReturnType<Respond> {
+  const isEarlier = (message: ModelMessage): boolean => EARLIER in message;
+  const [messages, restarts] = newPart(given.filter(isEarlier).length, final, isEarlier);
+  const items = await replaced(pack(messages) as unknown[], (part) => (isPackedBytes(part) ? unpack(part) : undefined));
+  return [items, restarts];
+}
+
+/** Returns what to remember of the final history, as `prepareStep` has left it. */
+async function streamReply(ctx: Context, draft: Draft, messages: ModelMessage[], options: ChatTurnOptions): ReturnType<Respond> {
   const { turns, outputs, asksPage, stopChargesEstimate, effects, unrecordedTools, toolApproval, ...others } = options;
   const { price, prices, quota, attempts, timeoutMs, ...settings } = others;
   const speaker = new Speaker(ctx, draft);
@@ -135,8 +134,8 @@ async function streamReply(
       checkNotEnded();
       const prepared = await settings.prepareStep?.({ ...step, model: settings.model });
       checkNotEnded();
-      draft.hasCalledModel = true;
       sent = prepared?.messages ?? step.messages;
+      draft.beginRequest(() => remember(messages, sent));
       toolOptions.runtimeContext = prepared?.runtimeContext ?? step.runtimeContext;
       return { ...prepared, model: prepared?.model === undefined ? model : wrap(prepared.model as Model) };
     },
@@ -152,5 +151,5 @@ async function streamReply(
   if (unanswered)
     throw refusal("invalid_option", `the tool ${unanswered.tool} has not run. In chatTurn, a tool needs an execute function`);
   if (speaker.isStructured) draft.addOutput(await result.output);
-  return [...sent, ...((await result.steps).at(-1)?.response.messages ?? [])];
+  return remember(messages, [...sent, ...((await result.steps).at(-1)?.response.messages ?? [])]);
 }

@@ -34,9 +34,8 @@ export async function chatMessages<Message = records.ChatMessage>(
   // Read the session first. A turn that ends in between then has its record among the items.
   const shown = await client.session(session);
   if (shown === undefined) return { messages: [], before: null, current_turn: null, revision: 0 };
-  const recentTurns = before === null ? (shown.recent_turns ?? []) : [];
   const selected = await read(last, before ?? undefined);
-  const [page, following] = await withUnrecordedTurns(client, recentTurns, read, selected, last);
+  const [page, following] = await withUnrecordedTurns(client, before === null ? shown : {}, read, selected, last);
   const stored = [...page.items, ...following, ...(selected.held ?? [])]
     .filter(records.isTurnRecord)
     .flatMap(({ messages }) => messages);
@@ -53,25 +52,30 @@ export async function chatMessages<Message = records.ChatMessage>(
 /** Returns the items without those that a running edit replaces, and records for the turns that have none. */
 async function withUnrecordedTurns(
   client: Client,
-  recentTurns: string[],
+  session: records.RecentTurns,
   read: records.ReadItems,
   stored: SessionItems,
   last: number,
-): Promise<[SessionItems, records.TurnRecord[]]> {
+): Promise<[SessionItems, unknown[]]> {
+  const recentTurns = session.recent_turns ?? [];
   const isTooShort = recentTurns.length > 0 && stored.items.length === last && last < records.ITEMS_MIN;
   const newest = isTooShort ? await read(records.ITEMS_MIN, stored.last_number + 1) : stored;
-  let page = stored;
-  let following: records.TurnRecord[] = [];
-  for (const id of records.unrecordedTurns(recentTurns, newest.items)) {
+  const turnIds = records.unrecordedTurns(recentTurns, newest.items);
+  const [firstLate, late] = await records.lateItems(session, turnIds, read, stored.last_number + 1);
+  let page = late.size > 0 ? await read(last, firstLate) : stored;
+  let following: unknown[] = [];
+  for (const id of turnIds) {
     const task = await unlessMissing(client.get(id));
-    if (task === undefined || !records.isChatTask(task)) continue;
-    const { replaces } = task.task_data;
-    if (replaces && records.endingOf(task) === undefined) {
-      const cut = await records.cutAt(replaces, read, page, following);
-      following = cut.following;
-      if (cut.before !== undefined) page = await read(last, cut.before);
+    if (task !== undefined && records.isChatTask(task)) {
+      const { replaces } = task.task_data;
+      if (replaces && records.endingOf(task) === undefined) {
+        const cut = await records.cutAt(replaces, read, page, following);
+        following = cut.following;
+        if (cut.before !== undefined) page = await read(last, cut.before);
+      }
+      following.push(records.newRecord(id, records.messagesOfTask(task)));
     }
-    following.push(records.newRecord(id, records.messagesOfTask(task)));
+    following.push(...(late.get(id) ?? []));
   }
   return [page, following];
 }

@@ -14,7 +14,7 @@ const MEDIA_TYPE = /^[\w.+-]{1,127}\/[\w.+-]{1,127}/;
 
 type UserPart = { type: "text"; text: string } | { type: "file"; mediaType: string; data: Uint8Array; filename?: string };
 
-/** The options of a submit, in which `when_busy` defaults to `reject`. */
+/** The options of a submit, in which `when_busy` defaults to `reject`, and `resume_over_budget` to true. */
 export interface SubmitChatOptions extends Omit<SubmitOptions, "idempotency_key"> {
   /** The session's name. Start it with the id of the user who is signed in. */
   session: string;
@@ -47,7 +47,8 @@ export async function submitChat(
   const digest = await sha256Of(new TextEncoder().encode(`${options.session}\n${id}`));
   const idempotency_key = replaces ? undefined : `chat-${digest.slice(0, 32)}`;
   const taskData = { ...data, message: { id, role: "user", parts }, replaces };
-  return (await client.submit(taskType, taskData, { when_busy: "reject", ...options, idempotency_key })).id;
+  return (await client.submit(taskType, taskData, { when_busy: "reject", resume_over_budget: true, ...options, idempotency_key }))
+    .id;
 }
 
 function newestMessage({ messages, message }: Record<string, unknown>): ChatMessage {

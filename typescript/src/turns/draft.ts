@@ -48,7 +48,9 @@ export class Draft {
   streamed: [TextKind, string][] = [];
   /** An error that must end the reply, although the framework has swallowed it. */
   hidden: { error: unknown } | undefined;
-  hasCalledModel = false;
+  /** Returns what the turn would remember of its latest request. It is not set before the first. */
+  sent: (() => Promise<[unknown[], boolean]>) | undefined;
+  #sentCount = 0;
   readonly calls = new Map<string, DraftCall>();
   readonly #ctx: Context;
   readonly #entries: ({ part: Part } | { call: DraftCall })[] = [];
@@ -56,6 +58,12 @@ export class Draft {
   constructor(ctx: Context, options: TurnOptions) {
     this.#ctx = ctx;
     this.options = options;
+  }
+
+  /** Notes a request that has passed the program's processors. */
+  beginRequest(sent: Draft["sent"]): void {
+    this.sent = sent;
+    this.#sentCount = this.#entries.length;
   }
 
   /** Shows a piece of text or reasoning. Call it inside the model call's step. */
@@ -127,13 +135,18 @@ export class Draft {
     return this.#parts(rememberedPart);
   }
 
+  /** Returns those of `rememberedParts` that follow the latest request. */
+  unsentParts(): Part[] {
+    return this.#parts(rememberedPart, this.#sentCount);
+  }
+
   #show(call: DraftCall): void {
     this.#ctx.emit(livePart(call), { kind: "ui" });
   }
 
-  #parts(convert: (call: DraftCall) => Part): Part[] {
+  #parts(convert: (call: DraftCall) => Part, start = 0): Part[] {
     const parts: Part[] = [];
-    for (const entry of this.#entries) {
+    for (const entry of this.#entries.slice(start)) {
       const followsCall = parts.at(-1)?.toolCallId !== undefined;
       if ("part" in entry && followsCall) parts.push({ type: "step-start" });
       parts.push("part" in entry ? entry.part : convert(entry.call));

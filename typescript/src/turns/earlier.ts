@@ -14,38 +14,49 @@ import * as records from "./records.ts";
 /** The most items that one turn can append. It limits the search for the start of a turn. */
 const TURN_ITEMS_MAX = 1_000;
 
+/**
+ * The changes to the session that precede a turn's own record. The items are records for turns that could not store one, and the
+ * clients' items that followed those turns.
+ */
+type Place = [droppedCount: number, items: unknown[]];
+
 export interface Earlier {
   /** The items that the model remembers. */
   window: unknown[];
-  /** The number of stored items that this turn replaces. */
-  droppedCount: number;
-  /** The records to append before this turn's own, for turns that could not store one. */
-  missingRecords: records.TurnRecord[];
-  /** For an edit, the missing records of the conversation as it is without the edit. */
-  uneditedRecords?: records.TurnRecord[];
+  place: Place;
+  /** For an edit, the changes that apply if it replaces nothing. */
+  unedited?: Place;
+  /** The items that clients have appended after this turn's submit. They follow its record. */
+  later: unknown[];
 }
 
 export async function readEarlier(run: Run, format: Format, turns: number, replaces: string | null): Promise<Earlier> {
   const [items, detail] = await recordRange(run, { replaces }, async (session) => {
     const { attempt } = run;
     const read: records.ReadItems = (last, before) => readItems(attempt.link, attempt.call, session, { last, before });
-    let page = await read(Math.max(turns, records.ITEMS_MIN));
-    let cut: records.Cut = { following: await missingRecords(attempt, session, page.items) };
-    const edit = replaces ? { unedited: cut.following } : {};
-    if (replaces) cut = await records.cutAt(replaces, read, page, cut.following);
-    let dropped = 0;
-    if (cut.before !== undefined) {
-      dropped = page.last_number + 1 - cut.before;
-      page = await read(turns, cut.before);
+    const count = Math.max(turns, records.ITEMS_MIN);
+    let page = await read(count);
+    const end = page.last_number + 1;
+    let [before, following, later] = await unrecorded(attempt, session, read, page);
+    if (before < end) page = await read(count, before);
+    const optional: Partial<Pick<Earlier, "later" | "unedited">> = later.length > 0 ? { later } : {};
+    if (replaces) {
+      optional.unedited = [end - before, following];
+      const cut = await records.cutAt(replaces, read, page, following);
+      following = cut.following;
+      if (cut.before !== undefined) {
+        before = cut.before;
+        page = await read(turns, before);
+      }
     }
-    await fitWindow(read, page, Math.max(0, turns - cut.following.length), format);
-    return [page, { ...edit, dropped, records: cut.following, skipped: Math.max(0, cut.following.length - turns) }];
+    await fitWindow(read, page, Math.max(0, turns - following.length), format);
+    return [page, { ...optional, dropped: end - before, records: following, skipped: Math.max(0, following.length - turns) }];
   });
   return {
     window: [...items, ...detail.records.slice(detail.skipped)],
-    droppedCount: detail.dropped,
-    missingRecords: detail.records,
-    uneditedRecords: detail.unedited,
+    place: [detail.dropped, detail.records],
+    unedited: detail.unedited,
+    later: detail.later ?? [],
   };
 }
 
@@ -64,22 +75,34 @@ async function fitWindow(read: records.ReadItems, page: SessionItems, turns: num
   items.splice(0, starts[Math.max(0, starts.length - turns)] ?? items.length);
 }
 
-/** Returns records for the turns that have ended without one, for example because they were stopped before they started. */
-async function missingRecords(attempt: Attempt, session: string, items: unknown[]): Promise<records.TurnRecord[]> {
+/**
+ * Puts the turns without a record among the items. Returns the number of the first item that must move, and the items from there on
+ * that precede and follow this turn.
+ */
+async function unrecorded(
+  attempt: Attempt,
+  name: string,
+  read: records.ReadItems,
+  page: SessionItems,
+): Promise<[number, unknown[], unknown[]]> {
   const { link, call, held } = attempt;
-  const recent = (await readSession(link, call, session))?.recent_turns ?? [];
-  const preceding = recent.slice(0, Math.max(0, recent.indexOf(held.task_id)));
-  const found: records.TurnRecord[] = [];
-  for (const id of records.unrecordedTurns(preceding, items)) {
+  const session: records.RecentTurns = (await readSession(link, call, name)) ?? {};
+  const turnIds = records.unrecordedTurns(session.recent_turns ?? [], page.items);
+  const position = turnIds.indexOf(held.task_id);
+  if (position < 0) return [page.last_number + 1, [], []];
+  const [before, late] = await records.lateItems(session, turnIds, read, page.last_number + 1);
+  const preceding: unknown[] = [];
+  for (const id of turnIds.slice(0, position)) {
     try {
       const task = await exchange<Task>(link, call, { method: "GET", path: `/tasks/distributed/${id}` });
-      if (records.isChatTask(task) && records.endingOf(task)) found.push(recordOf(task, await effectsOf(attempt, task)));
+      if (records.isChatTask(task) && records.endingOf(task)) preceding.push(recordOf(task, await effectsOf(attempt, task)));
     } catch (error) {
       // The turn may have been deleted, or have a type that this agent may not read.
       if (!(error instanceof ProblemError && [403, 404].includes(error.status))) throw error;
     }
+    preceding.push(...(late.get(id) ?? []));
   }
-  return found;
+  return [before, preceding, turnIds.slice(position).flatMap((id) => late.get(id) ?? [])];
 }
 
 /** Returns a sentence about each effect and child task that a turn has started. */

@@ -7,6 +7,7 @@ import { type ChatMessage, isMessage, isTurnRecord, type Memory, type TurnRecord
 
 /** The memory of a turn whose first request was refused. */
 export const FORGOTTEN: Memory = { format: "none" };
+const NO_FILE = "(An attached file is not available.)";
 const DECLINED = "The call was not approved, so it did not happen.";
 export const MAY_HAVE_HAPPENED = "The call was interrupted or has failed, but it may have happened. Check before you repeat it.";
 
@@ -54,6 +55,7 @@ function addRecord(history: Remembered[], { messages, memory }: TurnRecord, form
   if (memory?.format === FORGOTTEN.format) {
     // An unanswered prompt before the refused one may have caused the refusal.
     history.length -= unansweredPrompts(history).length;
+    if (messages.some(({ metadata }) => metadata?.ended === "refused")) history.forEach(dropFiles);
   } else if (memory?.format === format.name) {
     if (memory.restarts) history.length = 0;
     for (const item of memory.items ?? []) history.push({ item });
@@ -63,7 +65,14 @@ function addRecord(history: Remembered[], { messages, memory }: TurnRecord, form
   }
 }
 
-export function unansweredPrompts(history: Remembered[]): ChatMessage[] {
+/** Drops the files of a message that this framework has not stored, such as an imported one. It may be unable to send them. */
+function dropFiles(entry: Remembered): void {
+  if (!("message" in entry)) return;
+  const parts = entry.message.parts.map((part) => (part.type === "file" ? { type: "text", text: NO_FILE } : part));
+  entry.message = { ...entry.message, parts };
+}
+
+function unansweredPrompts(history: Remembered[]): ChatMessage[] {
   const prompts: ChatMessage[] = [];
   for (const entry of history.toReversed()) {
     if (!("message" in entry) || entry.message.role !== "user") break;
@@ -98,7 +107,7 @@ export function converted(message: ChatMessage, format: Format): unknown[] {
 function contentOf(part: Part): Content {
   if (part.type === "text") return String(part.text);
   const data = part.data instanceof Uint8Array ? part.data : contentOfUrl(part.url);
-  if (data === undefined) return "(An attached file is not available.)";
+  if (data === undefined) return NO_FILE;
   const filename = typeof part.filename === "string" ? part.filename : undefined;
   return { data, mediaType: String(part.mediaType || "application/octet-stream"), filename };
 }

@@ -5,6 +5,7 @@ import type { Part } from "../chat/parts.ts";
 import type { Task } from "../client.ts";
 import { isRecord } from "../json.ts";
 import { firstNumberOf, type SessionItems } from "../sessions.ts";
+import type * as wire from "../wire.ts";
 
 /** The number of newest items among which the record of the latest turn is looked for. */
 export const ITEMS_MIN = 20;
@@ -44,6 +45,8 @@ export interface TurnRecord {
   memory?: Memory;
 }
 
+export type RecentTurns = Pick<wire.SessionShown, "recent_turns" | "late_items">;
+
 export type ReadItems = (last: number, before?: number) => Promise<SessionItems>;
 
 export function isMessage(value: unknown): value is ChatMessage {
@@ -77,6 +80,26 @@ export function unrecordedTurns(recentTurns: string[], items: unknown[]): string
   return recentTurns.slice(recentTurns.findLastIndex((id) => recorded.has(id)) + 1);
 }
 
+/**
+ * Reads the items below the number `end` that clients have appended after the submit of turns without a record. Returns the number
+ * of the first such item, or `end` if there is none, and the items by the turn that they follow.
+ */
+export async function lateItems(
+  session: RecentTurns,
+  turnIds: string[],
+  read: ReadItems,
+  end: number,
+): Promise<[number, Map<string, unknown[]>]> {
+  const found = new Map<string, unknown[]>();
+  let before = end;
+  for (const { turn, first_number } of session.late_items?.toReversed() ?? []) {
+    if (!turnIds.includes(turn) || first_number >= before) continue;
+    found.set(turn, (await read(before - first_number, before)).items);
+    before = first_number;
+  }
+  return [before, found];
+}
+
 /** Returns why a turn has ended without a result, or nothing if it has not. */
 export function endingOf({ status, error }: Task): Ended | undefined {
   if (status === "cancelled") return "stopped";
@@ -97,11 +120,11 @@ export interface Cut {
   /** The number of the first stored item to remove. Without it, all of them stay. */
   before?: number;
   /** The records that follow the remaining items, and are not stored yet. */
-  following: TurnRecord[];
+  following: unknown[];
 }
 
 /** Finds a prompt in `following`, in the `newest` items or before them. An unknown prompt cuts nothing. */
-export async function cutAt(promptId: string, read: ReadItems, newest: SessionItems, following: TurnRecord[]): Promise<Cut> {
+export async function cutAt(promptId: string, read: ReadItems, newest: SessionItems, following: unknown[]): Promise<Cut> {
   const unstored = findPrompt(promptId, following);
   if (unstored) return { following: [...following.slice(0, unstored.position), ...unstored.head] };
   for (let page = newest; page.items.length > 0; page = await read(PAGE_ITEMS, firstNumberOf(page))) {

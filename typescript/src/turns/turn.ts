@@ -9,7 +9,7 @@ import type { Run } from "../replay/run.ts";
 import { currentDraft, Draft, type TurnOptions } from "./draft.ts";
 import { type Earlier, readEarlier } from "./earlier.ts";
 import { loadFiles, storeFiles } from "./files.ts";
-import { asMessages, converted, FORGOTTEN, type Format, type Remembered, rememberedOf, unansweredPrompts } from "./memory.ts";
+import { asMessages, converted, FORGOTTEN, type Format, type Remembered, rememberedOf } from "./memory.ts";
 import { type ChatData, type ChatMessage, type Ended, isChatData, type Memory, newRecord, newReply } from "./records.ts";
 
 /** Runs the framework with the history's items and the prompt's items. It returns the result of `newPart`, as items. */
@@ -46,18 +46,18 @@ export async function runTurn(
     memory = await currentDraft.run(draft, () => respondAndRemember(turn, format, respond));
   } catch (error) {
     ended = await endEarly(turn, draft.hidden?.error ?? error);
-    memory = partialMemory(turn, ended);
+    if (ended === "stopped") memory = await summaryAndRest(turn, format);
+    memory ??= partialMemory(turn, ended);
   } finally {
     run.finishesEffects = false;
   }
   const reply = newReply(ctx.taskId, draft.shownParts(), ended);
   const hasNoReply = ended !== undefined && reply.parts.length === 0;
-  if (hasNoReply && earlier.uneditedRecords !== undefined) {
-    ctx.session.append(...earlier.uneditedRecords);
-    return reply;
-  }
-  ctx.session.dropLast(earlier.droppedCount);
-  ctx.session.append(...earlier.missingRecords, newRecord(ctx.taskId, [data.message, reply], memory));
+  const unedited = hasNoReply ? earlier.unedited : undefined;
+  const [droppedCount, preceding] = unedited ?? earlier.place;
+  const own = unedited ? [] : [newRecord(ctx.taskId, [data.message, reply], memory)];
+  ctx.session.dropLast(droppedCount);
+  ctx.session.append(...preceding, ...own, ...earlier.later);
   return reply;
 }
 
@@ -80,6 +80,14 @@ async function respondAndRemember({ ctx, draft, history, prompt }: Turn, format:
   const given = loaded.flatMap((entry) => ("message" in entry ? converted(entry.message, format) : [entry.item]));
   const [items, restarts] = await respond(draft, given, converted(await loadFiles(ctx, prompt), format));
   return { format: format.name, items: await storeFiles(ctx, items), ...(restarts && { restarts }) };
+}
+
+/** Returns the memory of a stopped turn whose latest request had a summary. */
+async function summaryAndRest({ ctx, draft }: Turn, format: Format): Promise<Memory | undefined> {
+  const [items, isSummary] = (await draft.sent?.()) ?? [[], false];
+  if (!isSummary) return undefined;
+  const rest = converted(newReply(ctx.taskId, draft.unsentParts()), format);
+  return { format: format.name, items: await storeFiles(ctx, [...items, ...rest]), restarts: true };
 }
 
 async function endEarly(turn: Turn, error: unknown): Promise<Ended> {
@@ -109,8 +117,9 @@ function reasonOf({ ctx, draft, history, prompt }: Turn, error: unknown): Ended 
   if (draft.shownParts().length + draft.streamed.length > 0) return "failed";
   if (code === "model_error") return retryable ? "failed" : "refused";
   // A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
-  const hasFiles = [prompt, ...unansweredPrompts(history)].some(({ parts }) => parts.some(({ type }) => type === "file"));
-  return hasFiles || !draft.hasCalledModel ? "refused" : "failed";
+  const messages = history.flatMap((entry) => ("message" in entry ? [entry.message] : []));
+  const hasFiles = [prompt, ...messages].some(({ parts }) => parts.some(({ type }) => type === "file"));
+  return hasFiles || draft.sent === undefined ? "refused" : "failed";
 }
 
 /** Returns nothing if the model remembers exactly what the page shows. */

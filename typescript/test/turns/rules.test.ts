@@ -20,6 +20,7 @@ const user = (parts: unknown[], id: unknown = "m1") => ({ id, role: "user", part
 const text = (value: string) => ({ type: "text", text: value });
 const file = (bytes: Buffer, mediaType = "image/png") =>
   ({ type: "file", mediaType, filename: "größe.png", url: `data:${mediaType};base64,${bytes.toString("base64")}` }) as const;
+const OPERATOR = { id: "operator", role: "assistant", parts: [text("I am here.")] };
 const stepsOf = async (id: string) => (await client.request<wire.StepPage>("GET", `/tasks/${id}/steps`)).items;
 
 function assertBetween(value: number, least: number, most: number): void {
@@ -181,6 +182,14 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.limit(1_000_000);
     assert.match(String((await chat.memory()).at(-1)), /^tool: Receipt/);
   },
+  async "5: a budget that is overdrawn during an approval keeps the reply"(chat) {
+    await chat.start("Refund", REFUND);
+    await client.wait(chat.turn, { until: "input_required" });
+    await chat.limit(1);
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["refund output-available"]);
+    assert.deepEqual([chat.ending, await chat.spent()], ["budget_exhausted", BILLED]);
+  },
   async "5: a budget that a sub-agent exhausts ends the reply"(chat) {
     const release = chat.hold("lookup");
     await chat.limit(2_900);
@@ -226,6 +235,13 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.deepEqual([chat.ending, await chat.spent()], ["refused", 0]);
     assert.deepEqual(await chat.memory(), []);
   },
+  async "6: an imported file that cannot be sent fails only one turn"(chat) {
+    const messages = [user([file(randomBytes(100), "application/x-unknown")]), OPERATOR];
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages }] });
+    await chat.reload();
+    await chat.say("Hello");
+    assert.deepEqual(await chat.memory(), ["user: (An attached file is not available.)", "assistant: I am here."]);
+  },
   async "7: the window counts whole turns, and a page counts back"(chat) {
     await chat.say("Hello", DONE);
     await chat.say("Look", ...Array(12).fill({ calls: ["lookup"] }), DONE);
@@ -269,6 +285,21 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.doesNotMatch(chat.received, /SUMMARY/);
     await chat.say({ text: "Edited", messageId: chat.page.messages[2]?.id }, DONE);
     assert.deepEqual(chat.requests.at(-1), [...HELLO, "user: Edited"]);
+  },
+  async "8: a stop keeps a summary"(chat) {
+    const image = file(randomBytes(100));
+    await chat.say("Hello", DONE);
+    chat.options.data = { processor: "summarise" };
+    await chat.start({ text: "Story", files: [image] }, { text: "SUMMARY" }, STORY);
+    await chat.shows("Once upon a time");
+    await chat.stop();
+    chat.options.data = {};
+    assert.deepEqual(await chat.memory(), [
+      "system: SUMMARY",
+      `user: ${image.url}`,
+      "user: Story",
+      "assistant: Once upon a time",
+    ]);
   },
   async "9: regenerate replaces the reply"(chat) {
     await chat.say("Joke", { text: "First." });
@@ -324,19 +355,41 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
   async "an operator's message is shown at once, and the next turn remembers it"(chat) {
     await chat.start("Refund", REFUND, DONE);
     await chat.shows("refund approval-requested");
-    const message = { id: "operator", role: "assistant", parts: [text("I am here.")] };
-    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [message] }] });
-    assert.deepEqual((await chat.messages()).messages.at(-1), message);
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [OPERATOR] }] });
+    assert.deepEqual((await chat.messages()).messages.at(-1), OPERATOR);
     await chat.reload();
     await chat.answer(true);
     assert.deepEqual(
       chat.page.messages.find(({ id }) => id === "operator"),
-      message,
+      OPERATOR,
     );
     await client.wait(chat.turn);
     assert.deepEqual(chat.requests.at(-1), REFUNDED);
     await chat.reload();
     assert.deepEqual(await chat.memory(), [...REFUNDED, "assistant: Done.", "assistant: I am here."]);
+  },
+  async "an operator's message follows a turn without a record"(chat) {
+    await chat.say("Hello", DONE);
+    chat.type = "without-agent";
+    await chat.start("Anyone?");
+    await client.cancel(chat.turn);
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [OPERATOR] }] });
+    await chat.reload();
+    chat.type = chat.adapter.type;
+    assert.deepEqual(await chat.memory(), [...HELLO, "user: Anyone?", "assistant: I am here."]);
+  },
+  async "an operator's message survives a regenerate that was submitted before it"(chat) {
+    await chat.say("Hello", { text: "First." });
+    chat.replies.push(DONE);
+    const blocker = await client.submit("without-agent", null, { session: chat.session });
+    chat.options.when_busy = "queue";
+    const submitted = await chat.submit({ message: chat.page.messages[0], trigger: "regenerate-message" });
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [OPERATOR] }] });
+    assert.deepEqual((await chat.messages()).messages.slice(1), [OPERATOR]);
+    await client.cancel(blocker.id);
+    await client.wait((await submitted.json()) as string);
+    await chat.reload();
+    assert.deepEqual(await chat.memory(), [...HELLO, "assistant: I am here."]);
   },
   async "finished, nested and stopped calls are charged to their model"(chat) {
     await client.budgets.put(chat.budget, { limits: { tokens: 1_000_000 }, split: true });

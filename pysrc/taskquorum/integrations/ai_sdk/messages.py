@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
 from typing import Any, TypedDict
 
@@ -76,19 +75,29 @@ async def _with_unrecorded_turns(
     newest = items
     if recent and len(items) == last and last < records.ITEMS_MIN:
         newest = await read(records.ITEMS_MIN, items.last_number + 1)
+    turn_ids = records.unrecorded_turns(recent, newest)
+    first_late, late = await records.late_items(session, turn_ids, read, items.last_number + 1)
+    if late:
+        items = await read(last, first_late)
     following: list[Json] = []
-    for turn_id in records.unrecorded_turns(recent, newest):
-        with contextlib.suppress(NotFoundError):
-            task = (await client.get(turn_id)).raw
-            if not records.is_chat_data(task["task_data"]):
-                continue
+    for turn_id in turn_ids:
+        if (task := await _chat_task(client, turn_id)) is not None:
             replaces = task["task_data"].get("replaces")
             if replaces and records.ending_of(task) is None:
                 before, following = await records.cut_at(replaces, read, items, following)
                 if before is not None:
                     items = await read(last, before)
             following.append(records.new_record(turn_id, records.messages_of_task(task)))
+        following += late.get(turn_id, ())
     return items, following
+
+
+async def _chat_task(client: AsyncClient, turn_id: str) -> Mapping[str, Any] | None:
+    try:
+        task = (await client.get(turn_id)).raw
+    except NotFoundError:
+        return None
+    return task if records.is_chat_data(task["task_data"]) else None
 
 
 def _with_urls(message: Json) -> Json:

@@ -42,7 +42,8 @@ async def submit_chat(
         data: Further fields for the task's data, such as the user's id.
         text_bytes_max: The limit on the message's text.
         file_bytes_max: The limit on the total size of the message's files.
-        **options: Further arguments of `Task`, such as `budget`. `when_busy` defaults to `"reject"`.
+        **options: Further arguments of `Task`, such as `budget`. `when_busy` defaults to `"reject"`, and
+            `resume_over_budget` to True.
 
     Raises:
         InvalidError: The body does not end with a user's message that consists of text and inline files.
@@ -56,6 +57,7 @@ async def submit_chat(
     parts = _checked_parts(given["parts"], text_bytes_max, file_bytes_max)
     message = {"id": message_id, "role": "user", "parts": await Files(client).store(parts)}
     options.setdefault("when_busy", "reject")
+    options.setdefault("resume_over_budget", True)
     task = Task(task_type, {**(data or {}), "message": message, "replaces": replaces}, session=session, **options)
     key = "chat-" + hashlib.sha256(well_formed(f"{session}\n{message_id}").encode()).hexdigest()[:32]
     return (await client.submit(task, idempotency_key=None if replaces else key)).id

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from taskquorum import Context
-from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED
+from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED, NewPart
 from taskquorum.integrations.chat.records import FOR_PAGE, Json, well_formed
 
 TextKind = Literal["text", "reasoning"]
@@ -45,7 +45,9 @@ class Draft:
 
     def __init__(self, ctx: Context, outputs: Collection[str], asks_page: Collection[str], stop_charges_estimate: bool) -> None:
         self.stop_charges_estimate = stop_charges_estimate
-        self.has_called_model = False
+        self.sent: Callable[[], NewPart] | None = None
+        """Returns what the turn would remember of its latest request. It is None before the first."""
+        self._sent_count = 0
         self._ctx = ctx
         self._outputs = outputs
         self._asks_page = asks_page
@@ -55,6 +57,11 @@ class Draft:
         self._ids: set[str] = set()
 
     # ---- a response that is not recorded yet -------------------------------------------------------
+
+    def begin_request(self, sent: Callable[[], NewPart]) -> None:
+        """Notes a request that has passed the program's processors."""
+        self.sent = sent
+        self._sent_count = len(self._entries)
 
     def begin_stream(self) -> None:
         """Drops the streamed text, because another try or the finished response replaces it."""
@@ -148,13 +155,13 @@ class Draft:
     def shown_parts(self) -> list[Json]:
         return self._parts(_final_part)
 
-    def remembered_parts(self, remark: str) -> list[Json]:
+    def remembered_parts(self, remark: str, *, only_unsent: bool = False) -> list[Json]:
         """Returns the parts with the results that the model gets. `remark` follows the error of each unfinished call."""
-        return self._parts(lambda call: _remembered_part(call, remark))
+        return self._parts(lambda call: _remembered_part(call, remark), self._sent_count if only_unsent else 0)
 
-    def _parts(self, part_of: Callable[[ToolCall], Json]) -> list[Json]:
+    def _parts(self, part_of: Callable[[ToolCall], Json], start: int = 0) -> list[Json]:
         parts: list[Json] = []
-        for entry in self._entries:
+        for entry in self._entries[start:]:
             if isinstance(entry, ToolCall):
                 parts.append(part_of(entry))
                 continue

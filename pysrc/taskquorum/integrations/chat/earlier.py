@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -13,42 +14,54 @@ from taskquorum.common.session_items import SessionItems
 from taskquorum.errors import ForbiddenError, NotFoundError
 from taskquorum.integrations.chat import memory, records
 from taskquorum.integrations.chat.memory import Format
-from taskquorum.integrations.chat.records import Cut, Json
+from taskquorum.integrations.chat.records import Json
+
+
+class Place(NamedTuple):
+    """The changes to the session that precede a turn's own record."""
+
+    dropped_count: int
+    """The number of stored items to remove."""
+    items: list[Any]
+    """The items to append: records for turns that could not store one, and the clients' items that followed those turns."""
 
 
 class Earlier(NamedTuple):
     window: list[Any]
     """The items that the model remembers."""
-    dropped_count: int
-    """The number of stored items that this turn replaces."""
-    missing_records: list[Json]
-    """The records to append before this turn's own, for turns that could not store one."""
-    unedited_records: list[Json] | None
-    """For an edit, the missing records of the conversation as it is without the edit."""
+    place: Place
+    unedited: Place | None
+    """For an edit, the changes that apply if it replaces nothing."""
+    later: list[Any]
+    """The items that clients have appended after this turn's submit. They follow its record."""
 
 
 async def read_earlier(ctx: Context, form: Format, turns: int, replaces: str | None) -> Earlier:
     reads = session_reads(ctx)
 
     async def choose() -> tuple[SessionItems, Json]:
-        items = await reads.newest(max(turns, records.ITEMS_MIN))
-        cut = Cut(None, await _missing_records(reads, ctx.task_id, items))
-        detail: Json = {}
+        count = max(turns, records.ITEMS_MIN)
+        items = await reads.newest(count)
+        end = items.last_number + 1
+        before, following, later = await _unrecorded(reads, ctx.task_id, items)
+        if before < end:
+            items = await reads.newest(count, before)
+        detail: Json = {"later": later} if later else {}
         if replaces:
-            detail["unedited"] = cut.following
-            cut = await records.cut_at(replaces, reads.newest, items, cut.following)
-        dropped_count = 0
-        if cut.before is not None:
-            dropped_count = items.last_number + 1 - cut.before
-            items = await reads.newest(turns, cut.before)
-        await _fit_window(reads, items, max(0, turns - len(cut.following)), form)
-        detail |= {"dropped": dropped_count, "records": cut.following, "skipped": max(0, len(cut.following) - turns)}
+            detail["unedited"] = [end - before, following]
+            cut = await records.cut_at(replaces, reads.newest, items, following)
+            following = cut.following
+            if cut.before is not None:
+                before = cut.before
+                items = await reads.newest(turns, before)
+        await _fit_window(reads, items, max(0, turns - len(following)), form)
+        detail |= {"dropped": end - before, "records": following, "skipped": max(0, len(following) - turns)}
         return items, detail
 
     def finish(items: list[Any], detail: Json) -> Earlier:
-        return Earlier(
-            items + detail["records"][detail["skipped"] :], detail["dropped"], detail["records"], detail.get("unedited")
-        )
+        window = items + detail["records"][detail["skipped"] :]
+        unedited = Place(*detail["unedited"]) if "unedited" in detail else None
+        return Earlier(window, Place(detail["dropped"], detail["records"]), unedited, detail.get("later", []))
 
     earlier: Earlier = await reads.record_range({"replaces": replaces}, choose, finish)
     return earlier
@@ -68,19 +81,26 @@ async def _fit_window(reads: SessionReads, items: SessionItems, turns: int, form
     del items[: kept[0] if kept else len(items)]
 
 
-async def _missing_records(reads: SessionReads, own_id: str, items: SessionItems) -> list[Json]:
-    """Returns records for the turns that have ended without one, for example because they were stopped before they started."""
-    recent = (await reads.session()).get("recent_turns", [])
-    preceding = recent[: recent.index(own_id)] if own_id in recent else []
-    found = []
-    for turn_id in records.unrecorded_turns(preceding, items):
-        try:
+async def _unrecorded(reads: SessionReads, own_id: str, items: SessionItems) -> tuple[int, list[Any], list[Any]]:
+    """Puts the turns without a record among the items.
+
+    Returns the number of the first item that must move, and the items from there on that precede and follow this turn.
+    """
+    session = await reads.session()
+    turn_ids = records.unrecorded_turns(session.get("recent_turns", []), items)
+    if own_id not in turn_ids:
+        return items.last_number + 1, [], []
+    before, late = await records.late_items(session, turn_ids, reads.newest, items.last_number + 1)
+    position = turn_ids.index(own_id)
+    preceding = []
+    for turn_id in turn_ids[:position]:
+        # The turn may have been deleted, or have a type that this agent may not read.
+        with contextlib.suppress(ForbiddenError, NotFoundError):
             task = await reads.get(f"/tasks/distributed/{turn_id}", {})
             if records.is_chat_data(task["task_data"]) and records.ending_of(task) is not None:
-                found.append(_record_of(task, await _effects_of(reads, task)))
-        except (ForbiddenError, NotFoundError):
-            continue  # The turn has been deleted, or has a type that this agent may not read.
-    return found
+                preceding.append(_record_of(task, await _effects_of(reads, task)))
+        preceding += late.get(turn_id, ())
+    return before, preceding, [item for turn_id in turn_ids[position:] for item in late.get(turn_id, ())]
 
 
 async def _effects_of(reads: SessionReads, task: Mapping[str, Any]) -> list[str]:

@@ -10,9 +10,12 @@ from taskquorum.integrations.chat.files import content_of_url
 from taskquorum.integrations.chat.records import Json, is_message, is_record
 
 T = TypeVar("T")
+NewPart = tuple[list[Any], bool]
+"""The result of `new_part`, as a framework's items."""
 
 FORGOTTEN: Final = {"format": "none"}
 """The memory of a turn whose first request was refused."""
+_NO_FILE: Final = "(An attached file is not available.)"
 DECLINED: Final = "The call was not approved, so it did not happen."
 MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
 
@@ -76,17 +79,27 @@ def _add_record(history: list[Remembered], record: Json, form: Format) -> None:
     memory = record.get("memory") or {}
     if memory == FORGOTTEN:
         # An unanswered prompt before the refused one may have caused the refusal.
-        del history[len(history) - len(unanswered_prompts(history)) :]
+        del history[len(history) - len(_unanswered_prompts(history)) :]
+        if any(message.get("metadata") == {"ended": "refused"} for message in record["messages"]):
+            history[:] = map(_without_files, history)
     elif memory.get("format") == form.name:
         if memory.get("restarts"):
             history.clear()
-        history += [Remembered(item, is_message=False) for item in memory["items"]]
+        history += [Remembered(item, is_message=False) for item in memory.get("items", ())]
     else:
-        messages = memory["items"] if memory.get("format") == "ui" else record["messages"]
+        messages = memory.get("items", ()) if memory.get("format") == "ui" else record["messages"]
         history += [Remembered(message, is_message=True) for message in messages if message["parts"]]
 
 
-def unanswered_prompts(history: Sequence[Remembered]) -> list[Json]:
+def _without_files(entry: Remembered) -> Remembered:
+    """Drops the files of a message that this framework has not stored, such as an imported one. It may be unable to send them."""
+    if not entry.is_message:
+        return entry
+    parts = [{"type": "text", "text": _NO_FILE} if part["type"] == "file" else part for part in entry.value["parts"]]
+    return Remembered(entry.value | {"parts": parts}, is_message=True)
+
+
+def _unanswered_prompts(history: Sequence[Remembered]) -> list[Json]:
     prompts = []
     for entry in reversed(history):
         if not entry.is_message or entry.value["role"] != "user":
@@ -131,7 +144,7 @@ def _content_of(part: Json) -> str | File:
         return str(part["text"])
     data = part["data"] if isinstance(part.get("data"), bytes) else content_of_url(part.get("url"))
     if data is None:
-        return "(An attached file is not available.)"
+        return _NO_FILE
     return File(data, part.get("mediaType") or "application/octet-stream")
 
 

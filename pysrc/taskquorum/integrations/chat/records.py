@@ -66,6 +66,21 @@ def unrecorded_turns(recent_turns: Sequence[str], items: Sequence[Any]) -> Seque
     return recent_turns[count:]
 
 
+async def late_items(
+    session: Mapping[str, Any], turn_ids: Sequence[str], read: ReadItems, end: int
+) -> tuple[int, dict[str, SessionItems]]:
+    """Reads the items below the number `end` that clients have appended after the submit of turns without a record.
+
+    Returns the number of the first such item, or `end` if there is none, and the items by the turn that they follow.
+    """
+    found = {}
+    for late in reversed(session.get("late_items", [])):
+        if late["turn"] in turn_ids and late["first_number"] < end:
+            found[late["turn"]] = await read(end - late["first_number"], end)
+            end = late["first_number"]
+    return end, found
+
+
 def ending_of(task: Mapping[str, Any]) -> Ended | None:
     """Returns why a turn has ended without a result, or None if it has not."""
     if task["status"] not in _ENDED_STATUSES:

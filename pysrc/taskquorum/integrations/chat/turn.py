@@ -19,11 +19,11 @@ from taskquorum.integrations.chat import memory, records
 from taskquorum.integrations.chat.draft import Draft, current_draft
 from taskquorum.integrations.chat.earlier import Earlier, read_earlier
 from taskquorum.integrations.chat.files import Files
-from taskquorum.integrations.chat.memory import Format, Remembered
+from taskquorum.integrations.chat.memory import Format, NewPart, Remembered
 from taskquorum.integrations.chat.records import Ended, Json
 from taskquorum.integrations.tool_steps import tool_names
 
-Respond = Callable[[Draft, list[Any], list[Any]], Awaitable[tuple[list[Any], bool]]]
+Respond = Callable[[Draft, list[Any], list[Any]], Awaitable[NewPart]]
 """Runs the framework with the history's items and the prompt's items. It returns the result of `memory.new_part`, as items."""
 
 
@@ -47,11 +47,13 @@ async def run_turn(
     def store(ended: Ended | None, remembered: Json | None) -> Json:
         reply = records.new_reply(ctx.task_id, draft.shown_parts(), ended)
         has_no_reply = ended is not None and not reply["parts"]
-        if has_no_reply and earlier.unedited_records is not None:
-            ctx.session.append(*earlier.unedited_records)
-        else:
-            ctx.session.drop_last(earlier.dropped_count)
-            ctx.session.append(*earlier.missing_records, records.new_record(ctx.task_id, [data["message"], reply], remembered))
+        place = earlier.place
+        own = [records.new_record(ctx.task_id, [data["message"], reply], remembered)]
+        if has_no_reply and earlier.unedited is not None:
+            place = earlier.unedited
+            own = []
+        ctx.session.drop_last(place.dropped_count)
+        ctx.session.append(*place.items, *own, *earlier.later)
         return reply
 
     try:
@@ -98,6 +100,7 @@ class _Turn:
         self._form = form
         self._history = history
         self._prompt = prompt
+        self._files = Files(ctx)
 
     async def run(self, respond: Respond) -> tuple[Ended | None, Json | None]:
         """Returns why the reply has ended early, and the record's memory."""
@@ -113,17 +116,23 @@ class _Turn:
             ended = await self._end_early(error)
         finally:
             current_draft.set(None)
+        if ended == "stopped" and self._draft.sent is not None:
+            items, is_summary = self._draft.sent()
+            if is_summary:
+                rest = records.new_reply(self._ctx.task_id, self._draft.remembered_parts(self._remark(), only_unsent=True), ended)
+                return ended, await self._memory_of(items + memory.converted(rest, self._form), restarts=True)
         return ended, self.partial_memory(ended)
 
     async def _respond(self, respond: Respond) -> Json:
-        files = Files(self._ctx)
         history: list[Any] = []
         for entry in self._history:
-            value = await files.load(entry.value)
+            value = await self._files.load(entry.value)
             history += memory.converted(value, self._form) if entry.is_message else [value]
-        prompt = memory.converted(await files.load(self._prompt), self._form)
-        items, restarts = await respond(self._draft, history, prompt)
-        remembered = {"format": self._form.name, "items": await files.store(items)}
+        prompt = memory.converted(await self._files.load(self._prompt), self._form)
+        return await self._memory_of(*await respond(self._draft, history, prompt))
+
+    async def _memory_of(self, items: list[Any], restarts: bool) -> Json:
+        remembered = {"format": self._form.name, "items": await self._files.store(items)}
         if restarts:
             remembered["restarts"] = True
         return remembered
@@ -162,15 +171,18 @@ class _Turn:
         if self._form.is_refusal(error):
             return "refused"
         # A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
-        prompts = [self._prompt, *memory.unanswered_prompts(self._history)]
+        prompts = [self._prompt, *(entry.value for entry in self._history if entry.is_message)]
         has_files = any(part["type"] == "file" for prompt in prompts for part in prompt["parts"])
-        may_be_rejected = has_files or not self._draft.has_called_model
+        may_be_rejected = has_files or self._draft.sent is None
         return "refused" if may_be_rejected and not provider_errors.is_transient(error) else "failed"
+
+    def _remark(self) -> str:
+        effects = dict.fromkeys(replies.unreported_effects(self._ctx))
+        return "".join(f" The action {name} has happened." for name in effects)
 
     def partial_memory(self, ended: Ended) -> Json | None:
         """Returns None if the model remembers exactly what the page shows."""
-        effects = dict.fromkeys(replies.unreported_effects(self._ctx))
-        parts = self._draft.remembered_parts("".join(f" The action {name} has happened." for name in effects))
+        parts = self._draft.remembered_parts(self._remark())
         if not parts and ended in ("refused", "budget_exhausted"):
             return memory.FORGOTTEN
         if parts == self._draft.shown_parts():

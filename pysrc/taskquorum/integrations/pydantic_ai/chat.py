@@ -7,10 +7,11 @@ from typing import Any
 
 from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.messages import ModelMessage
 
 from taskquorum import Context, TaskFailed
 from taskquorum.integrations.chat.draft import Draft
-from taskquorum.integrations.chat.memory import new_part
+from taskquorum.integrations.chat.memory import NewPart, new_part
 from taskquorum.integrations.chat.turn import run_turn
 from taskquorum.integrations.pydantic_ai import chat_memory
 from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, StreamEnd
@@ -52,9 +53,14 @@ async def chat_turn(
     _check(agent, options)
     capabilities = options.pop("capabilities", None) or ()
 
-    async def respond(draft: Draft, history: list[Any], prompt: list[Any]) -> tuple[list[Any], bool]:
-        speaker = Speaker(draft)
+    async def respond(draft: Draft, history: list[Any], prompt: list[Any]) -> NewPart:
         system_prompt = chat_memory.CurrentSystemPrompt(is_in_history=not history)
+
+        def remember(final: list[ModelMessage]) -> NewPart:
+            messages, restarts = new_part(len(history), system_prompt.remove_from(final), chat_memory.is_earlier)
+            return chat_memory.items_of(messages), restarts
+
+        speaker = Speaker(draft, remember)
         with speaker.speaking():
             result = await agent.run(
                 chat_memory.content_of(prompt),
@@ -64,8 +70,7 @@ async def chat_turn(
                 **options,
             )
         speaker.finish(result)
-        messages, restarts = new_part(len(history), system_prompt.remove_from(result.all_messages()), chat_memory.is_earlier)
-        return chat_memory.items_of(messages), restarts
+        return remember(result.all_messages())
 
     return await run_turn(
         ctx,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator, Sequence
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
@@ -41,6 +42,7 @@ from pydantic_core import to_jsonable_python
 
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, TextKind, ToolCall
+from taskquorum.integrations.chat.memory import NewPart
 
 _current_speaker: ContextVar[Speaker | None] = ContextVar("taskquorum_speaker", default=None)
 
@@ -67,6 +69,7 @@ def _kind_of(part: object) -> TextKind:
 @dataclass
 class Speaker(AbstractCapability[Any]):
     draft: Draft
+    remember: Callable[[list[ModelMessage]], NewPart]
     _calls: dict[str, ToolCall] = field(default_factory=dict)
     _running_count: int = 0
     _tools_ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -82,6 +85,9 @@ class Speaker(AbstractCapability[Any]):
             yield
         finally:
             _current_speaker.set(None)
+
+    def begin_request(self, messages: list[ModelMessage]) -> None:
+        self.draft.begin_request(functools.partial(self.remember, list(messages)))
 
     def stream_whole(self, response: ModelResponse) -> None:
         self.draft.begin_stream()

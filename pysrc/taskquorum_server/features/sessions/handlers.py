@@ -13,6 +13,7 @@ from taskquorum.common.protocol import DEFAULT_TENANT, FORCED_DELETE_WAIT_MS, LI
 from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.sessions.commands import checked_name, checked_title, update_of
+from taskquorum_server.features.sessions.records import check_records
 from taskquorum_server.features.sessions.schema import SessionDeleting, SessionWrite, SessionWritten
 from taskquorum_server.features.sessions.waiting import is_deleting, revision_of, wait_for_change
 from taskquorum_server.features.tasks import idempotency
@@ -89,6 +90,7 @@ def update(call: Call) -> None:
         must_exist=not body.create,
         idempotency_key=idempotency.idempotency_key(call),
     )
+    check_records(body.append)
 
     def applied(outcome: Outcome) -> None:
         call.object(SessionWritten(outcome.revision, held=not outcome.succeeded), outcome.revision)

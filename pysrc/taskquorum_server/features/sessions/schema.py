@@ -54,12 +54,20 @@ class SessionDeleting(Struct):
     deleting: bool
 
 
+class LateItems(Struct):
+    """Clients have appended the items from `first_number` on after `turn` was submitted."""
+
+    turn: str
+    first_number: int
+
+
 class SessionShown(Struct, kw_only=True):
-    """A session. A list of sessions leaves out `state` and `recent_turns`.
+    """A session. A list of sessions leaves out `state`, `recent_turns` and `late_items`.
 
     Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
     `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
     `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
+    `late_items` places those turns among the items, unless more than 100 items or 256 KiB follow them.
     `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
     `revision` grows with every change.
     """
@@ -81,6 +89,7 @@ class SessionShown(Struct, kw_only=True):
     deleting: bool
     state: Any = UNSET
     recent_turns: list[str] | UnsetType = UNSET
+    late_items: list[LateItems] | UnsetType = UNSET
 
 
 class SessionItems(Struct):

@@ -228,6 +228,7 @@ class Task(Struct):
     reads: list[str] | UnsetType = UNSET
     writes: list[str] | UnsetType = UNSET
     conflict_policy: ConflictPolicy | UnsetType = UNSET
+    resume_over_budget: bool | UnsetType = UNSET
     hold_while_waiting: bool | UnsetType = UNSET
     concurrency: Concurrency | UnsetType = UNSET
     rate_limit: RateLimit | UnsetType = UNSET

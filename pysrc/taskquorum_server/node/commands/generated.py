@@ -105,6 +105,7 @@ class TaskSpec(Part):
     has_priority: bool = False
     has_retry: bool = False
     warnings: Sequence[Warning] = []
+    resume_over_budget: bool = False
 
 
 class Turn(Part):

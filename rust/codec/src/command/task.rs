@@ -177,6 +177,9 @@ pub struct TaskSpec {
     /// The warnings that the client attaches to the task. Only `Submit` uses them. Added in machine version 13.
     #[prost(message, repeated, tag = "63")]
     pub warnings: Vec<Warning>,
+    /// True if a task with steps resumes although its budget has no room. Added in machine version 13.
+    #[prost(bool, tag = "64")]
+    pub resume_over_budget: bool,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

@@ -64,6 +64,20 @@ pub struct ConversationRow {
     /// The last time at which a client removed items.
     #[prost(uint64, tag = "22")]
     pub trimmed_wall_us: u64,
+    /// The items that clients have appended after the submit of a turn that has not returned, oldest first.
+    #[prost(message, repeated, tag = "23")]
+    pub late_items: Vec<LateItems>,
+}
+
+/// The consecutive items that clients have appended while `turn` was the newest turn.
+#[derive(Clone, PartialEq, Message)]
+pub struct LateItems {
+    #[prost(bytes = "vec", tag = "1")]
+    pub turn: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub first_number: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
 }
 
 impl ConversationRow {
@@ -72,9 +86,16 @@ impl ConversationRow {
     /// The number under which the first held item is stored. No real item reaches it.
     pub const FIRST_HELD: u64 = 1 << 63;
     pub const HELD_MAX: u64 = 100;
+    pub const HELD_BYTES_MAX: u64 = 256 << 10;
 
     pub fn held_numbers(&self) -> std::ops::Range<u64> {
         Self::FIRST_HELD..Self::FIRST_HELD + self.held_count
+    }
+
+    /// Returns whether the late items are few enough for a turn to append them again, behind its own.
+    pub fn can_move_late_items(&self) -> bool {
+        let count = self.late_items.first().map_or(0, |late| self.next_item - late.first_number);
+        count <= Self::HELD_MAX && self.late_items.iter().map(|late| late.bytes).sum::<u64>() <= Self::HELD_BYTES_MAX
     }
 
     /// Returns the session's sort key in the index that retention scans, which is normally the time of its last use.

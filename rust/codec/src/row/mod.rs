@@ -44,7 +44,7 @@ pub use budget::{
 };
 pub use budget_split::{BudgetSplitRow, SplitLine, add_spending};
 pub use conflict::{ConflictKind, ConflictParty, ConflictRow};
-pub use conversation::{ConversationRow, ConversationUsageRow};
+pub use conversation::{ConversationRow, ConversationUsageRow, LateItems};
 pub use document::DocumentRow;
 pub use effect::{DroppedChildren, EffectName, EffectSet, UnlistedEffects};
 pub use encoder::{Encoder, encode};

@@ -394,6 +394,9 @@ pub struct TaskRow {
     /// For a fork of a turn, the name of the original's session. The fork itself belongs to no session.
     #[prost(string, tag = "217")]
     pub forked_session: String,
+    /// True if a task with steps resumes although its budget has no room. Added in machine version 13.
+    #[prost(bool, tag = "218")]
+    pub resume_over_budget: bool,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -24,9 +24,11 @@ pub fn update_conversation() -> Body {
     })
 }
 
-pub fn grown_bodies() -> [(&'static str, Body); 3] {
+pub fn grown_bodies() -> [(&'static str, Body); 4] {
+    let tasks = vec![TaskSpec { resume_over_budget: true, ..TaskSpec::default() }];
     let turn = Some(Turn { session: text("user-42"), title: text("Refund"), ..Turn::default() }.into());
     [
+        ("command_submit_resume_over_budget", Body::Submit(Submit { tasks, ..Submit::default() })),
         ("command_submit_title", Body::Submit(Submit { turn, ..Submit::default() })),
         ("command_delete_conversation_force", Body::DeleteConversation(DeleteConversation { force: true, ..Default::default() })),
         ("command_put_budget_split", Body::PutBudget(PutBudget { split: true, ..PutBudget::default() })),
@@ -50,9 +52,11 @@ pub fn samples() -> Vec<Sample> {
         newest_is_outdated: true,
         is_forced: true,
         trimmed_wall_us: 4,
+        late_items: vec![LateItems { turn: vec![5; 16], first_number: 6, bytes: 7 }],
         ..ConversationRow::default()
     };
     let mut samples = vec![
+        row_sample("task_resume_over_budget", TaskRow { resume_over_budget: true, ..TaskRow::default() }),
         row_sample("conversation_held", conversation),
         row_sample("budget_is_split", BudgetRow { is_split: true, has_split_row: true, ..BudgetRow::default() }),
         row_sample("budget_split", BudgetSplitRow { current: lines(), previous: lines(), revision: 2 }),

@@ -98,6 +98,11 @@ pub(crate) fn add_past_cost(row: &mut TaskRow, cost: &[Amount]) {
     }
 }
 
+/// Returns whether the task continues without a deposit if its budget is exhausted. Its steps then cannot reserve anything.
+fn resumes_over_budget(row: &TaskRow) -> bool {
+    row.resume_over_budget && row.steps.is_some()
+}
+
 /// Returns whether the ending attempt may have incurred a cost. Call this before changing the task's status.
 pub(super) fn has_run(row: &TaskRow) -> bool {
     status_of(row) == Status::Running || (status_of(row).held() && (row.started_cluster_us > 0 || !row.cost.is_empty()))
@@ -344,7 +349,7 @@ impl StateContext<'_> {
     /// without this check any number of such tasks could start after the budget is spent.
     pub(crate) fn lacks_cover(&self, row: &TaskRow) -> ApplyResult<bool> {
         let Some(reservation) = &row.reservation else { return Ok(false) };
-        if !self.knows_cost_limits() || row.cancel_requested || row.suspect {
+        if !self.knows_cost_limits() || row.cancel_requested || row.suspect || resumes_over_budget(row) {
             return Ok(false);
         }
         let is_uncovered = |unit: &BudgetUnit| unit.spent > unit.limit && amount_of(&reservation.amounts, &unit.name).is_none();
@@ -386,6 +391,7 @@ impl StateContext<'_> {
             Some(short) if short.for_now || self.ask_owner(&row.tenant, &short) => {
                 Err(Blocked::Waits((HeldBack::Budget, short.budget)))
             }
+            Some(_) if resumes_over_budget(row) => Ok(Some(Reservation { amounts: Vec::new(), ..reservation })),
             Some(short) => Err(exhausted(self.shortage_text(&short))),
         })
     }

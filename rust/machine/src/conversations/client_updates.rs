@@ -2,12 +2,11 @@
 //! (invariants.md: held-items-follow-turn).
 
 use codec::command::{ConversationUpdate, UpdateConversation};
-use codec::row::{Cf, ConversationRow, key};
+use codec::row::{Cf, ConversationRow, LateItems, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use super::rows::Name;
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken, refuse_for};
-use crate::core::limits::HELD_BYTES_MAX;
 use crate::core::state_context::StateContext;
 use crate::state::entities::entity_name;
 use crate::tasks::task::status_of;
@@ -85,8 +84,24 @@ impl ApplyContext<'_> {
         row.newest_is_outdated |= !is_newest_unfinished;
         if update.removes_items() {
             row.trimmed_wall_us = wall_us;
+            row.late_items.clear();
+        } else {
+            note_late_items(row, &update.append);
         }
         self.state.apply_update(name, update)
+    }
+}
+
+/// Notes that the held items and `items` follow the newest turn, if that has not returned. Call it before they are appended.
+fn note_late_items(row: &mut ConversationRow, items: &[Vec<u8>]) {
+    let bytes = row.held_bytes + items.iter().map(|item| item.len() as u64).sum::<u64>();
+    let is_late = !row.newest_turn.is_empty() && !row.newest_has_returned;
+    if bytes == 0 || !is_late || !row.can_move_late_items() {
+        return;
+    }
+    match row.late_items.last_mut().filter(|late| late.turn == row.newest_turn) {
+        Some(late) => late.bytes += bytes,
+        None => row.late_items.push(LateItems { turn: row.newest_turn.clone(), first_number: row.next_item, bytes }),
     }
 }
 
@@ -99,7 +114,7 @@ impl StateContext<'_> {
         if update.state.is_some() || update.removes_items() {
             return refuse_for(Refusal::Conversation, "", "session_in_use", &[&turn]);
         }
-        if row.held_count > ConversationRow::HELD_MAX || row.held_bytes > HELD_BYTES_MAX {
+        if row.held_count > ConversationRow::HELD_MAX || row.held_bytes > ConversationRow::HELD_BYTES_MAX {
             return refuse_for(Refusal::Conversation, "/append", "too_many_held", &[&turn]);
         }
         for (item, number) in update.append.iter().zip(first_number..) {

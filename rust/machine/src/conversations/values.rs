@@ -22,6 +22,7 @@ impl ApplyContext<'_> {
         let name = Name { tenant: &row.tenant, id: session };
         let conversation = state.conversation(name)?;
         conversation.newest_has_returned |= conversation.newest_turn == id.0;
+        conversation.late_items.clear();
         update.map_or(Ok(()), |update| state.apply_update(name, update))
     }
 }

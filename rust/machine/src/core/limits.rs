@@ -219,8 +219,6 @@ pub const ROUND_MS_DEFAULT: u64 = 2_000;
 pub const BID_GAP_BP_MAX: u32 = 9_000;
 /// Maximum number of rows, and of bytes, that a turn's completion deletes for its removed items. Retention deletes the rest.
 pub const TURN_SWEEP: (usize, usize) = (100, 1 << 20);
-/// Maximum size of the items that clients can append to a session during one turn.
-pub const HELD_BYTES_MAX: u64 = 256 << 10;
 /// Maximum number of a session's turns, and of its forks, that one command of a forced deletion examines.
 pub const FORCED_SCAN_MAX: usize = 10_000;
 /// Time that a scheduled run or a turn is given to stop when the next one replaces it, in milliseconds.

@@ -47,6 +47,7 @@ pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
         expected_ms: ms(spec.expected_ms),
         plans: spec.plans,
         releases_while_waiting: spec.releases_while_waiting,
+        resume_over_budget: spec.resume_over_budget,
         sharing: spec.sharing.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()
@@ -81,6 +82,7 @@ pub(crate) fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec
         expected_ms: row.expected_ms,
         sharing: row.sharing.clone(),
         releases_while_waiting: row.releases_while_waiting,
+        resume_over_budget: row.resume_over_budget,
         name: row.name.clone(),
         optional: row.optional,
         not_before_wall_us: row.not_before_wall_us,

@@ -111,3 +111,24 @@ fn a_forced_deletion_kills_nothing_if_another_task_needs_a_turn() {
     assert!(!session(&scenario).is_deleting);
     assert_eq!(scenario.cluster.row(id(1)).map(|row| row.status()), Some(Status::Assigned));
 }
+
+#[test]
+fn a_plain_deletion_does_not_undo_a_forced_one() {
+    let mut scenario = with_running_turn();
+    accept(&mut scenario, "drop-session s force=1 | submit reader after=t | drop-session s");
+    assert!(conversation(&scenario.cluster, "s").is_none_or(|row| row.is_deleting && row.is_forced));
+}
+
+#[test]
+fn items_are_late_until_a_turn_returns() {
+    let first_numbers =
+        |scenario: &Scenario| session(scenario).late_items.iter().map(|late| late.first_number).collect::<Vec<_>>();
+    let mut scenario = with_running_turn();
+    accept(&mut scenario, "update-session s append=3 | cancel t kill | submit u session=s | update-session s append=4");
+    assert_eq!(first_numbers(&scenario), [2, 4]);
+    assert!(session(&scenario).can_move_late_items());
+    accept(&mut scenario, &format!("update-session s append={}", ["1"; 98].join(",")));
+    assert!(!session(&scenario).can_move_late_items());
+    accept(&mut scenario, "assign u a | complete u | update-session s append=5");
+    assert!(first_numbers(&scenario).is_empty());
+}

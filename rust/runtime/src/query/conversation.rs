@@ -31,6 +31,13 @@ pub fn conversation(rows: &dyn StateRead, tenant: &str, id: &str, with_state: bo
     if with_state {
         object.raw_or_null("state", rows.get(Cf::Key, &key::conversation_value(tenant, id, ConversationRow::STATE))?.as_deref());
         object.ids("recent_turns", recent_turns(rows, tenant, id, &row)?.iter().map(|turn| &turn.0[..]));
+        let movable = if row.can_move_late_items() { &row.late_items[..] } else { &[] };
+        json::array(object.value("late_items"), movable, |out, late| {
+            let mut object = Object::new(out);
+            object.id("turn", &late.turn);
+            object.number("first_number", late.first_number);
+            object.end();
+        });
     }
     object.end();
     Ok(Some(out))

@@ -170,6 +170,9 @@ fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     object.number("size_hint", task.size_hint);
     spending(object, task.sharing.as_deref(), &task.cost_estimate);
     start_rules(object, task.start.as_deref());
+    if task.resume_over_budget {
+        object.boolean("resume_over_budget", true);
+    }
     if task.releases_while_waiting {
         object.boolean("hold_while_waiting", false);
     }

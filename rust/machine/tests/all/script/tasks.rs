@@ -97,6 +97,7 @@ impl Scenario {
             optional: words.flag("optional"),
             plans: words.flag("plans"),
             releases_while_waiting: words.flag("releases"),
+            resume_over_budget: words.flag("resumes"),
             idempotent: words.flag("idempotent"),
             retry: words.number("attempts").map(|n| RetryPolicy {
                 max_attempts: n as u32,

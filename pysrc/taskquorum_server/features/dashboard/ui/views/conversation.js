@@ -83,12 +83,27 @@ function drawItem(item, label, turns) {
 }
 
 /**
+ * Returns the number of the first item that a client has appended after the submit of a turn without a record.
+ * @param {{recent_turns: string[], late_items: {turn: string, first_number: number}[]}} session
+ * @param {string} id
+ */
+function numberAfter({ recent_turns, late_items }, id) {
+  const position = recent_turns.indexOf(id);
+  if (position < 0) return Infinity;
+  return late_items.find(({ turn }) => recent_turns.includes(turn, position))?.first_number ?? Infinity;
+}
+
+/**
  * @param {Page} page
  * @param {import("../route.js").Place} place
  */
 export function draw({ session, items, firstNumber, hasEarlier, held, turns, unrecorded, nextCursor }, { query }) {
   /** @type {(text: string, changes: import("../route.js").Query) => Element} */
   const link = (text, changes) => h("li", { key: text }, h("a", { href: here({ ...query, ...changes }) }, text));
+  const end = firstNumber + items.length;
+  /** @type {(number: number) => Element[]} */
+  const turnsBefore = (number) =>
+    unrecorded.filter(({ task }) => Math.max(firstNumber, Math.min(end, numberAfter(session, task.id))) === number).map(drawUnrecorded);
   return [
     h(
       "div.headline",
@@ -102,9 +117,9 @@ export function draw({ session, items, firstNumber, hasEarlier, held, turns, unr
       { key: "chat" },
       session.state !== null && h("li", { key: "state" }, folded("State", value(session.state))),
       hasEarlier && link("Earlier messages", { before: firstNumber }),
-      items.map((item, position) => drawItem(item, `Item ${firstNumber + position}`, turns)),
+      items.flatMap((item, position) => [...turnsBefore(firstNumber + position), drawItem(item, `Item ${firstNumber + position}`, turns)]),
       nextCursor && link("Earlier turns", { cursor: nextCursor }),
-      unrecorded.map(drawUnrecorded),
+      turnsBefore(end),
       held.length > 0 && h("li.muted", { key: "held" }, "Added during this turn. The model gets these in the next one."),
       held.map((item, position) => drawItem(item, `Held item ${position + 1}`, turns)),
       (query.before || query.cursor) && link("Newest messages", { before: null, cursor: null }),
