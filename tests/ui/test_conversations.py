@@ -39,7 +39,7 @@ def test_a_conversation_is_found_read_and_followed(node, client, page):
 
 def test_a_long_session_pages_back_and_shows_any_item(node, client, page):
     odd = {"chat": 1, "turn": 5, "messages": [{"role": {}, "parts": [{"type": "text", "text": {"toString": 1}}]}]}
-    client.update_session("long", append=["oldest", *[None] * 18, 2**63 + 1])
+    client.update_session("long", append=[{"chat": 1, "messages": [message("user", "oldest")]}, *[None] * 18, 2**63 + 1])
 
     async def appends(ctx, item):
         ctx.session.append(item)
