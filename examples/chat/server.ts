@@ -1,63 +1,89 @@
 // The routes of the support assistant. They keep no state, so the server can restart in the middle of a reply.
 
-import { createHash, randomUUID } from "node:crypto";
+import { writeSync } from "node:fs";
 import { serve } from "@hono/node-server";
 import { serveStatic } from "@hono/node-server/serve-static";
-import type { UIMessage } from "ai";
 import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
-import { getCookie, setCookie } from "hono/cookie";
 import { csrf } from "hono/csrf";
 import { HTTPException } from "hono/http-exception";
 import { Client, ProblemError } from "taskquorum";
-import { answerChat, chatResponse } from "taskquorum/chat";
+import { answerChat, chatMessages, chatResponse, submitChat } from "taskquorum/chat";
+import { type Account, ENDINGS, FILE_MEGABYTES_MAX, type Message, TEXT_CHARACTERS_MAX } from "./protocol.ts";
+import { signIn } from "./sign-in.ts";
 
-const TEXT_MAX = 4_000;
+const PAGE_TURNS = 10;
+const TITLE_CHARACTERS_MAX = 60;
+const FILE_BYTES_MAX = FILE_MEGABYTES_MAX << 20;
+/** A pipe to run.py, which passes it only with the scripted model and the temporary cluster. */
+const KILL_FD = process.env.CHAT_KILL_FD;
+
 const client = new Client();
 const app = new Hono<{ Variables: { customer: string; session: string } }>();
 
-// Replace this with your own sign-in. Here, every browser is a customer, whose secret is a random cookie.
-app.use("/api/chat/:chat/*", csrf(), bodyLimit({ maxSize: 64 << 10 }), async (c, next) => {
-  const secret = getCookie(c, "customer") || randomUUID();
-  setCookie(c, "customer", secret, { httpOnly: true, sameSite: "Strict", maxAge: 365 * 86_400 });
-  c.set("customer", createHash("sha256").update(secret).digest("hex").slice(0, 32));
-  // No route takes a task's id, and a session's name starts with its customer, so nobody can reach another's conversation.
+app.use(csrf(), bodyLimit({ maxSize: 2 * FILE_BYTES_MAX }), async (c, next) => {
+  c.set("customer", signIn(c));
+  await next();
+});
+
+// No route takes a task's id, and a session's name starts with its customer, so nobody can reach another's conversation.
+app.use("/api/chat/:chat/*", async (c, next) => {
   c.set("session", `${c.var.customer}/${c.req.param("chat")}`);
   await next();
 });
 
+app.get("/api/account", async (c) => {
+  const prefix = `${c.var.customer}/`;
+  const sessions = await client.sessions({ prefix, order: "used", limit: 100 });
+  const { units, currency = "USD" } = await client.budgets.get(`support/${c.var.customer}`);
+  const account: Account = {
+    conversations: sessions.items.map(({ id, title }) => ({ id: id.slice(prefix.length), title: title ?? "Untitled" })),
+    left: { millionths: Math.max(0, units.money.limit - units.money.spent), currency },
+    limit: { millionths: units.money.limit, currency },
+    canKill: Boolean(KILL_FD),
+  };
+  return c.json(account);
+});
+
 app.get("/api/chat/:chat", async (c) => {
-  const { items: turns } = await client.list<unknown, { message: UIMessage }>({ session: c.var.session, limit: 50 });
-  const { items: messages } = await client.sessionItems<UIMessage>(c.var.session, { last: 200 });
-  // The session stores a message only when its turn completes. Add the messages of running and failed turns from their data.
-  let at = messages.length;
-  for (const turn of turns) {
-    const stored = messages.findIndex(({ id }) => id === turn.id);
-    const failure: UIMessage = { id: turn.id, role: "assistant", parts: [], metadata: { notice: errorText(turn) } };
-    if (stored >= 0) at = stored - 1;
-    else messages.splice(at, 0, turn.task_data.message, ...(turn.completed_at ? [failure] : []));
-  }
-  return c.json({ messages, isReplying: turns[0]?.completed_at === null });
+  const before = Number(c.req.query("before")) || null;
+  const page = await chatMessages<Message>(client, c.var.session, { last: PAGE_TURNS, before });
+  return Response.json({ ...page, messages: await Promise.all(page.messages.map(withCost)) });
 });
 
 app.post("/api/chat/:chat", async (c) => {
-  const { id, text } = await c.req.json<Record<string, unknown>>();
-  if (typeof id !== "string" || typeof text !== "string" || text.length > TEXT_MAX) {
-    return c.text(`A message needs an id, and a text of at most ${TEXT_MAX} characters.`, 422);
-  }
-  const { customer, session } = c.var;
-  const message = { id: `user-${id}`, role: "user", parts: [{ type: "text", text: text.toWellFormed() }] };
-  const options = { session, budget: `support/${customer}`, idempotency_key: `${session}/${id}`, when_busy: "reject" } as const;
-  return chatResponse(client, (await client.submit("chat", { customer, message }, options)).id, { errorText });
+  const body = await c.req.json<{ title?: unknown } | null>();
+  const turn = await submitChat(client, "chat", body, {
+    session: c.var.session,
+    session_title: shortTitle(body?.title),
+    budget: `support/${c.var.customer}`,
+    data: { customer: c.var.customer },
+    textBytesMax: 4 * TEXT_CHARACTERS_MAX,
+    fileBytesMax: FILE_BYTES_MAX,
+  });
+  return chatResponse(client, turn, { errorText });
 });
 
 app.get("/api/chat/:chat/stream", async (c) => {
-  return chatResponse(client, (await client.session(c.var.session))?.newest_turn, { errorText });
+  const session = await client.session(c.var.session);
+  return chatResponse(client, session?.current_turn, { errorText });
+});
+
+app.get("/api/chat/:chat/revision", async (c) => {
+  const after = Number(c.req.query("after")) || 0;
+  const { signal } = c.req.raw;
+  try {
+    const session = await client.waitForSession(c.var.session, after, { signal });
+    return c.json(session?.revision ?? 0);
+  } catch (error) {
+    if (signal.aborted) return c.body(null, 204);
+    throw error;
+  }
 });
 
 app.post("/api/chat/:chat/answer", async (c) => {
-  const { id, approved } = await c.req.json<{ id: string; approved: unknown }>();
-  await answerChat(client, await currentTurn(c.var.session), id, approved === true, { by: c.var.customer });
+  const body = await c.req.json<{ id?: unknown; approved?: unknown } | null>();
+  await answerChat(client, await currentTurn(c.var.session), String(body?.id), body?.approved === true, { by: c.var.customer });
   return c.body(null, 204);
 });
 
@@ -66,18 +92,39 @@ app.post("/api/chat/:chat/stop", async (c) => {
   return c.body(null, 204);
 });
 
+if (KILL_FD) {
+  app.post("/api/kill-agent", (c) => {
+    writeSync(Number(KILL_FD), "\n");
+    return c.body(null, 204);
+  });
+}
+
 async function currentTurn(session: string): Promise<string> {
   const turn = (await client.session(session))?.current_turn;
   if (!turn) throw new HTTPException(409, { message: "The reply has already ended." });
   return turn;
 }
 
-/**
- * Returns the notice for a turn that ended without a reply. The budget notice is needed here because an overdrawn budget fails
- * the turn before it starts, so the agent cannot tell the user.
- */
+/** A reply has the id of its task. It gets no cost if it was imported, or if retention has deleted the task. */
+async function withCost(message: Message): Promise<Message> {
+  if (message.role !== "assistant") return message;
+  try {
+    const { total, currency } = await client.cost(message.id);
+    return { ...message, metadata: { ...message.metadata, cost: { millionths: total.money ?? 0, currency } } };
+  } catch (error) {
+    if (error instanceof ProblemError) return message;
+    throw error;
+  }
+}
+
+function shortTitle(title: unknown): string | undefined {
+  if (typeof title !== "string") return undefined;
+  const line = title.replace(/[\s\p{Cc}]+/gu, " ").trim();
+  return line.slice(0, TITLE_CHARACTERS_MAX).toWellFormed() || undefined;
+}
+
 function errorText({ error }: { error: { code: string } | null }): string {
-  return error?.code === "budget_exhausted" ? "You have used up this month's allowance." : "This message has got no reply.";
+  return error?.code === "budget_exhausted" ? ENDINGS.budget_exhausted : ENDINGS.failed;
 }
 
 app.onError((error, c) => {
@@ -89,6 +136,6 @@ app.onError((error, c) => {
 });
 
 app.use(serveStatic({ root: `${import.meta.dirname}/public` }));
-serve({ fetch: app.fetch, hostname: "127.0.0.1", port: Number(process.env.PORT ?? 8000) }, ({ port }) =>
+serve({ fetch: app.fetch, hostname: "127.0.0.1", port: Number(process.env.PORT || 8000) }, ({ port }) =>
   console.log(`Open http://127.0.0.1:${port}`),
 );

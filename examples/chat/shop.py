@@ -5,12 +5,12 @@ from taskquorum import Client, PreconditionFailedError
 client = Client()
 
 
-def read_tracking(customer: str, order: str) -> str:
-    return f"Order {order}: shipped on Monday, damaged at the depot."  # Read only this customer's orders here.
+def track(customer: str, order: int) -> str:
+    return f"Order {order} was shipped on Monday and damaged at the depot."  # Read only this customer's orders here.
 
 
-def refund(customer: str, order: str) -> str:
-    """Refunds an order at most once, because a customer can stop a reply and ask again in a new turn.
+def refund(customer: str, order: int) -> str:
+    """Refunds an order at most once, because a customer can regenerate a reply or ask again in a new turn.
 
     With a real payment provider, pass the order number as the idempotency key. This example instead records each refund in the
     cluster's key-value store.

@@ -1,10 +1,11 @@
-"""Runs the wrapped clients against a real server and model: `python -m tests.integrations.real_model`.
+"""Runs the wrapped clients and the chat example against a real model: `python -m tests.integrations.real_model`.
 
 The first run installs llama.cpp from conda-forge with `micromamba`, and downloads and converts SmolLM2-135M-Instruct. Both are
 kept in the project's cache. The checks then run in a network namespace that has only loopback. They compare the settled cost with
-the server's own counters.
+the server's own counters. The example needs Node.js 22.18 or newer on the PATH.
 """
 
+import json
 import os
 import re
 import subprocess
@@ -27,6 +28,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "task
 SERVER, MODEL = CACHE / "llama" / "bin" / "llama-server", CACHE / "smollm2.gguf"
 PORT = 8099
 URL = f"http://127.0.0.1:{PORT}"
+EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
+EXAMPLE_PORT = 8098
 INSTALL_S = 1_200
 QUESTION: Any = [{"role": "user", "content": "What is the capital of France?"}]
 
@@ -40,6 +43,8 @@ def prepare() -> None:
         commands.append([sys.executable, "-m", "venv", CACHE / "converter"])
         commands.append([python, "-m", "pip", "install", "-q", "--no-compile", "gguf", "huggingface_hub"])
         commands.append([python, "-I", Path(__file__).with_name("convert_model.py"), MODEL])
+    # Install the example's packages while there is still a network.
+    subprocess.run([sys.executable, "-c", "import run; run.build()"], cwd=EXAMPLE, check=True, timeout=INSTALL_S)
     CACHE.mkdir(parents=True, exist_ok=True)
     for command in commands:
         subprocess.run(command, check=True, timeout=INSTALL_S)
@@ -75,16 +80,14 @@ async def converse(ctx: Any, client: AsyncOpenAI, other: AsyncAnthropic, seen: l
     await ctx.ask("Replay?")
 
 
-def check() -> None:
+def check_clients() -> None:
     seen: list[dict[str, str]] = []
     options: Any = {"quota": "llama", "prices": {"smol": openai.Price(input=0, output=1)}}
     client = openai.durable(AsyncOpenAI(base_url=f"{URL}/v1", api_key="none"), **options)
     other = anthropic.durable(AsyncAnthropic(base_url=URL, api_key="none"), **options)
     agent = Agent(strict_replay=True)
     agent.add("converse", lambda ctx, _: converse(ctx, client, other, seen))
-    command = [str(SERVER), "-m", str(MODEL), "--host", "127.0.0.1", "--port", str(PORT), "-c", "1024", "-t", "1", "--metrics"]
-    with Process(command, CACHE / "server.log"), LocalCluster() as cluster:
-        until(lambda: generated_tokens() is not None, f"llama-server is ready (see {CACHE / 'server.log'})", 120)
+    with LocalCluster() as cluster:
         cluster.client.put_quota("llama", concurrency=1)
         cluster.client.put_budget("llama", {"money": 1_000})
         cluster.start_agent(agent)
@@ -100,6 +103,55 @@ def check() -> None:
     assert all("Paris" in reply for reply in live.values()), "a reply does not name Paris"
     assert live == replayed, f"the replay got other replies: {replayed}"
     assert settled == generated, "the settled cost differs from the server's count"
+
+
+def call_example(body: Any = None) -> bytes:
+    """Reads one customer's conversation, or posts `body` to it."""
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", "Cookie": "customer=ann"}
+    request = urllib.request.Request(f"http://127.0.0.1:{EXAMPLE_PORT}/api/chat/first", data, headers)
+    with urllib.request.urlopen(request, timeout=120) as response:
+        return response.read()
+
+
+def is_example_ready() -> bool:
+    try:
+        return bool(call_example())
+    except OSError:
+        return False
+
+
+def check_example(language: str) -> None:
+    environment = {
+        "CHAT_MODEL": "smol",
+        "CHAT_PRICE": "0,1",
+        "OPENAI_BASE_URL": f"{URL}/v1",
+        "OPENAI_API_KEY": "none",
+        "PORT": str(EXAMPLE_PORT),
+    }
+    message = {"id": "1", "role": "user", "parts": [{"type": "text", "text": QUESTION[0]["content"]}]}
+    generated_before = generated_tokens() or 0
+    with Process([sys.executable, str(EXAMPLE / "run.py"), "--agent", language], environment=environment):
+        until(is_example_ready, "the example is ready", 120)
+        call_example({"message": message})
+        _, reply = json.loads(call_example())["messages"]
+    generated = (generated_tokens() or 0) - generated_before
+    text = "".join(part.get("text", "") for part in reply["parts"])
+    cost = reply["metadata"]["cost"]["millionths"]
+    print(f"example, {language}: {text!r}. The server generated {generated} tokens, and the reply cost {cost}.")
+    assert "ended" not in reply["metadata"], f"the reply has ended early: {reply}"
+    assert "Paris" in text, "the reply does not name Paris"
+    assert cost == generated, "the reply's cost differs from the server's count"
+
+
+def check() -> None:
+    command = [str(SERVER), "-m", str(MODEL), "--host", "127.0.0.1", "--port", str(PORT), "-c", "1024", "-t", "1", "--metrics"]
+    command += ["--temp", "0"]  # The example does not set a temperature.
+    with Process(command, CACHE / "server.log"):
+        until(lambda: generated_tokens() is not None, f"llama-server is ready (see {CACHE / 'server.log'})", 120)
+        check_clients()
+        check_example("python")
+        check_example("typescript")
     print("PASSED")
 
 
