@@ -16,9 +16,16 @@ IS_INSTALLED = shutil.which("node") and (PACKAGE / "node_modules").exists()
 @pytest.mark.external
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(not IS_INSTALLED, reason="these tests need Node.js and its packages. Run `make test-external`.")
-@pytest.mark.parametrize("name", ["rules", "guide"])
-def test_chat_turns(name):
+@pytest.mark.parametrize(
+    ("name", "adapters"),
+    [
+        pytest.param("rules", "ai-sdk,pydantic-ai,openai-agents,langchain,chat-loop", id="rules"),
+        pytest.param("rules", "responses-loop,anthropic-loop", id="other-apis"),
+        pytest.param("guide", "", id="guide"),
+    ],
+)
+def test_chat_turns(name, adapters):
     command = ["node", "--test", "--test-reporter=spec", "--test-force-exit", f"test/turns/{name}.test.ts"]
-    environment = {**os.environ, "PYTHON": sys.executable}
+    environment = {**os.environ, "PYTHON": sys.executable, "ADAPTERS": adapters}
     done = subprocess.run(command, cwd=PACKAGE, env=environment, capture_output=True, text=True, timeout=540, check=False)
     assert done.returncode == 0, (done.stdout + done.stderr)[-20_000:]

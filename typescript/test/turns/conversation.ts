@@ -57,11 +57,22 @@ export class Adapter {
   }
 }
 
-/** The columns of the table. Each agent works behind the routes of the other language. */
-export const ADAPTERS = [
-  new Adapter("pydantic-ai", "TypeScript", PYTHON, "-m", "tests.typescript.pydantic_ai_chat"),
-  new Adapter("ai-sdk", "Python", process.execPath, `${import.meta.dirname}/ai-sdk-chat.ts`),
-];
+/** The module of each Python column in tests/typescript/chat_agents. */
+const MODULES: Record<string, string> = {
+  "pydantic-ai": "pydantic_ai",
+  "openai-agents": "openai_agents",
+  langchain: "langchain",
+  "chat-loop": "loops",
+  "responses-loop": "loops",
+  "anthropic-loop": "loops",
+};
+
+/** The columns that `ADAPTERS` lists, or else all. Each agent works behind the routes of the other language. */
+export const ADAPTERS = (process.env.ADAPTERS?.split(",") ?? ["ai-sdk", ...Object.keys(MODULES)]).map((type) =>
+  type === "ai-sdk"
+    ? new Adapter(type, "Python", process.execPath, `${import.meta.dirname}/ai-sdk-chat.ts`)
+    : new Adapter(type, "TypeScript", PYTHON, "-m", `tests.typescript.chat_agents.${MODULES[type]}`, type),
+);
 
 /** Leaves out the fields that exist only in a stream. */
 function comparable({ id, role, parts, metadata }: UIMessage) {
@@ -149,7 +160,8 @@ export class Conversation extends Script {
   }
 
   async stop(): Promise<string[]> {
-    await client.cancel(this.turn);
+    // Several killed agents that start at once on a slow machine need more than the default grace period.
+    await client.cancel(this.turn, { grace_ms: 100_000 });
     return this.finish();
   }
 

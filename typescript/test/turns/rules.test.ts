@@ -1,6 +1,6 @@
 // Runs the rules of docs/reference/chat.md against every adapter. Each case checks the page against the stored messages.
 // The frameworks need their own network namespace, so tests/integrations/test_chat_rules.py starts this file.
-// Set SHOW_AGENTS=1 to see the agents' output.
+// Set SHOW_AGENTS=1 to see the agents' output, and ADAPTERS to select columns.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -94,7 +94,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.start("Credit", { calls: ["credit"] }, DONE);
     await answerInInbox(chat, false);
     assert.deepEqual(await chat.finish(), ["credit output-denied", "Done."]);
-    assert.match(String((await chat.memory())[2]), /^tool: The .*(declined|denied)/);
+    assert.match(String((await chat.memory())[2]), /^tool: .*(declined|denied|rejected|not approved)/);
     assert.deepEqual(chat.ran, []);
   },
   async "4: a tool can ask a question of its own"(chat) {

@@ -12,10 +12,13 @@ import anthropic.resources.messages
 
 from taskquorum.integrations.anthropic.messages import Messages
 from taskquorum.integrations.anthropic.tool_runner import record_tools
+from taskquorum.integrations.anthropic.turn import chat_turn
+from taskquorum.integrations.chat.draft import ToolCall
+from taskquorum.integrations.chat.loop import Turn
 from taskquorum.integrations.models import ModelCalls, ModelOptions, Price
 from taskquorum.integrations.models.clients import Library, wrap
 
-__all__ = ["Price", "durable"]
+__all__ = ["Price", "ToolCall", "Turn", "chat_turn", "durable"]
 
 C = TypeVar("C")
 

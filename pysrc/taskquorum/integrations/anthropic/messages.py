@@ -29,6 +29,10 @@ class Messages(Endpoint):
     def text(self, response: Json) -> str:
         return "".join(block.get("text") or "" for block in response.get("content") or () if block.get("type") == "text")
 
+    @staticmethod
+    def reasoning(event: Json) -> str:
+        return (event.get("delta") or {}).get("thinking") or ""
+
     def add(self, event: Json) -> str:
         kind, event = event.get("type"), copy.deepcopy(event)
         if kind == "message_start":

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from taskquorum import Context
-from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED, NewPart
+from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, NewPart
 from taskquorum.integrations.chat.records import FOR_PAGE, Json, well_formed
 
 TextKind = Literal["text", "reasoning"]
@@ -26,6 +28,8 @@ current_draft: ContextVar[Draft | None] = ContextVar("taskquorum_draft", default
 
 @dataclass(eq=False)
 class ToolCall:
+    """A call that the model has requested."""
+
     id: str
     """The call's id on the page. Unlike the provider's id, it is unique within the reply."""
     tool: str
@@ -54,7 +58,10 @@ class Draft:
         self._entries: list[Json | ToolCall] = []
         self._response_start = 0
         self._streamed: list[tuple[TextKind, list[str]]] = []
+        self.calls: dict[str, ToolCall] = {}
         self._ids: set[str] = set()
+        self._running_count = 0
+        self._tools_ended = asyncio.Event()
 
     # ---- a response that is not recorded yet -------------------------------------------------------
 
@@ -101,13 +108,18 @@ class Draft:
 
     def add_output(self, value: Any) -> None:
         """Adds the run's structured output."""
-        self._entries.append({"type": "data-output", "data": value})
+        self._entries.append({"type": "data-output", "data": as_json(value)})
 
-    def add_call(self, call_id: str, tool: str, arguments: Any) -> ToolCall:
-        while call_id in self._ids:
+    def unique_id(self, call_id: str) -> str:
+        """Returns the id for `add_call`. Some providers repeat their ids, or send none."""
+        while not call_id or call_id in self._ids:
             call_id = f"{call_id}-{len(self._ids) + 1}"
         self._ids.add(call_id)
-        call = ToolCall(call_id, tool, arguments)
+        return call_id
+
+    def add_call(self, call_id: str, tool: str, arguments: Any) -> ToolCall:
+        call = ToolCall(call_id, tool, as_json(arguments))
+        self.calls[call_id] = call
         self._entries.append(call)
         self._show(call)
         return call
@@ -128,9 +140,32 @@ class Draft:
             self.deny(call)
         return is_approved
 
+    @contextlib.asynccontextmanager
+    async def running(self, call: ToolCall, deferrals: tuple[type[Exception], ...] = ()) -> AsyncIterator[None]:
+        """Surrounds a tool's work. With one of the `deferrals`, a framework postpones the call."""
+        call.state = "running"
+        self._running_count += 1
+        self._tools_ended.clear()
+        try:
+            try:
+                yield
+            finally:
+                self._running_count -= 1
+                if self._running_count == 0:
+                    self._tools_ended.set()
+        except deferrals:
+            call.state = "requested"
+            raise
+        except Exception:
+            self.fail(call)
+            # A framework cancels the other tools when it gets the error, which would interrupt their effects.
+            if self._ctx.step_position is None:
+                await self._tools_ended.wait()
+            raise
+
     def complete(self, call: ToolCall, output: Any, result: str) -> None:
         call.state = "completed"
-        call.output = output if call.tool in self._outputs else None
+        call.output = as_json(output) if call.tool in self._outputs else None
         call.result = result
         self._show(call)
 
@@ -141,6 +176,7 @@ class Draft:
 
     def deny(self, call: ToolCall) -> None:
         call.state = "denied"
+        call.result = DECLINED
         self._show(call)
 
     def _show(self, call: ToolCall) -> None:
@@ -169,6 +205,13 @@ class Draft:
                 parts.append({"type": "step-start"})
             parts.append(entry)
         return parts
+
+
+def as_json(value: Any) -> Any:
+    # Every framework installs Pydantic, but this module is also imported without one.
+    from pydantic_core import to_jsonable_python
+
+    return to_jsonable_python(value, fallback=str, bytes_mode="base64", inf_nan_mode="null")
 
 
 def _part(call: ToolCall, state: str, **fields: Any) -> Json:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 from urllib.parse import unquote_to_bytes
@@ -11,6 +12,8 @@ from urllib.parse import unquote_to_bytes
 from taskquorum.common.blob import Blob
 
 _FILE: Final = "$file"
+_ENCODED_CHARACTERS_MIN: Final = 1_024
+_ENCODED: Final = re.compile(r"(?P<prefix>data:[^,]{0,300};base64,|)(?P<content>[A-Za-z0-9+/]+={0,2})")
 
 
 class BlobStore(Protocol):
@@ -28,6 +31,10 @@ class Files:
     async def store(self, value: Any) -> Any:
         return await _replaced(value, lambda part: isinstance(part, bytes), self._upload)
 
+    async def store_memory(self, items: list[Any]) -> Any:
+        """Also moves long texts in Base64, in which most formats hold a file. `load` restores them exactly."""
+        return await _replaced(await self.store(items), lambda part: isinstance(part, str), self._upload_encoded)
+
     async def load(self, value: Any) -> Any:
         return await _replaced(value, _is_reference, self._download)
 
@@ -37,11 +44,21 @@ class Files:
             self._known[sha256] = await self._store.upload_blob(content), content
         return {_FILE: self._known[sha256][0]}
 
-    async def _download(self, reference: dict[str, Blob]) -> bytes:
+    async def _upload_encoded(self, text: str) -> Any:
+        found = _ENCODED.fullmatch(text) if len(text) >= _ENCODED_CHARACTERS_MIN else None
+        if found is None or len(found["content"]) % 4:
+            return text
+        content = base64.b64decode(found["content"])
+        if base64_of(content) != found["content"]:
+            return text
+        return {**await self._upload(content), "prefix": found["prefix"]}
+
+    async def _download(self, reference: dict[str, Any]) -> bytes | str:
         blob = reference[_FILE]
         if blob.sha256 not in self._known:
             self._known[blob.sha256] = blob, await self._store.read_blob(blob)
-        return self._known[blob.sha256][1]
+        content = self._known[blob.sha256][1]
+        return f"{reference['prefix']}{base64_of(content)}" if "prefix" in reference else content
 
 
 def _is_reference(value: Any) -> bool:
@@ -70,4 +87,8 @@ def content_of_url(url: Any) -> bytes | None:
 
 
 def url_of_content(content: bytes, media_type: str) -> str:
-    return f"data:{media_type};base64,{base64.b64encode(content).decode()}"
+    return f"data:{media_type};base64,{base64_of(content)}"
+
+
+def base64_of(content: bytes) -> str:
+    return base64.b64encode(content).decode()

@@ -20,6 +20,13 @@ DECLINED: Final = "The call was not approved, so it did not happen."
 MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
 
 
+class RefusedError(Exception):
+    """The provider's content filter has left a response empty."""
+
+    def __str__(self) -> str:
+        return "the provider's content filter has refused the request"
+
+
 class File(NamedTuple):
     data: bytes
     media_type: str
@@ -28,7 +35,7 @@ class File(NamedTuple):
 class Call(NamedTuple):
     id: str
     tool: str
-    input: Any
+    input: Json
     result: str
 
 
@@ -39,9 +46,12 @@ class Format(Protocol):
 
     def is_item(self, item: Any) -> bool: ...
     def is_prompt(self, item: Any) -> bool: ...
-    def is_refusal(self, error: BaseException) -> bool: ...
     def of_prompt(self, content: list[str | File]) -> list[Any]: ...
     def of_response(self, texts: list[str], calls: list[Call]) -> list[Any]: ...
+
+    def is_refusal(self, error: BaseException) -> bool:
+        """Returns whether the error is the framework's own for a request that the provider has refused."""
+        return False
 
 
 class Remembered(NamedTuple):
@@ -150,7 +160,8 @@ def _content_of(part: Json) -> str | File:
 
 def _call_of(part: Json) -> Call:
     tool = part.get("toolName") or part["type"].removeprefix("tool-")
-    return Call(part["toolCallId"], tool, part.get("input"), _result_of(part))
+    arguments = part.get("input")
+    return Call(part["toolCallId"], tool, arguments if isinstance(arguments, dict) else {}, _result_of(part))
 
 
 def _result_of(part: Json) -> str:
@@ -158,10 +169,19 @@ def _result_of(part: Json) -> str:
         return DECLINED
     if part.get("state") != "output-available":
         return part.get("errorText") or MAY_HAVE_HAPPENED
-    output = part.get("output")
+    return text_of_output(part.get("output"))
+
+
+def text_of_output(output: Any) -> str:
     if output is None:
         return "The call has completed."
     return output if isinstance(output, str) else encode(output, "a tool's output").decode()
+
+
+def new_part_of_same(given: list[Any], final: list[Any]) -> NewPart:
+    """Works like `new_part` for messages that are plain dictionaries. Only the same object counts as given."""
+    identities = set(map(id, given))
+    return new_part(len(given), list(final), lambda message: id(message) in identities)
 
 
 def new_part(given_count: int, final: list[T], is_given: Callable[[T], bool]) -> tuple[list[T], bool]:

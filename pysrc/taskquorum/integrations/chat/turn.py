@@ -65,6 +65,10 @@ async def run_turn(
         raise
 
 
+def invalid_option(problem: str) -> TaskFailed:
+    return TaskFailed("invalid_option", problem, retryable=False)
+
+
 def _check(ctx: Context, data: Any) -> None:
     advice = "Submit the task with submit_chat, and pass its data to chat_turn."
     if not ctx.session:
@@ -73,7 +77,7 @@ def _check(ctx: Context, data: Any) -> None:
         raise TaskFailed("invalid_data", f"chat_turn needs a user's message, got {data!r:.100}. {advice}", retryable=False)
     if replies.has_changed_items(ctx):
         reason = "the task has changed the session's items before chat_turn"
-        raise TaskFailed("invalid_option", f"{reason}. Call chat_turn once, and make other changes after it.", retryable=False)
+        raise invalid_option(f"{reason}. Call chat_turn once, and make other changes after it.")
 
 
 async def _read_despite_stop(ctx: Context, form: Format, turns: int, replaces: str | None) -> Earlier:
@@ -132,7 +136,7 @@ class _Turn:
         return await self._memory_of(*await respond(self._draft, history, prompt))
 
     async def _memory_of(self, items: list[Any], restarts: bool) -> Json:
-        remembered = {"format": self._form.name, "items": await self._files.store(items)}
+        remembered = {"format": self._form.name, "items": await self._files.store_memory(items)}
         if restarts:
             remembered["restarts"] = True
         return remembered
@@ -168,7 +172,7 @@ class _Turn:
             return "budget_exhausted"
         if self._draft.shown_parts() or self._draft.streamed():
             return "failed"
-        if self._form.is_refusal(error):
+        if isinstance(error, memory.RefusedError) or provider_errors.is_final(error) or self._form.is_refusal(error):
             return "refused"
         # A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
         prompts = [self._prompt, *(entry.value for entry in self._history if entry.is_message)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Unpack
@@ -10,6 +11,7 @@ from typing import Any, Unpack
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse, ToolCallRequest
 
 from taskquorum import current_or_none
+from taskquorum.integrations.langchain.chat_speaker import current_speaker
 from taskquorum.integrations.langgraph.chat_models import counting_calls, with_calls
 from taskquorum.integrations.langgraph.tools import ToolResult, call_tool, call_tool_sync
 from taskquorum.integrations.models import ModelCalls, ModelOptions
@@ -41,7 +43,8 @@ class DurableMiddleware(AgentMiddleware[Any, Any, Any]):
     ) -> ModelResponse[Any]:
         """Runs a model call of `ainvoke` or `astream` as a step."""
         with self._recorded(request) as recorded:
-            return await handler(recorded)
+            speaker = current_speaker()
+            return await (handler(recorded) if speaker is None else speaker.call_model(recorded, handler))
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
         """Runs a tool call of `invoke` or `stream` as a step."""
@@ -51,7 +54,9 @@ class DurableMiddleware(AgentMiddleware[Any, Any, Any]):
         self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]]
     ) -> ToolResult:
         """Runs a tool call of `ainvoke` or `astream` as a step."""
-        return await call_tool(request, handler, self._calls.unrecorded_tools)
+        run = functools.partial(call_tool, request, handler, self._calls.unrecorded_tools)
+        speaker = current_speaker()
+        return await (run() if speaker is None else speaker.call_tool(request, run))
 
     @contextlib.contextmanager
     def _recorded(self, request: ModelRequest[Any]) -> Iterator[ModelRequest[Any]]:

@@ -222,6 +222,8 @@ class _Tokens(BaseCallbackHandler):
         return merge_configs(ensure_config(config), {"callbacks": [self]})
 
     def on_llm_new_token(self, token: Any, *, chunk: Any = None, **_: Any) -> None:
+        if (message := getattr(chunk, "message", None)) is not None:
+            self._live.emit_reasoning(reasoning_of, message)
         if text := str(token if chunk is None else chunk.text):
             self._has_emitted = True
             self._live.emit(text)
@@ -255,6 +257,11 @@ class _Chunks:
     def result(self) -> ModelResult:
         result = _result(_joined(self._chunks))
         return dataclasses.replace(result, usage=None) if self._is_cut else result
+
+
+def reasoning_of(message: BaseMessage) -> str:
+    blocks = "".join(block.get("reasoning", "") for block in message.content_blocks if block["type"] == "reasoning")
+    return blocks or message.additional_kwargs.get("reasoning_content") or ""
 
 
 def _is_recorded() -> bool:

@@ -59,6 +59,10 @@ def durable(graph: G) -> G:
     return result
 
 
+def is_durable(graph: object) -> bool:
+    return isinstance(graph, _Durable)
+
+
 class _Durable:
     """Overrides the two methods through which every call of a graph goes. It is mixed into the graph's class."""
 

@@ -20,6 +20,7 @@ from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
 from taskquorum.integrations.chat.draft import current_draft
+from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
@@ -203,7 +204,10 @@ class LiveCall:
     """The handle through which a function that sends a model request streams its output. A replay does not call that function."""
 
     def __init__(self, ctx: Context, emits_tokens: bool, channel: Channel | None) -> None:
-        self._ctx, self._emits_tokens, self._channel = ctx, emits_tokens, channel
+        self._ctx = ctx
+        self._emits_tokens = emits_tokens and current_draft.get() is None
+        self._speech = current_speech.get() if emits_tokens else None
+        self._channel = channel
         self._held: list[Any] = []
 
     @property
@@ -244,9 +248,16 @@ class LiveCall:
                 raise
 
     def emit(self, text: str) -> None:
-        """Streams generated text to the task's watchers, unless `emit_tokens` is off or the call is part of `chat_turn`."""
-        if text and self._emits_tokens:
+        """Streams generated text to the task's watchers, unless `emit_tokens` is off or the call is a chat turn's sub-agent."""
+        if self._speech is not None:
+            self._speech.stream("text", text)
+        elif text and self._emits_tokens:
             self._ctx.emit(text)
+
+    def emit_reasoning(self, read: Callable[[C], str], event: C) -> None:
+        """Streams the reasoning that `read` finds in an event, if the call writes a chat turn's reply."""
+        if self._speech is not None:
+            self._speech.stream("reasoning", read(event))
 
     def send(self, item: Any) -> None:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
@@ -325,7 +336,8 @@ class _Work(ModelWork):
         fallbacks: Sequence[ModelRequest],
     ) -> None:
         self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
-        self._live = LiveCall(ctx, calls.emit_tokens and current_draft.get() is None, channel)
+        self._live = LiveCall(ctx, calls.emit_tokens, channel)
+        self._speech = current_speech.get()
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens, fallbacks)
         self.estimate, self.gist = self._meter.estimate, conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
@@ -352,6 +364,8 @@ class _Work(ModelWork):
             reason = f"an earlier attempt closed the stream of {record['model']!r} early, so the response may be incomplete"
             advice = "Retry the task from that step. If the body of a loop can fail, read the whole stream first."
             self._channel.on_overrun = lambda: replay_of(self._ctx).warnings.caution("stream_incomplete", f"{reason}. {advice}")
+        if self._speech is not None:
+            self._speech.response = record["response"]
         usage = None if record["usage"] is None else Usage(**record["usage"])
         return ModelResult(
             record["response"], usage, record["model"], record["duration_ms"], record["request_id"], headers=record.get("headers")
@@ -391,6 +405,8 @@ class _Work(ModelWork):
             # An earlier attempt may have streamed part of a response. Emit an empty string so that watching clients discard that
             # text, even if the new response has no text.
             self._ctx.emit("")
+        if self._speech is not None:
+            self._speech.draft.begin_stream()
         token = current_meter.set(self._meter)
         try:
             yield

@@ -196,6 +196,7 @@ class _Call:
 
         Returns False if the rest of the stream is not needed.
         """
+        live.emit_reasoning(self.endpoint.reasoning, event)
         live.emit(self.endpoint.add(event))
         if self.endpoint.is_visible(event):
             live.send(Piece(_encoded(event), self.endpoint.is_finishing, None if self._has_sent else headers_of(received)))

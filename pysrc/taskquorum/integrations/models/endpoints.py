@@ -40,6 +40,11 @@ class Endpoint(ABC):
     def events(self, response: Json) -> Iterator[Json]:
         """Splits a recorded response into stream events, so that it can be replayed as a stream."""
 
+    @staticmethod
+    def reasoning(event: Json) -> str:
+        """Returns the reasoning in a stream event."""
+        return ""
+
     def stream_additions(self) -> Json:
         """Returns the fields to add to a streaming request so that it reports its usage."""
         return {}

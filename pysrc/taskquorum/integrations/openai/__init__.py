@@ -11,12 +11,15 @@ import openai
 import openai.resources.chat
 import openai.resources.responses
 
+from taskquorum.integrations.chat.draft import ToolCall
+from taskquorum.integrations.chat.loop import Turn
 from taskquorum.integrations.models import ModelCalls, ModelOptions, Price
 from taskquorum.integrations.models.clients import Library, wrap
 from taskquorum.integrations.openai.chat import ChatCompletions, Completions, Embeddings
 from taskquorum.integrations.openai.responses import Responses
+from taskquorum.integrations.openai.turn import chat_turn
 
-__all__ = ["Price", "durable"]
+__all__ = ["Price", "ToolCall", "Turn", "chat_turn", "durable"]
 
 C = TypeVar("C")
 

@@ -23,6 +23,14 @@ class ChatCompletions(Endpoint):
         text = (choice.get("message") or choice.get("delta") or {}).get("content") or choice.get("text")
         return text if isinstance(text, str) else ""
 
+    @staticmethod
+    def reasoning(event: Json) -> str:
+        """Also takes a whole response. OpenAI sends no reasoning here, but compatible servers do."""
+        choice: Json = next(iter(event.get("choices") or ()), {})
+        message = choice.get("message") or choice.get("delta") or {}
+        text = message.get("reasoning_content") or message.get("reasoning")
+        return text if isinstance(text, str) else ""
+
     def add(self, event: Json) -> str:
         self.response |= {name: value for name, value in event.items() if value and name not in ("choices", "obfuscation")}
         if self.response.get("object") == "chat.completion.chunk":

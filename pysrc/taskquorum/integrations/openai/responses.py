@@ -29,6 +29,11 @@ class Responses(Endpoint):
         parts = (part for item in response.get("output") or () for part in item.get("content") or ())
         return "".join(part.get("text") or "" for part in parts if isinstance(part, dict) and part.get("type") == "output_text")
 
+    @staticmethod
+    def reasoning(event: Json) -> str:
+        is_reasoning = event.get("type") in ("response.reasoning_text.delta", "response.reasoning_summary_text.delta")
+        return str(event["delta"]) if is_reasoning else ""
+
     def add(self, event: Json) -> str:
         kind, output = str(event.get("type")).removeprefix("response."), self.response.setdefault("output", [])
         index = event.get("output_index", max(0, len(output) - 1))

@@ -28,8 +28,10 @@ from openai.types import responses
 from openai.types.responses import Response
 
 from taskquorum import current
+from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.calls import note_added_usage
+from taskquorum.integrations.openai.formats import check_not_filtered
 from taskquorum.integrations.openai.responses import Responses
 from taskquorum.integrations.openai_agents.reader import EVENTS, Reader
 
@@ -130,8 +132,11 @@ async def _forward(events: AsyncGenerator[Any, None], live: LiveCall, requested_
         async for event in events:
             if event.type in _LAST_EVENTS:
                 last = event
+                if event.type == "response.incomplete" and current_speech.get() is not None:
+                    check_not_filtered(_dump(event.response))  # The SDK's own error would name the reason only in its text.
                 continue
             live.send(event)
+            live.emit_reasoning(Responses.reasoning, vars(event))
             if event.type == "response.output_text.delta":
                 live.emit(event.delta)
             elif event.type == "response.output_item.done":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+from collections.abc import Awaitable
 from typing import Any, cast
 
 from agents import (
@@ -18,6 +19,7 @@ from agents import (
     RunState,
     Session,
     Tool,
+    ToolApprovalItem,
     TResponseInputItem,
     UserError,
     handoff,
@@ -96,15 +98,19 @@ class DurableRun:
         """Asks a person about all tool calls that have interrupted the run, and returns the state from which it continues."""
         state, items = result.to_state(), result.interruptions
         keys = [await self._key(item.call_id or str(index)) for index, item in enumerate(items)]
-        answers = await asyncio.gather(
-            *(is_approved(self._ctx, item.name or "a tool", item.arguments, key) for item, key in zip(items, keys, strict=True))
-        )
+        answers = await asyncio.gather(*map(self._ask, items, keys))
         for item, answer in zip(items, answers, strict=True):
             if answer:
                 state.approve(item)
             else:
                 state.reject(item)
         return state
+
+    def _ask(self, item: ToolApprovalItem, key: str) -> Awaitable[bool]:
+        return is_approved(self._ctx, item.name or "a tool", item.arguments, key)
+
+    def _tool(self, tool: Tool, agent_name: str) -> Tool:
+        return tool if tool.name in self._calls.unrecorded_tools else recorded_tool(self._ctx, tool, agent_name, self._key)
 
     def model(self, model: Model) -> Model:
         """Returns a copy of the model whose calls are steps of this run."""
@@ -128,8 +134,7 @@ class DurableRun:
         async def get_all_tools(run_context: RunContextWrapper[Any]) -> list[Tool]:
             self._agent_name = agent.name
             tools = await type(agent).get_all_tools(copied, run_context)
-            unrecorded = self._calls.unrecorded_tools
-            return [one if one.name in unrecorded else recorded_tool(self._ctx, one, agent.name, self._key) for one in tools]
+            return [self._tool(tool, agent.name) for tool in tools]
 
         vars(copied).update({"get_all_tools": get_all_tools, _ORIGINAL: agent})
         if isinstance(agent.model, Model):

@@ -29,21 +29,19 @@ def make_runs_durable(**options: Unpack[ModelOptions]) -> None:
     """
     options.setdefault("match", None)
     runner = get_default_agent_runner()
-    set_default_agent_runner(
-        _DurableRunner(runner.plain if isinstance(runner, _DurableRunner) else runner, ModelCalls(**options))
-    )
+    set_default_agent_runner(DurableRunner(runner.plain if isinstance(runner, DurableRunner) else runner, ModelCalls(**options)))
 
 
-class _DurableRunner(AgentRunner):
+class DurableRunner(AgentRunner):
     """A runner that records runs inside a task. `run_sync` needs no override, because the inherited method calls `run`."""
 
     def __init__(self, plain: AgentRunner, calls: ModelCalls) -> None:
-        self.plain, self._calls = plain, calls
+        self.plain, self.calls = plain, calls
 
     async def run(self, starting_agent: Agent[Any], input: Input, **kwargs: Unpack[RunOptions[Any]]) -> RunResult:
         if (ctx := current_or_none()) is None:
             return await self.plain.run(starting_agent, input, **kwargs)
-        run = DurableRun(ctx, self._calls, starting_agent, _new_input(input), kwargs)
+        run = DurableRun(ctx, self.calls, starting_agent, _new_input(input), kwargs)
         async with _finishing(run):
             await run.id
             result = await self.plain.run(run.agent, input, **run.options)
@@ -54,7 +52,10 @@ class _DurableRunner(AgentRunner):
     def run_streamed(self, starting_agent: Agent[Any], input: Input, **kwargs: Unpack[RunOptions[Any]]) -> RunResultStreaming:
         if (ctx := current_or_none()) is None:
             return self.plain.run_streamed(starting_agent, input, **kwargs)
-        run = DurableRun(ctx, self._calls, starting_agent, _new_input(input), kwargs, is_streamed=True)
+        run = DurableRun(ctx, self.calls, starting_agent, _new_input(input), kwargs, is_streamed=True)
+        return self.stream(run, input)
+
+    def stream(self, run: DurableRun, input: Input) -> RunResultStreaming:
         return cast(RunResultStreaming, _StreamedRun(self.plain, run, self.plain.run_streamed(run.agent, input, **run.options)))
 
 

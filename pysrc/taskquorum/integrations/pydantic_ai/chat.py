@@ -9,10 +9,10 @@ from pydantic_ai.agent import AbstractAgent
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.messages import ModelMessage
 
-from taskquorum import Context, TaskFailed
+from taskquorum import Context
 from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.memory import NewPart, new_part
-from taskquorum.integrations.chat.turn import run_turn
+from taskquorum.integrations.chat.turn import invalid_option, run_turn
 from taskquorum.integrations.pydantic_ai import chat_memory
 from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, StreamEnd
 from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
@@ -95,4 +95,4 @@ def _check(agent: AbstractAgent[Any, Any], options: Mapping[str, Any]) -> None:
         problem = f"chat_turn passes {taken[0]} to the agent itself. Remove that argument."
     else:
         return
-    raise TaskFailed("invalid_option", problem, retryable=False)
+    raise invalid_option(problem)

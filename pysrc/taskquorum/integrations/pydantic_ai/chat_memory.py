@@ -53,7 +53,7 @@ class MessageFormat:
         return items_of([ModelRequest([UserPromptPart(parts)])])
 
     def of_response(self, texts: list[str], calls: list[Call]) -> list[Any]:
-        requested = [ToolCallPart(call.tool, call.input if isinstance(call.input, dict) else {}, call.id) for call in calls]
+        requested = [ToolCallPart(call.tool, call.input, call.id) for call in calls]
         messages: list[ModelMessage] = [ModelResponse([*map(TextPart, texts), *requested])]
         if calls:
             messages.append(ModelRequest([ToolReturnPart(call.tool, call.result, call.id) for call in calls]))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import functools
 from collections.abc import Callable, Iterator, Sequence
@@ -38,7 +37,6 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import ModelRequestContext
 from pydantic_ai.tools import ToolDefinition
-from pydantic_core import to_jsonable_python
 
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, TextKind, ToolCall
@@ -71,8 +69,6 @@ class Speaker(AbstractCapability[Any]):
     draft: Draft
     remember: Callable[[list[ModelMessage]], NewPart]
     _calls: dict[str, ToolCall] = field(default_factory=dict)
-    _running_count: int = 0
-    _tools_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     def get_ordering(self) -> CapabilityOrdering:
         # The page must get responses and results as the other capabilities have left them, for example without secrets.
@@ -106,7 +102,7 @@ class Speaker(AbstractCapability[Any]):
             if isinstance(part, TextPart | ThinkingPart):
                 self.draft.add_text(_kind_of(part), part.content)
             elif isinstance(part, BaseToolCallPart) and part.tool_name not in output_tools:
-                call = self.draft.add_call(part.tool_call_id, part.tool_name, _as_json(part.args_as_dict()))
+                call = self._add_call(part)
                 if isinstance(part, ToolCallPart):
                     part.tool_call_id = call.id  # Pydantic AI refuses parallel calls with the same id.
                 self._calls[part.tool_call_id] = call
@@ -114,9 +110,12 @@ class Speaker(AbstractCapability[Any]):
                 self._take_result(part)
         return response
 
+    def _add_call(self, part: BaseToolCallPart) -> ToolCall:
+        return self.draft.add_call(self.draft.unique_id(part.tool_call_id), part.tool_name, part.args_as_dict())
+
     async def approve(self, call: ToolCallPart) -> bool:
         if call.tool_call_id not in self._calls:  # A tool has made this call, and not the model.
-            self._calls[call.tool_call_id] = self.draft.add_call(call.tool_call_id, call.tool_name, _as_json(call.args_as_dict()))
+            self._calls[call.tool_call_id] = self._add_call(call)
         return await self.draft.approve(self._calls[call.tool_call_id])
 
     async def wrap_tool_execute(
@@ -125,33 +124,11 @@ class Speaker(AbstractCapability[Any]):
         shown = self._calls.get(call.tool_call_id)
         if shown is None:
             return await handler(args)
-        shown.state = "running"
-        try:
-            with self._counting():
-                result = await handler(args)
-        except (ApprovalRequired, CallDeferred):
-            shown.state = "requested"
-            raise
-        except Exception:
-            self.draft.fail(shown)
-            # Pydantic AI cancels the other tools when it gets the error, which would interrupt their effects.
-            if current().step_position is None:
-                await self._tools_ended.wait()
-            raise
+        async with self.draft.running(shown, deferrals=(ApprovalRequired, CallDeferred)):
+            result = await handler(args)
         value = result.return_value if isinstance(result, ToolReturn) else result
         self._take_result(ToolReturnPart(call.tool_name, value, call.tool_call_id))
         return result
-
-    @contextlib.contextmanager
-    def _counting(self) -> Iterator[None]:
-        self._running_count += 1
-        self._tools_ended.clear()
-        try:
-            yield
-        finally:
-            self._running_count -= 1
-            if self._running_count == 0:
-                self._tools_ended.set()
 
     async def wrap_output_process(
         self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any, handler: WrapOutputProcessHandler
@@ -176,7 +153,7 @@ class Speaker(AbstractCapability[Any]):
         if isinstance(output, str):
             self.draft.add_text("text", output)
         else:
-            self.draft.add_output(_as_json(output))
+            self.draft.add_output(output)
 
     def _take_requests(self, messages: Sequence[ModelMessage]) -> None:
         """Reads the messages after the latest response. They have the outcomes of calls that never reached their tools."""
@@ -194,7 +171,7 @@ class Speaker(AbstractCapability[Any]):
         if call is None or call.state in ("completed", "denied"):
             return
         if part.outcome == "success":
-            self.draft.complete(call, _as_json(part.content), part.model_response_str())
+            self.draft.complete(call, part.content, part.model_response_str())
         elif part.outcome == "denied":
             self.draft.deny(call)
         else:
@@ -212,7 +189,3 @@ class StreamEnd(AbstractCapability[Any]):
     ) -> ModelResponse:
         self.draft.begin_stream()
         return response
-
-
-def _as_json(value: Any) -> Any:
-    return to_jsonable_python(value, fallback=str, bytes_mode="base64", inf_nan_mode="null")

@@ -1,0 +1,75 @@
+"""Converts between a chat turn and the messages of Anthropic's API."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from taskquorum.integrations.chat.attachments import PDF, user_content
+from taskquorum.integrations.chat.draft import Draft, ToolCall
+from taskquorum.integrations.chat.files import base64_of
+from taskquorum.integrations.chat.loop import ApiFormat
+from taskquorum.integrations.chat.memory import Call, File, RefusedError, text_of_output
+from taskquorum.integrations.chat.records import Json
+
+
+class MessagesFormat(ApiFormat):
+    name = "anthropic"
+    response_field = "content"
+
+    def is_item(self, item: Any) -> bool:
+        return isinstance(item, dict) and item.get("role") in ("user", "assistant") and "content" in item
+
+    def is_prompt(self, item: Any) -> bool:
+        match item:
+            case {"content": [{"type": "tool_result"}, *_]}:
+                return False
+            case _:
+                return self.is_item(item) and item["role"] == "user"
+
+    def of_prompt(self, content: list[str | File]) -> list[Any]:
+        return [{"role": "user", "content": user_content(content, "text", _block_of)}]
+
+    def of_response(self, texts: list[str], calls: list[Call]) -> list[Any]:
+        said = [{"type": "text", "text": text} for text in texts]
+        requested = [{"type": "tool_use", "id": call.id, "name": call.tool, "input": call.input} for call in calls]
+        return [{"role": "assistant", "content": [*said, *requested]}, *self.of_results(calls)]
+
+    def of_results(self, calls: list[Call]) -> list[Any]:
+        results = [{"type": "tool_result", "tool_use_id": call.id, "content": call.result} for call in calls]
+        return [{"role": "user", "content": results}] if results else []
+
+    def is_paused(self, response: Json) -> bool:
+        return response.get("stop_reason") == "pause_turn"
+
+    def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
+        # The API can return a text that has only white space, but refuses one in a request.
+        blocks = [block for block in response["content"] if block["type"] != "text" or block["text"].strip()]
+        if response.get("stop_reason") == "refusal" and not blocks:
+            raise RefusedError
+        calls = [call for block in blocks if (call := _show(block, draft)) is not None]
+        if response.get("stop_reason") == "max_tokens" and calls and blocks[-1]["type"] == "tool_use":
+            calls[-1].input = None  # The limit has cut the arguments off, so the call must not run.
+        return [{"role": "assistant", "content": blocks}] if blocks else [], calls
+
+
+def _block_of(file: File) -> Json:
+    source = {"type": "base64", "media_type": file.media_type, "data": base64_of(file.data)}
+    return {"type": "document" if file.media_type == PDF else "image", "source": source}
+
+
+def _show(block: Json, draft: Draft) -> ToolCall | None:
+    """Adds a block to the reply, and returns its call if the program must run one."""
+    kind = block["type"]
+    if kind == "text":
+        draft.add_text("text", block["text"])
+    elif kind == "thinking":
+        draft.add_text("reasoning", block["thinking"])
+    elif kind.endswith("tool_use"):
+        block["id"] = draft.unique_id(block["id"])
+        call = draft.add_call(block["id"], block["name"], block["input"])
+        if kind == "tool_use":
+            return call
+        call.state = "running"  # The provider runs this tool.
+    elif block.get("tool_use_id") in draft.calls:
+        draft.complete(draft.calls[block["tool_use_id"]], block.get("content"), text_of_output(block.get("content")))
+    return None

@@ -1,0 +1,38 @@
+"""Connects the model call of a chat turn's own agent to the turn's reply. All other calls within the turn stay silent."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any
+
+from taskquorum.integrations.chat.draft import Draft, TextKind
+
+
+@dataclass
+class Speech:
+    draft: Draft
+    is_structured: bool
+    """Whether the text is JSON for a structured output, which the page gets as a value instead."""
+    response: Any = None
+    """The recorded response, once the call has ended."""
+
+    def stream(self, kind: TextKind, delta: str) -> None:
+        if kind == "reasoning" or not self.is_structured:
+            self.draft.stream(kind, delta)
+
+
+current_speech: ContextVar[Speech | None] = ContextVar("taskquorum_speech", default=None)
+
+
+@contextlib.contextmanager
+def speaking(draft: Draft, *, is_structured: bool = False) -> Iterator[Speech]:
+    """Streams the model call that starts in this block to the page."""
+    speech = Speech(draft, is_structured)
+    current_speech.set(speech)
+    try:
+        yield speech
+    finally:
+        current_speech.set(None)

@@ -1,0 +1,178 @@
+"""Tests what is particular to `chat_turn` in the Agents SDK, LangChain and loops. typescript/test/turns has the shared rules."""
+
+import functools
+import json
+
+import agents
+import pytest
+from anthropic import AsyncAnthropic
+from langchain.agents import create_agent
+from langchain.agents.middleware import PIIMiddleware, SummarizationMiddleware
+from langchain_openai import ChatOpenAI
+from langgraph.types import interrupt
+from openai import AsyncOpenAI
+from pydantic import BaseModel
+
+from taskquorum import TaskFailed
+from taskquorum.integrations import anthropic, langchain, openai, openai_agents
+from taskquorum.integrations.chat.files import url_of_content
+from taskquorum.testing import MemorySession, TaskEnvironment
+from tests.integrations.wire_formats import Reply
+
+pytestmark = pytest.mark.usefixtures("durable_runs")
+
+
+class Rating(BaseModel):
+    stars: int
+
+
+class Chat:
+    """A conversation whose model gives the scripted replies, and then "Done."."""
+
+    def __init__(self, provider):
+        self.provider = provider
+        self.session = MemorySession()
+
+    def use(self, adapter, agent, **options):
+        async def turn(ctx, data):
+            return await adapter.chat_turn(ctx, data, agent, **options)
+
+        self.turn = turn
+
+    def say(self, prompt, *replies):
+        waiting = list(replies)
+        self.provider.script = lambda _: waiting.pop(0) if waiting else Reply("Done.")
+        part = {"type": "text", "text": prompt} if isinstance(prompt, str) else prompt
+        self.environment = TaskEnvironment(session=self.session, strict_replay=True)
+        reply = self.environment.run(self.turn, {"message": {"id": "1", "role": "user", "parts": [part]}})
+        self.ended = reply.get("metadata", {}).get("ended")
+        parts = [part for part in reply["parts"] if part["type"] != "step-start"]
+        return [part.get("text") or part.get("data") or part.get("output") or part["state"] for part in parts]
+
+    @property
+    def sent(self):
+        return json.dumps(self.provider.requests[-1].body, ensure_ascii=False)
+
+
+@pytest.fixture
+def chat(provider):
+    return Chat(provider)
+
+
+def calling(tool):
+    return Reply("", [(tool, {})])
+
+
+def look() -> str:
+    """Looks."""
+    return "seen"
+
+
+def breaks() -> str:
+    """Fails."""
+    raise ValueError("private")
+
+
+def use_loop(chat, api, wrap=True):
+    adapter = anthropic if api == "anthropic" else openai
+
+    async def reply(turn):
+        client = AsyncAnthropic() if api == "anthropic" else AsyncOpenAI()
+        client = adapter.durable(client) if wrap else client
+        requests = {
+            "anthropic": lambda: client.messages.create(model="gpt-4o", messages=turn.messages, max_tokens=99, stream=True),
+            "responses": lambda: client.responses.create(model="gpt-4o", input=turn.messages, stream=True),
+            "chat": lambda: client.chat.completions.create(model="gpt-4o", messages=turn.messages),
+        }
+        async with client:
+            while await turn.respond(requests[api]()):
+                for call in turn.calls:
+                    if call.tool != "forgotten":
+                        await turn.run(call, globals()[call.tool], **call.input)
+
+    chat.use(adapter, reply, outputs=["look", "breaks"], **({"api": api} if adapter is openai else {}))
+
+
+@pytest.mark.parametrize("api", ["chat", "responses", "anthropic"])
+def test_a_loop_gives_results_and_errors_to_the_model(chat, api):
+    use_loop(chat, api)
+    assert chat.say("Look", calling("look"), calling("breaks")) == ["seen", "output-error", "Done."]
+    chat.say("Again")
+    assert [chat.sent.count(text) for text in ("Look", "seen", "private", "Done.", "Again")] == [1] * 5
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_a_text_file_reaches_the_model_however_it_was_saved(chat, encoding):
+    use_loop(chat, "chat")
+    chat.say({"type": "file", "mediaType": "text/csv", "url": url_of_content("Größe;5 €".encode(encoding), "text/csv")})
+    assert r"text/csv:\nGröße;5 €" in chat.sent
+
+
+@pytest.mark.parametrize(("wrap", "advice"), [(True, "turn.reject"), (False, "durable()")])
+def test_a_mistake_in_a_loop_is_named(chat, wrap, advice):
+    use_loop(chat, "chat", wrap)
+    chat.say("Look", calling("forgotten"))
+    assert advice in str(chat.environment.warnings)
+
+
+def use_agents(chat, **fields):
+    chat.use(openai_agents, agents.Agent("front", model="gpt-4o", **fields), outputs=["look", "breaks"])
+
+
+def test_a_handoff_continues_the_reply(chat):
+    use_agents(chat, handoffs=[agents.Agent("billing", model="gpt-4o", tools=[agents.function_tool(breaks)])])
+    assert chat.say("Hi", calling("transfer_to_billing"), calling("breaks")) == ["output-available", "output-error", "Done."]
+
+
+def test_guardrails_keep_outputs_and_text_from_the_reply(chat):
+    hides = agents.tool_output_guardrail(lambda _: agents.ToolGuardrailFunctionOutput.reject_content("hidden"))
+    trips = agents.output_guardrail(lambda *_: agents.GuardrailFunctionOutput(None, tripwire_triggered=True))
+    use_agents(chat, tools=[agents.function_tool(look, tool_output_guardrails=[hides])], output_guardrails=[trips])
+    assert (chat.say("Hi", calling("look")), chat.ended) == (["hidden"], "failed")
+
+
+def use_langchain(chat, *middleware, **options):
+    chat.use(langchain, create_agent("openai:gpt-4o", middleware=[*middleware, langchain.DurableMiddleware()], **options))
+
+
+@pytest.mark.parametrize(
+    "use", [functools.partial(use_agents, output_type=Rating), functools.partial(use_langchain, response_format=Rating)]
+)
+def test_structured_output_is_a_value(chat, use):
+    use(chat)
+    assert chat.say("Rate", Reply('{"stars": 5}')) == [{"stars": 5}]
+
+
+def test_turns_after_a_summary_are_stored(chat):
+    summariser = langchain.durable_model(ChatOpenAI(model="gpt-4o"))
+    use_langchain(chat, SummarizationMiddleware(summariser, trigger=("messages", 7), keep=("messages", 1)))
+    for number in (1, 2, 3):
+        chat.say(f"fact{number}")
+    assert chat.say("fact4", Reply("SUMMARY")) == ["Done."]
+    for number in (5, 6):
+        chat.say(f"fact{number}")
+    assert [chat.sent.count(text) for text in ("fact3", "SUMMARY", "fact4", "fact5", "fact6")] == [0, 1, 1, 1, 1]
+    assert len(chat.provider.requests) == 7
+
+
+@pytest.mark.parametrize(("strategy", "shown"), [("redact", ["Ask [REDACTED_EMAIL]"]), ("block", [])])
+def test_the_reply_is_what_middleware_has_left(chat, strategy, shown):
+    use_langchain(chat, PIIMiddleware("email", strategy=strategy, apply_to_output=True))
+    assert chat.say("Hi", Reply("Ask ann@example.com")) == shown
+    assert "ann@" not in str(chat.session.items)
+
+
+def test_langchain_refuses_what_it_cannot_replay(chat):
+    def asks() -> str:
+        """Interrupts."""
+        return interrupt("Sure?")
+
+    chat.use(langchain, create_agent("openai:gpt-4o"))
+    chat.say("Hi")
+    assert "DurableMiddleware" in str(chat.environment.warnings) and not chat.provider.requests
+    use_langchain(chat, tools=[asks])
+    assert chat.say("Hi", calling("asks")) == ["output-error"]
+    assert "ctx.ask" in str(chat.environment.warnings)
+    chat.use(langchain, langchain.durable(create_agent("openai:gpt-4o")))
+    with pytest.raises(TaskFailed, match="without durable"):
+        chat.say("Hi")
