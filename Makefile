@@ -349,8 +349,8 @@ test-kills: build
 
 ##: test-real-model	Run the wrapped model clients against llama.cpp with a small real model (needs micromamba; downloads both once)
 .PHONY: test-real-model
-test-real-model: build
-	$(BIN)/python -m tests.integrations.real_model
+test-real-model: build javascript
+	$(WITH_NODE) $(BIN)/python -m tests.integrations.real_model
 
 ##: test-keycloak	Sign in through Keycloak in a real browser (needs Java, Maven and Chromium; downloads Keycloak once)
 .PHONY: test-keycloak
