@@ -1,13 +1,16 @@
 """Tests what is particular to `chat_turn` in the Agents SDK, LangChain and loops. typescript/test/turns has the shared rules."""
 
+import asyncio
 import functools
 import json
 
 import agents
 import pytest
+from agents.extensions.handoff_filters import remove_all_tools
 from anthropic import AsyncAnthropic
 from langchain.agents import create_agent
-from langchain.agents.middleware import PIIMiddleware, SummarizationMiddleware
+from langchain.agents.middleware import ModelRetryMiddleware, PIIMiddleware, SummarizationMiddleware
+from langchain.agents.structured_output import ToolStrategy
 from langchain_openai import ChatOpenAI
 from langgraph.types import interrupt
 from openai import AsyncOpenAI
@@ -176,3 +179,57 @@ def test_langchain_refuses_what_it_cannot_replay(chat):
     chat.use(langchain, langchain.durable(create_agent("openai:gpt-4o")))
     with pytest.raises(TaskFailed, match="without durable"):
         chat.say("Hi")
+
+
+def test_a_call_that_was_cut_off_does_not_run(chat):
+    use_langchain(chat, tools=[look])
+    assert (chat.say("Hi", Reply("", [("look", {})], is_cut=True)), chat.ended) == ([], "failed")
+
+
+def test_an_error_that_middleware_has_swallowed_is_not_the_reply(chat):
+    use_langchain(chat, ModelRetryMiddleware(max_retries=0, retry_on=(Exception,)))
+    chat.provider.refuse(400)
+    assert (chat.say("Hi"), chat.ended) == ([], "refused")
+
+
+def test_a_blocked_result_does_not_block_later_turns(chat):
+    use_langchain(chat, PIIMiddleware("secret", detector="seen", strategy="block", apply_to_tool_results=True), tools=[look])
+    assert (chat.say("Hi", calling("look")), chat.ended) == (["output-available"], "failed")
+    assert chat.say("Again") == ["Done."]
+
+
+def test_a_call_never_gets_the_id_of_an_earlier_turn(chat):
+    use_langchain(chat, response_format=ToolStrategy(Rating))
+    rating = Reply("", [("Rating", {"stars": 5})])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("tests.integrations.fake_provider.Request.turn", 0)
+        for _ in range(3):
+            chat.say("Rate", rating)
+    messages = json.loads(chat.sent)["messages"]
+    first, second = (call["id"] for message in messages for call in message.get("tool_calls", ()))
+    assert second.startswith(f"{first}-")
+    assert [message["tool_call_id"] for message in messages if message["role"] == "tool"] == [first, second]
+
+
+def test_a_handoffs_filter_does_not_erase_a_call(chat):
+    handoff = agents.handoff(agents.Agent("billing", model="gpt-4o"), input_filter=remove_all_tools)
+    use_agents(chat, tools=[agents.function_tool(look)], handoffs=[handoff])
+    assert chat.say("Hi", Reply("", [("look", {}), ("transfer_to_billing", {})])) == ["seen", "output-available", "Done."]
+    assert "seen" not in chat.sent
+    chat.say("Again")
+    assert "seen" in chat.sent
+
+
+@pytest.mark.parametrize("tool", ["breaks", "hangs"])
+def test_a_tools_error_is_never_the_final_output(chat, tool):
+    async def hangs() -> str:
+        await asyncio.Event().wait()
+
+    tools = [agents.function_tool(breaks), agents.function_tool(hangs, timeout=0.05)]
+    use_agents(chat, tools=tools, tool_use_behavior="stop_on_first_tool")
+    assert chat.say("Hi", calling(tool)) == ["output-error"]
+
+
+def test_a_cut_reply_does_not_bypass_its_guardrail(chat):
+    use_agents(chat, output_guardrails=[agents.output_guardrail(lambda *_: agents.GuardrailFunctionOutput(None, True))])
+    assert chat.say("Hi", Reply("Rude", is_cut=True)) == []

@@ -110,6 +110,15 @@ class Draft:
         """Adds the run's structured output."""
         self._entries.append({"type": "data-output", "data": as_json(value)})
 
+    def reserve_ids(self, history: Any) -> None:
+        """Keeps new calls from getting the id of an earlier one. Some frameworks would mix up their results."""
+        if isinstance(history, list):
+            for item in history:
+                self.reserve_ids(item)
+        elif isinstance(history, dict):
+            self._ids.update(history[name] for name in ("id", "call_id") if isinstance(history.get(name), str))
+            self.reserve_ids(list(history.values()))
+
     def unique_id(self, call_id: str) -> str:
         """Returns the id for `add_call`. Some providers repeat their ids, or send none."""
         while not call_id or call_id in self._ids:

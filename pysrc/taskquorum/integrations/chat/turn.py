@@ -132,6 +132,7 @@ class _Turn:
         for entry in self._history:
             value = await self._files.load(entry.value)
             history += memory.converted(value, self._form) if entry.is_message else [value]
+        self._draft.reserve_ids(history)
         prompt = memory.converted(await self._files.load(self._prompt), self._form)
         return await self._memory_of(*await respond(self._draft, history, prompt))
 

@@ -20,7 +20,7 @@ from langgraph.errors import GraphInterrupt
 
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, ToolCall
-from taskquorum.integrations.chat.memory import RefusedError
+from taskquorum.integrations.chat.memory import RefusedError, text_of_output
 from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.chat.turn import invalid_option
 from taskquorum.integrations.langchain import chat_memory
@@ -49,6 +49,9 @@ class Speaker(BaseCallbackHandler):
         self._shown_ids: set[str | None] = set()
         self._is_unchecked = False
         """Whether a finished response has yet to pass the middleware."""
+        self._unchecked_calls: list[ToolCall] = []
+        self._error: Exception | None = None
+        """The error of the latest request."""
 
     @contextlib.contextmanager
     def following(self) -> Iterator[None]:
@@ -58,6 +61,10 @@ class Speaker(BaseCallbackHandler):
         except Exception:
             if self._is_unchecked:
                 self._draft.begin_stream()
+            # Middleware that has blocked a result would block every later turn that remembers it.
+            for call in self._unchecked_calls:
+                if call.state == "completed":
+                    call.result = text_of_output(None)
             raise
         finally:
             _speaker.set(None)
@@ -78,15 +85,35 @@ class Speaker(BaseCallbackHandler):
         messages = request.state["messages"]
         self.read(messages)
         self._draft.begin_request(functools.partial(chat_memory.remember, self._given_count, messages))
-        with speaking(self._draft, is_structured=request.response_format is not None):
-            response = await handler(request)
-        self._is_unchecked = True
-        message = response.result[0]
-        if isinstance(message, AIMessage):
-            _check_not_filtered(message)
-            for call in message.tool_calls:
-                call["id"] = self._draft.unique_id(call["id"] or "")
+        self._unchecked_calls.clear()
+        self._error = None
+        try:
+            with speaking(self._draft, is_structured=request.response_format is not None):
+                response = await handler(request)
+            self._is_unchecked = True
+            if isinstance(message := response.result[0], AIMessage):
+                _check_finished(message)
+                self._rename_calls(message, response.result[1:])
+        except Exception as error:
+            self._error = error
+            raise
         return response
+
+    def _rename_calls(self, message: AIMessage, results: Sequence[BaseMessage]) -> None:
+        """Gives the calls unique ids. The call for a structured output already has its result."""
+        new_ids = {}
+        for call in message.tool_calls:
+            given_id = call["id"] or ""
+            new_ids[given_id] = self._draft.unique_id(given_id)
+            call["id"] = new_ids[given_id]
+        for result in results:
+            if isinstance(result, ToolMessage):
+                result.tool_call_id = new_ids.get(result.tool_call_id, result.tool_call_id)
+        # The content can repeat the calls in the provider's format, which would then be sent under their old ids as well.
+        if isinstance(message.content, list):
+            for block in message.content:
+                if isinstance(block, dict):
+                    block.update({name: new_ids[block[name]] for name in ("id", "call_id") if block.get(name) in new_ids})
 
     async def call_tool(self, request: ToolCallRequest, run: Callable[[], Awaitable[ToolResult]]) -> ToolResult:
         self.read(request.state["messages"])
@@ -98,6 +125,7 @@ class Speaker(BaseCallbackHandler):
                 # LangGraph would run the tool again from its start, which would repeat its effects.
                 raise invalid_option(_INTERRUPT_REFUSED) from None
         if call is not None:
+            self._unchecked_calls.append(call)
             self._take_result(call, result if isinstance(result, ToolMessage) else ToolMessage("Done.", tool_call_id=call.id))
         return result
 
@@ -132,6 +160,8 @@ class Speaker(BaseCallbackHandler):
             self._draft.complete(call, message.content if message.artifact is None else message.artifact, text)
 
     def finish(self, state: Mapping[str, Any]) -> None:
+        if self._error is not None:  # `ModelRetryMiddleware` has made the text of this error the reply.
+            raise self._error
         if state.get("structured_response") is None:
             self.read(state["messages"])
         else:
@@ -162,9 +192,15 @@ class Speaker(BaseCallbackHandler):
         return {"type": "approve" if await self._draft.approve(call) else "reject"}
 
 
-def _check_not_filtered(message: AIMessage) -> None:
+def _check_finished(message: AIMessage) -> None:
     metadata = message.response_metadata
     details = metadata.get("incomplete_details") or {}
     is_filtered = "content_filter" in (metadata.get("finish_reason"), details.get("reason"))
     if (is_filtered or metadata.get("stop_reason") == "refusal") and not message.text:
         raise RefusedError
+    reasons = {metadata.get("finish_reason"), metadata.get("stop_reason"), details.get("reason")}
+    # LangChain completes the JSON of a streamed call, so the order 1234 could become the order 12.
+    if message.tool_calls and not reasons.isdisjoint(("length", "max_tokens", "max_output_tokens", "content_filter")):
+        raise ValueError("the response was cut off within a tool call, so its calls have not run. Raise the model's max_tokens.")
+    if message.invalid_tool_calls and not message.tool_calls:
+        raise ValueError(f"the model has called {message.invalid_tool_calls[0]['name']} with arguments that are not valid JSON")

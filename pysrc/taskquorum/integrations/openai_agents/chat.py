@@ -57,7 +57,9 @@ async def chat_turn(
         run = ChatRun(ctx, runner.calls, agent, given, options, draft, lambda: new_part_of_same(history, given))
         result = runner.stream(run, given)
         await _follow(run, result, draft)
-        _show_output(result, draft)
+        is_tool_error = any(call.state == "failed" for call in run.latest_calls or ())
+        if not is_tool_error:
+            _show_output(result, draft)
         return new_part_of_same(history, given + run_items_to_input_items(result.new_items, run.config.reasoning_item_id_policy))
 
     form = _ItemFormat()
@@ -81,10 +83,12 @@ async def _follow(run: ChatRun, result: RunResultStreaming, draft: Draft) -> Non
         async for event in result.stream_events():
             if event.type == "run_item_stream_event":
                 run.take_item(event.item)
-    except BaseException:
+    except BaseException as error:
         is_guarded = result.current_agent.output_guardrails or run.config.output_guardrails
-        if is_guarded and run.is_answered:
+        if is_guarded and run.latest_calls == []:
             draft.withdraw_text()
+        if is_guarded and isinstance(error, Exception):
+            draft.begin_stream()
         raise
 
 

@@ -9,14 +9,27 @@ import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any, cast
 
-from agents import Agent, CustomTool, FunctionTool, InputGuardrail, Model, RunConfig, RunItem, Tool, ToolApprovalItem
+from agents import (
+    Agent,
+    CustomTool,
+    FunctionTool,
+    Handoff,
+    HandoffInputData,
+    HandoffInputFilter,
+    InputGuardrail,
+    Model,
+    RunConfig,
+    RunItem,
+    Tool,
+    ToolApprovalItem,
+)
 from agents.items import TResponseStreamEvent
 from agents.run import RunOptions
 from agents.tool_context import ToolContext
 from openai.types.responses import Response
 
 from taskquorum import Context
-from taskquorum.integrations.chat.draft import Draft
+from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.memory import NewPart
 from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.models import ModelCalls
@@ -40,12 +53,19 @@ class ChatRun(DurableRun):
     ) -> None:
         self._draft = draft
         self._sent = sent
-        self.is_answered = False
-        """Whether the latest response is a final one, without calls."""
+        self.latest_calls: list[ToolCall] | None = None
+        """The calls of the latest response, or None while it is unfinished."""
+        self._returned: set[ToolCall] = set()
         super().__init__(ctx, calls, agent, given, options, is_streamed=True)
         self.config = cast(RunConfig, self.options["run_config"])
         self.config.input_guardrails = _blocking(self.config.input_guardrails or [])
+        self.config.handoff_input_filter = _only_for_requests(self.config.handoff_input_filter)
         self.agent.input_guardrails = _blocking(self.agent.input_guardrails)
+
+    def _handoff(self, original: Handoff[Any, Any]) -> Handoff[Any, Any]:
+        copied = super()._handoff(original)
+        copied.input_filter = _only_for_requests(copied.input_filter)
+        return copied
 
     def model(self, model: Model) -> Model:
         recorded = super().model(model)
@@ -55,7 +75,7 @@ class ChatRun(DurableRun):
     async def _speak(self, stream: Callable[..., Any], *arguments: Any, **keywords: Any) -> AsyncIterator[TResponseStreamEvent]:
         _instructions, _input, _settings, _tools, output_schema, *_ = arguments
         is_structured = output_schema is not None and not output_schema.is_plain_text()
-        self.is_answered = False
+        self.latest_calls = None
         if self._draft.sent is None:
             self._draft.begin_request(self._sent)
         events: AsyncGenerator[TResponseStreamEvent, None] = stream(*arguments, **keywords)
@@ -70,12 +90,12 @@ class ChatRun(DurableRun):
 
     def _show(self, response: Response, is_structured: bool) -> None:
         self._draft.begin_response()
-        self.is_answered = True
+        self.latest_calls = []
         for item in response.output:
             is_hidden = item.type == "message" and (is_structured or all(part.type == "refusal" for part in item.content))
             if not is_hidden and (call := show_item(item.model_dump(warnings=False), self._draft)) is not None:
                 cast(Any, item).call_id = call.id  # The SDK would apply an approval to every call with the same id.
-                self.is_answered = False
+                self.latest_calls.append(call)
 
     def _ask(self, item: ToolApprovalItem, key: str) -> Awaitable[bool]:
         call = self._draft.calls.get(item.call_id or "")
@@ -96,6 +116,7 @@ class ChatRun(DurableRun):
             output = original(context, arguments)
             if isinstance(output, Awaitable):
                 output = await output
+        self._returned.add(call)
         if not is_guarded:
             self._draft.complete(call, output, str(output))
         return output
@@ -108,10 +129,24 @@ class ChatRun(DurableRun):
         call = self._draft.calls.get(result.get("call_id", ""))
         if call is None or not call.is_open:
             return
-        if call.state == "running" or item.type == "handoff_output_item":
+        if call in self._returned or item.type == "handoff_output_item":
             self._draft.complete(call, getattr(item, "output", None), str(result["output"]))
         else:
             self._draft.fail(call, str(result["output"]))
+
+
+def _only_for_requests(input_filter: HandoffInputFilter | None) -> HandoffInputFilter | None:
+    """Keeps a handoff's filter from removing finished calls from the run's items, which the turn remembers."""
+    if input_filter is None:
+        return None
+
+    async def apply(given: HandoffInputData) -> HandoffInputData:
+        outcome = input_filter(given)
+        filtered = outcome if isinstance(outcome, HandoffInputData) else await outcome
+        sent = filtered.new_items if filtered.input_items is None else filtered.input_items
+        return filtered.clone(new_items=given.new_items, input_items=sent)
+
+    return apply
 
 
 def _blocking(guardrails: list[InputGuardrail[Any]]) -> list[InputGuardrail[Any]]:
