@@ -485,6 +485,12 @@ bench-sdk: build .venv/.peers
 bench-durable: build .venv/.peers build/restate
 	$(BIN)/python -m bench.sdk.durable
 
+##: bench-chat	Compare streamed replies with a bare client and with DBOS (needs PostgreSQL and Linux namespaces)
+.PHONY: bench-chat
+bench-chat: build javascript .venv/.peers
+	$(WITH_NODE) $(BIN)/python -m bench.chat
+	$(BIN)/python -m bench.chat.updates
+
 build/restate:
 	@mkdir -p $@.new
 	cd $@.new && tar -xzf $$(npm pack --silent @restatedev/restate-server-linux-$(if $(filter aarch64,$(shell uname -m)),arm64,x64)@1.7.12) --strip-components=1 && rm *.tgz
