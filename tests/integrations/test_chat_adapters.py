@@ -9,14 +9,14 @@ import pytest
 from agents.extensions.handoff_filters import remove_all_tools
 from anthropic import AsyncAnthropic
 from langchain.agents import create_agent
-from langchain.agents.middleware import ModelRetryMiddleware, PIIMiddleware, SummarizationMiddleware
+from langchain.agents.middleware import ModelRetryMiddleware, PIIMiddleware, SummarizationMiddleware, ToolRetryMiddleware
 from langchain.agents.structured_output import ToolStrategy
 from langchain_openai import ChatOpenAI
 from langgraph.types import interrupt
 from openai import AsyncOpenAI
 from pydantic import BaseModel
 
-from taskquorum import TaskFailed
+from taskquorum import TaskFailed, current
 from taskquorum.integrations import anthropic, langchain, openai, openai_agents
 from taskquorum.integrations.chat.files import url_of_content
 from taskquorum.testing import MemorySession, TaskEnvironment
@@ -89,9 +89,8 @@ def use_loop(chat, api, wrap=True):
         }
         async with client:
             while await turn.respond(requests[api]()):
-                for call in turn.calls:
-                    if call.tool != "forgotten":
-                        await turn.run(call, globals()[call.tool], **call.input)
+                calls = [call for call in turn.calls if call.tool != "forgotten"]
+                await asyncio.gather(*(turn.run(call, globals()[call.tool], **call.input) for call in calls))
 
     chat.use(adapter, reply, outputs=["look", "breaks"], **({"api": api} if adapter is openai else {}))
 
@@ -99,7 +98,7 @@ def use_loop(chat, api, wrap=True):
 @pytest.mark.parametrize("api", ["chat", "responses", "anthropic"])
 def test_a_loop_gives_results_and_errors_to_the_model(chat, api):
     use_loop(chat, api)
-    assert chat.say("Look", calling("look"), calling("breaks")) == ["seen", "output-error", "Done."]
+    assert chat.say("Look", Reply("", [("breaks", {}), ("look", {})])) == ["output-error", "seen", "Done."]
     chat.say("Again")
     assert [chat.sent.count(text) for text in ("Look", "seen", "private", "Done.", "Again")] == [1] * 5
 
@@ -233,3 +232,25 @@ def test_a_tools_error_is_never_the_final_output(chat, tool):
 def test_a_cut_reply_does_not_bypass_its_guardrail(chat):
     use_agents(chat, output_guardrails=[agents.output_guardrail(lambda *_: agents.GuardrailFunctionOutput(None, True))])
     assert chat.say("Hi", Reply("Rude", is_cut=True)) == []
+
+
+def test_middleware_retries_a_tool_only_until_its_effect_has_happened(chat):
+    done = []
+
+    async def refund() -> str:
+        """Fails before its payment, and then after it."""
+        done.append("try")
+        if len(done) > 1:
+            await current().effect("pay", done.append, "payment", match=None)
+        raise ConnectionError
+
+    use_langchain(chat, ToolRetryMiddleware(max_retries=4, initial_delay=0), tools=[refund])
+    assert chat.say("Refund", calling("refund")) == ["output-error", "Done."]
+    assert done == ["try", "try", "payment"] and "Do not repeat" in chat.sent
+
+
+def test_an_empty_response_is_not_remembered(chat):
+    use_langchain(chat)
+    chat.say("Hi", Reply(""))
+    chat.say("Hello?")
+    assert "assistant" not in chat.sent

@@ -49,8 +49,18 @@ def is_attempt_ending(context: Context) -> bool:
 def unreported_effects(context: Context) -> list[str]:
     """Returns the names of the effects that have completed inside a step that has not."""
     history = context._state.ensure_replay().history
-    effects = [entry for entry in history.entries.values() if entry.kind == "effect" and entry.status == "completed"]
-    return [effect.id.name for effect in effects if _outermost(history, effect).status != "completed"]
+    return [effect.id.name for effect in _completed_effects(history) if _outermost(history, effect).status != "completed"]
+
+
+def has_completed_effect(context: Context, name: str, key: str, count: int) -> bool:
+    """Returns whether an effect has completed inside the first `count` steps with this name and key."""
+    history = context._state.ensure_replay().history
+    steps = sorted(step for step in history.entries if (step.name, step.key) == (name, key))[:count]
+    return any(_outermost(history, effect).id in steps for effect in _completed_effects(history))
+
+
+def _completed_effects(history: History) -> list[Entry]:
+    return [entry for entry in history.entries.values() if entry.kind == "effect" and entry.status == "completed"]
 
 
 def _outermost(history: History, entry: Entry) -> Entry:

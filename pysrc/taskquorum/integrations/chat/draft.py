@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from taskquorum import Context
+from taskquorum.agent.steps import replies
 from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, NewPart
 from taskquorum.integrations.chat.records import FOR_PAGE, Json, well_formed
 
@@ -38,6 +39,7 @@ class ToolCall:
     output: Any = None
     result: str = ""
     """The outcome as the model gets it."""
+    tries: int = 0
 
     @property
     def is_open(self) -> bool:
@@ -149,10 +151,15 @@ class Draft:
             self.deny(call)
         return is_approved
 
+    def has_had_effect(self, call: ToolCall, step_name: str) -> bool:
+        """Returns whether an earlier try of a call has completed an effect. The key of its steps must be the call's id."""
+        return call.tries > 0 and replies.has_completed_effect(self._ctx, step_name, call.id, call.tries)
+
     @contextlib.asynccontextmanager
     async def running(self, call: ToolCall, deferrals: tuple[type[Exception], ...] = ()) -> AsyncIterator[None]:
         """Surrounds a tool's work. With one of the `deferrals`, a framework postpones the call."""
         call.state = "running"
+        call.tries += 1
         self._running_count += 1
         self._tools_ended.clear()
         try:

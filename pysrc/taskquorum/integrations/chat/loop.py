@@ -98,18 +98,27 @@ class Turn:
         If the function raises an error other than `TaskFailed`, the model gets its text, and None is returned.
         """
         self._check_open(call)
-        output = None
+        name = _step_name(call)
         try:
             async with self._draft.running(call):
-                output = await self._ctx.step(f"tool.{call.tool}", function, *arguments, kwargs=keywords, key=call.id, match=None)
+                return await self._report(
+                    call, self._ctx.step(name, function, *arguments, kwargs=keywords, key=call.id, match=None)
+                )
+        finally:
+            self._append_results()
+
+    async def _report(self, call: ToolCall, step: Awaitable[Any]) -> Any:
+        try:
+            output = await step
         except Exception as error:
             if stops_run(error):
                 raise
-            self._draft.fail(call, f"The tool has failed: {text_of(error):.1000}")
-        else:
-            self._draft.complete(call, output, memory.text_of_output(as_json(output)))
-        finally:
-            self._append_results()
+            remark = (
+                " Its action has happened, so do not repeat it." if self._draft.has_had_effect(call, _step_name(call)) else ""
+            )
+            self._draft.fail(call, f"The tool has failed: {text_of(error):.1000}{remark}")
+            return None
+        self._draft.complete(call, output, memory.text_of_output(as_json(output)))
         return output
 
     def reject(self, call: ToolCall, reason: str) -> None:
@@ -139,6 +148,10 @@ class Turn:
 
     def _new_part(self, messages: list[Any]) -> NewPart:
         return memory.new_part_of_same(self._history, messages)
+
+
+def _step_name(call: ToolCall) -> str:
+    return f"tool.{call.tool}"
 
 
 def responder(ctx: Context, form: ApiFormat, reply: Reply) -> Respond:

@@ -48,7 +48,14 @@ def is_earlier(message: BaseMessage) -> bool:
 
 def remember(given_count: int, final: Sequence[BaseMessage]) -> NewPart:
     messages, restarts = new_part(given_count, list(final), is_earlier)
-    return _items_of(messages), restarts
+    return _items_of([message for message in messages if not _is_blank(message)]), restarts
+
+
+def _is_blank(message: BaseMessage) -> bool:
+    """Providers refuse a history with a response that is empty, or has only reasoning."""
+    if not isinstance(message, AIMessage) or message.text or message.tool_calls or message.invalid_tool_calls:
+        return False
+    return all(block["type"] in ("reasoning", "text") for block in message.content_blocks)
 
 
 def _items_of(messages: Sequence[BaseMessage]) -> list[Any]:

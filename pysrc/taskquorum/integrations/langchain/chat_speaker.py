@@ -29,6 +29,7 @@ from taskquorum.integrations.langgraph.tools import ToolResult
 from taskquorum.integrations.models import is_inside_model_call
 
 _INTERRUPT_REFUSED = "chat_turn resumes only the interrupts of its agent's HumanInTheLoopMiddleware. Use ctx.ask instead."
+_NOT_REPEATED = "The tool has failed after its action had happened. Do not repeat it."
 _speaker: ContextVar[Speaker | None] = ContextVar("taskquorum_langchain_speaker", default=None)
 
 
@@ -118,6 +119,8 @@ class Speaker(BaseCallbackHandler):
     async def call_tool(self, request: ToolCallRequest, run: Callable[[], Awaitable[ToolResult]]) -> ToolResult:
         self.read(request.state["messages"])
         call = self._draft.calls.get(request.tool_call["id"] or "")
+        if call is not None and self._draft.has_had_effect(call, call.tool):  # Middleware is retrying the call.
+            return ToolMessage(_NOT_REPEATED, tool_call_id=call.id, name=call.tool, status="error")
         async with contextlib.nullcontext() if call is None else self._draft.running(call):
             try:
                 result = await run()

@@ -92,10 +92,15 @@ class ResponsesFormat(ApiFormat):
         items = response["output"]
         check_not_filtered(response)
         calls = [call for item in items if (call := show_item(item, draft)) is not None]
-        # The API refuses reasoning that nothing follows, which a response that was cut off can end with.
-        while items and items[-1]["type"] == "reasoning":
-            items.pop()
-        return items, calls
+        return without_final_reasoning(items), calls
+
+
+def without_final_reasoning(items: list[Any]) -> list[Any]:
+    """The API refuses a history with reasoning that no output follows."""
+    kept = list(items)
+    while kept and kept[-1].get("type") == "reasoning":
+        kept.pop()
+    return kept
 
 
 def check_not_filtered(response: Json) -> None:

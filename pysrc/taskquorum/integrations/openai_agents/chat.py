@@ -15,7 +15,7 @@ from taskquorum import Context
 from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.memory import NewPart, new_part_of_same
 from taskquorum.integrations.chat.turn import invalid_option, run_turn
-from taskquorum.integrations.openai.formats import ResponsesFormat
+from taskquorum.integrations.openai.formats import ResponsesFormat, without_final_reasoning
 from taskquorum.integrations.openai_agents.chat_run import ChatRun
 from taskquorum.integrations.openai_agents.runner import DurableRunner
 
@@ -60,7 +60,8 @@ async def chat_turn(
         is_tool_error = any(call.state == "failed" for call in run.latest_calls or ())
         if not is_tool_error:
             _show_output(result, draft)
-        return new_part_of_same(history, given + run_items_to_input_items(result.new_items, run.config.reasoning_item_id_policy))
+        items = run_items_to_input_items(result.new_items, run.config.reasoning_item_id_policy)
+        return new_part_of_same(history, given + without_final_reasoning(items))
 
     form = _ItemFormat()
     return await run_turn(
