@@ -17,7 +17,7 @@ from bench.processes import cpu_seconds
 from bench.streams import follow
 from taskquorum import Agent, AsyncClient, Context, Task
 from taskquorum_server.process.file_limits import raise_limit
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
 STREAMS: Final = 1_000
@@ -30,6 +30,10 @@ async def speak(ctx: Context, position: int) -> None:
     for _ in range((ROUNDS + 2) * ROUND_S):
         ctx.emit("ten tokens of a reply " * 2)
         await asyncio.sleep(1)
+
+
+def knows_addresses(node: Node) -> bool:
+    return all(member["http_address"] for member in node.call("GET", "/cluster/status").body["nodes"])
 
 
 async def measure(cluster: Cluster) -> list[float]:
@@ -46,10 +50,7 @@ async def measure(cluster: Cluster) -> list[float]:
 
     async with AsyncClient(leader.url) as client:
         tasks = await client.submit_many([Task("speak", position) for position in range(STREAMS)])
-    until(
-        lambda: all(node["http_address"] for node in leader.call("GET", "/cluster/status").body["nodes"]),
-        "all addresses are known",
-    )
+    until(lambda: all(map(knows_addresses, cluster.alive)), "the nodes can reach the leader")
     streams = [await follow(cluster.alive[position % 3], task.id) for position, task in enumerate(tasks)]
     agent = Agent(next(node.url for node in cluster.alive if node is not leader), slots=STREAMS, drain_grace_s=0)
     agent.task(speak)

@@ -271,6 +271,8 @@ class DurableCall:
     """The counts of nested calls. Set when the step's function makes its first durable call."""
     inner: set[DurableCall] = field(default_factory=set)
     """The nested calls that have not finished."""
+    is_sending: bool = False
+    """True for a model call whose request is under way."""
     lends_place: bool = False
     has_emitted: bool = False
     label: str = ""

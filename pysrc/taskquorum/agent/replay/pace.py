@@ -9,9 +9,9 @@ from typing import Final
 
 from taskquorum.agent.replay.call import THREAD
 from taskquorum.agent.replay.host import Function
-from taskquorum.agent.replay.ledger import Ledger, Life
+from taskquorum.agent.replay.ledger import Ledger, Life, Phase
 from taskquorum.agent.runtime.branches import QUIET_TURNS, Blocked, Branch
-from taskquorum.agent.runtime.callers import EngineFuture, call_on, replies
+from taskquorum.agent.runtime.callers import EngineFuture, StreamFuture, call_on, replies
 from taskquorum.agent.runtime.timers import Timer
 
 TURNS_MAX: Final = 200
@@ -53,8 +53,13 @@ class Pace:
                 self._state.has_done_io |= branch.awaits not in replies
                 branch.idle_in = asyncio.current_task()
                 self.is_woken |= bool(ledger.pending) or self._state.branches.outside_steps > 1
-            if ledger.pending:
+            if ledger.pending and not self._reads_live_stream(branch):
                 self.wake()
+
+    def _reads_live_stream(self, branch: Branch) -> bool:
+        """Such a wake-up leaves nothing to decide: no record is due, and a task with a running step is not suspended."""
+        ledger = self._ledger
+        return type(branch.awaits) is StreamFuture and ledger.phase is not Phase.REPLAYING and ledger.is_working
 
     def wake(self) -> None:
         """Schedules `advance` to be called as soon as the task function is idle."""

@@ -40,4 +40,4 @@ def guard(loop: asyncio.AbstractEventLoop) -> Callable[[], None]:
 def _own_timers() -> list[timers.Timer] | None:
     context = current.get()
     branch = None if context is None else context._state.branches.running
-    return None if branch is None else branch.timers
+    return None if branch is None or branch.only_reads_model else branch.timers

@@ -194,7 +194,7 @@ class Branch(Coroutine[Any, Any, Any]):
                 branches.origins.add(lineage.origin)
         else:
             lineage.wake(follows_outcome=branches.turn is not None)
-            lineage.was_queued = self.awaited_semaphore is not None
+            lineage.was_queued = not self.only_reads_model and self.awaited_semaphore is not None
 
     def send(self, value: Any = None, thrown: tuple[Any, ...] = ()) -> Any:
         """Resumes the coroutine with `value`, or with the exception that the arguments in `thrown` describe."""
@@ -283,6 +283,12 @@ class Branch(Coroutine[Any, Any, Any]):
     def __getattr__(self, name: str) -> Any:
         """Forwards attributes such as `cr_frame`, which asyncio reads when it displays a task."""
         return getattr(self._inner, name)
+
+    @property
+    def only_reads_model(self) -> bool:
+        """Whether the branch is in a model's request without durable calls. Its locks and timers cannot affect a replay."""
+        step = self.step
+        return step is not None and step.is_sending and step.counts is None
 
     @property
     def awaits_engine(self) -> bool:

@@ -37,6 +37,10 @@ The replay engine uses this set to tell these requests apart from I/O that the t
 """
 
 
+class StreamFuture(asyncio.Future[None]):
+    """The future with which a reader waits for the next item of a model call's stream."""
+
+
 class EngineFuture(asyncio.Future[T]):
     """A future that the SDK completes. It shows the replay engine that a coroutine waits for the SDK, not for other I/O."""
 

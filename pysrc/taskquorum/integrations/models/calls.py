@@ -407,6 +407,9 @@ class _Work(ModelWork):
             self._ctx.emit("")
         if self._speech is not None:
             self._speech.draft.begin_stream()
+        call = running_step.get()
+        assert call is not None
+        call.is_sending = True
         token = current_meter.set(self._meter)
         try:
             yield
@@ -419,6 +422,7 @@ class _Work(ModelWork):
                     self._meter.settle(None)
             raise
         finally:
+            call.is_sending = False
             current_meter.reset(token)
 
     def _note(self, model: str, usage: Usage | None = None) -> None:

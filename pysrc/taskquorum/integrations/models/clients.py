@@ -11,7 +11,7 @@ import contextlib
 import copy
 import dataclasses
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from typing import Any, ClassVar, Final, TypeVar, cast
 
@@ -237,8 +237,9 @@ class _Call:
         else:
             response = streamed_response(httpx2, request, source)
             # The body consists of server-sent events, also for a client that expects the binary format of Bedrock.
-            client, decoder = copy.copy(client), client._library.module._streaming.SSEDecoder
-            client._make_sse_decoder = lambda *_: decoder()
+            decoder = _Decoder(client._library.module._streaming.ServerSentEvent)
+            client = copy.copy(client)
+            client._make_sse_decoder = lambda *_: decoder
         return client._process_response(
             cast_to=self._cast_to, options=self._options, response=response, stream=self._is_stream, stream_cls=self._stream_cls
         )
@@ -252,6 +253,26 @@ def _only_validation_errors() -> Iterator[None]:
     except Exception as error:
         if isinstance(error, ValueError):
             raise
+
+
+class _Decoder:
+    """Reads the output of `_encoded`. That always arrives as whole events, so it needs none of a general decoder's buffering."""
+
+    def __init__(self, event_class: Callable[..., Any]) -> None:
+        self._event_class = event_class
+
+    def iter_bytes(self, chunks: Iterable[bytes]) -> Iterator[Any]:
+        for chunk in chunks:
+            yield from map(self._event, chunk.decode().split("\n\n")[:-1])
+
+    async def aiter_bytes(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[Any]:
+        async for chunk in chunks:
+            for text in chunk.decode().split("\n\n")[:-1]:
+                yield self._event(text)
+
+    def _event(self, text: str) -> Any:
+        name, _, data = text.rpartition("\n")
+        return self._event_class(event=name.removeprefix("event: "), data=data.removeprefix("data: "))
 
 
 def _encoded(event: Json) -> str:

@@ -4,9 +4,21 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 Json = dict[str, Any]
+
+_CHUNK_FIELDS: Final = {
+    "id",
+    "object",
+    "created",
+    "model",
+    "service_tier",
+    "system_fingerprint",
+    "choices",
+    "usage",
+    "obfuscation",
+}
 
 
 class Endpoint(ABC):
@@ -52,6 +64,19 @@ class Endpoint(ABC):
     def is_visible(self, event: Json) -> bool:
         """Returns whether the caller should see the event. Events that only `stream_additions` asked for are hidden."""
         return True
+
+
+def plain_text(event: Json) -> str | None:
+    """Returns the text of a chat completion's chunk that says nothing else. Most chunks are like that."""
+    choices = event.get("choices")
+    if type(choices) is not list or len(choices) != 1 or not event.keys() <= _CHUNK_FIELDS or event.get("usage"):
+        return None
+    choice = choices[0]
+    if type(choice) is not dict or sum(map(bool, choice.values())) != 1:
+        return None
+    delta = choice.get("delta")
+    text = delta.get("content") if type(delta) is dict and len(delta) == 1 else None
+    return text if type(text) is str else None
 
 
 def count(data: Any, *path: str) -> int:

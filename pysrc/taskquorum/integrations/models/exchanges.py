@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 import orjson
 
-from taskquorum.integrations.models.endpoints import Json
+from taskquorum.integrations.models.endpoints import Json, plain_text
 from taskquorum.integrations.models.event_frames import EventFrames
 from taskquorum.integrations.models.usage import Reading, read_usage
 
@@ -47,8 +47,11 @@ def is_model_path(path: str) -> bool:
 def parsed(text: bytes) -> Json:
     """Returns a JSON object, or an empty one if the text is anything else."""
     for loads in (orjson.loads, json.loads):  # Only the slower parser accepts half of a surrogate pair.
-        with contextlib.suppress(ValueError, RecursionError):
-            return value if isinstance(value := loads(text), dict) else {}
+        try:
+            value = loads(text)
+        except (ValueError, RecursionError):
+            continue
+        return value if isinstance(value, dict) else {}
     return {}
 
 
@@ -148,6 +151,10 @@ class Exchange:
             on_end()
 
     def _add(self, event: Json) -> None:
+        if self._deltas and (text := plain_text(event)):
+            self._generated_bytes += len(text.encode(errors="replace"))
+            self._deltas += 1
+            return
         with contextlib.suppress(AttributeError, TypeError):  # The client decides what a malformed event means.
             whole = next(
                 (event[name] for name in ("response", "message", "interaction") if isinstance(event.get(name), dict)), event

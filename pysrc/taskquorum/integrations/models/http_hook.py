@@ -15,8 +15,10 @@ import json
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Final, Protocol
 
+from taskquorum.agent.runtime.callers import running_loop
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange, api_of
+from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
 from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
 Handling = Generator[tuple[Any, bool], Any, Any]
@@ -133,11 +135,17 @@ def follow(response: Any, exchange: Exchange) -> None:
 
     async def aiter_bytes(*arguments: Any, **options: Any) -> AsyncIterator[bytes]:
         nonlocal is_reading
+        loop = running_loop()
+        reads = fair_reads(loop) if loop is not None and exchange.is_stream else None
+        count = 0
         try:
             is_reading = True
             async with contextlib.aclosing(read_async(*arguments, **options)) as chunks:
                 async for chunk in chunks:
                     exchange.feed(chunk)
+                    count += 1
+                    if reads is not None and count > FREE_PIECES and (admission := reads.admit()) is not None:
+                        await admission
                     is_reading = False
                     yield chunk
                     is_reading = True

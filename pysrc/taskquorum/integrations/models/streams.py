@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, Self
 
+from taskquorum.agent.runtime.callers import StreamFuture
 from taskquorum.integrations.models.records import ModelResult
 from taskquorum.integrations.models.tapes import Codec, Tape, recorded_items
 
@@ -59,8 +60,9 @@ class ModelStream:
     """An async iterator over the items that a call passes to `LiveCall.send`. Without a codec, it is empty in a replay."""
 
     def __init__(self, run: Callable[[Channel], Awaitable[ModelResult]], codec: Codec | None = None) -> None:
-        self._items: asyncio.Queue[Any] = asyncio.Queue()
-        self._channel = Channel(self._items.put_nowait, codec)
+        self._items: deque[Any] = deque()
+        self._readers: list[StreamFuture] = []
+        self._channel = Channel(self._put, codec)
         self._step = asyncio.ensure_future(run(self._channel))
         self._step.add_done_callback(self._on_done)
 
@@ -74,18 +76,18 @@ class ModelStream:
 
     async def __anext__(self) -> Any:
         try:
-            has_waited = self._items.empty()
-            item = await self._items.get()
-            if has_waited:
-                # If the response has just ended, its record is sent first. The reader then works while the record is written.
-                await asyncio.sleep(0)
+            while not self._items:
+                self._readers.append(arrival := StreamFuture())
+                await arrival
+                if len(self._items) > 1:
+                    # The response may have ended. Its record is then sent first, and is written while the reader works.
+                    await asyncio.sleep(0)
         except asyncio.CancelledError:
             if not self._channel.is_closed:
                 self._step.cancel()
             raise
-        if item is not _END:
-            return item
-        self._items.put_nowait(_END)
+        if self._items[0] is not _END:
+            return self._items.popleft()
         self._step.result()
         self._channel.note_end()
         raise StopAsyncIteration
@@ -119,7 +121,14 @@ class ModelStream:
         if not step.cancelled():
             # Retrieve the exception. Otherwise asyncio logs it as never retrieved if the caller has stopped reading the stream.
             step.exception()
-        self._items.put_nowait(_END)
+        self._put(_END)
+
+    def _put(self, item: Any) -> None:
+        self._items.append(item)
+        for arrival in self._readers:
+            if not arrival.done():
+                arrival.set_result(None)
+        self._readers.clear()
 
 
 class SyncModelStream:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from taskquorum.integrations.models.endpoints import Endpoint, Json, count
+from taskquorum.integrations.models.endpoints import Endpoint, Json, count, plain_text
 
 _WHOLE_FIELDS: Final = frozenset({"id", "type", "role", "format", "finish_reason", "native_finish_reason"})
 """The string fields that a stream chunk always carries in full. Other string fields arrive in pieces and are concatenated."""
@@ -13,6 +13,9 @@ _WHOLE_FIELDS: Final = frozenset({"id", "type", "role", "format", "finish_reason
 
 class ChatCompletions(Endpoint):
     """A call of `/chat/completions`."""
+
+    _message: Json | None = None
+    """The first choice's message, once its text has begun."""
 
     def max_output_tokens(self, default: int) -> int:
         limit = count(self.body, "max_completion_tokens") or count(self.body, "max_tokens") or default
@@ -32,6 +35,10 @@ class ChatCompletions(Endpoint):
         return text if isinstance(text, str) else ""
 
     def add(self, event: Json) -> str:
+        text = plain_text(event)
+        if text and self._message is not None and isinstance(self._message.get("content"), str):
+            self._message["content"] += text
+            return text
         self.response |= {name: value for name, value in event.items() if value and name not in ("choices", "obfuscation")}
         if self.response.get("object") == "chat.completion.chunk":
             self.response["object"] = "chat.completion"
@@ -40,6 +47,8 @@ class ChatCompletions(Endpoint):
             for choice in event.get("choices") or ()
         ]
         _merge(self.response, {"choices": choices})
+        if text:
+            self._message = next((one["message"] for one in self.response["choices"] if one["index"] == 0), None)
         self.is_finishing |= any(choice.get("finish_reason") for choice in choices)
         return self.text(event)
 

@@ -1,0 +1,54 @@
+"""Keeps the iterations of a busy event loop short, by letting only a few pieces of models' streams through in each.
+
+A new task needs dozens of iterations until its first token, while a running stream needs one for any number of tokens. If every
+stream ran in every iteration, an overloaded agent would delay first tokens by seconds. A waiting stream loses nothing, because
+its bytes stay in its connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections import deque
+from typing import Final
+from weakref import WeakValueDictionary
+
+FREE_PIECES: Final = 8
+"""So many pieces at the start of a stream never wait. They contain its first token."""
+PIECES_MAX: Final = 16
+"""The number of other pieces that one iteration processes."""
+
+
+class FairReads:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._count = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._context = contextvars.Context()
+
+    def admit(self) -> asyncio.Future[None] | None:
+        """Counts a piece. Returns a future to await first if this iteration has no room for it."""
+        if self._count == 0:
+            self._loop.call_soon(self._renew, context=self._context)
+        self._count += 1
+        if self._count <= PIECES_MAX:
+            return None
+        admission = self._loop.create_future()
+        self._waiting.append(admission)
+        return admission
+
+    def _renew(self) -> None:
+        self._count = 0
+        while self._waiting:
+            admission = self._waiting.popleft()
+            if not admission.done():
+                admission.set_result(None)
+                self.admit()
+                return
+
+
+_of_loop: Final[WeakValueDictionary[asyncio.AbstractEventLoop, FairReads]] = WeakValueDictionary()
+
+
+def fair_reads(loop: asyncio.AbstractEventLoop) -> FairReads:
+    return _of_loop.setdefault(loop, FairReads(loop))

@@ -1,0 +1,67 @@
+"""Tests the shortcuts with which an agent reads the streams of models."""
+
+import asyncio
+import json
+
+import pytest
+
+from taskquorum.integrations.models.exchanges import Exchange
+from taskquorum.integrations.models.fair_reads import PIECES_MAX, fair_reads
+from taskquorum.integrations.openai.chat import ChatCompletions
+
+
+def test_busy_streams_take_turns_in_short_iterations():
+    pieces = []
+    counts = []
+
+    async def read(stream):
+        reads = fair_reads(asyncio.get_running_loop())
+        for _ in range(100):
+            if (admission := reads.admit()) is not None:
+                await admission
+            pieces.append(stream)
+
+    async def main():
+        readers = [asyncio.create_task(read(stream)) for stream in range(10)]
+        for _ in range(1_000):
+            before = len(pieces)
+            await asyncio.sleep(0)
+            readers[5].cancel()
+            counts.append(len(pieces) - before)
+
+    asyncio.run(main())
+    assert (len(pieces), max(counts)) == (900, PIECES_MAX)
+    assert len(set(pieces[: 11 * PIECES_MAX])) == 9
+
+
+def chunk(text, **choice):
+    return {"id": "1", "choices": [{"index": 0, "delta": {"content": text}, "finish_reason": None, **choice}], "usage": None}
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        chunk("ü"),
+        chunk(""),
+        chunk("c", index=1),
+        chunk("c", finish_reason="length"),
+        chunk("c", logprobs={"content": [{"token": "c"}]}),
+        chunk("c", delta={"content": "c", "reasoning": "r"}),
+        chunk("c") | {"usage": {"prompt_tokens": 1, "completion_tokens": 3}},
+        chunk("c") | {"citations": ["source"]},
+    ],
+)
+def test_the_shortcut_for_plain_text_changes_no_result(other, monkeypatch):
+    def read():
+        endpoint = ChatCompletions({})
+        exchange = Exchange("chat", "", {})
+        exchange.is_stream = True
+        events = [chunk("a"), chunk("b" * 40), other, chunk("d")]
+        texts = list(map(endpoint.add, events))
+        exchange.feed("".join(f"data: {json.dumps(event)}\n\n" for event in events).encode())
+        return texts, endpoint.response, exchange.stop_reasons, exchange.received_tokens, exchange.reading()
+
+    with_shortcut = read()
+    for module in ("models.exchanges", "openai.chat"):
+        monkeypatch.setattr(f"taskquorum.integrations.{module}.plain_text", lambda _: None)
+    assert with_shortcut == read()
