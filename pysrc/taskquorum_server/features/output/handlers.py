@@ -163,7 +163,6 @@ class _Watcher:
 
     def __init__(self, call: Call, output: OutputService, task_id: bytes, facts: TaskFacts, cursor: Cursor) -> None:
         self._node, self._term = call.node, call.node.term
-        self._state = call.state
         self._output = output
         self._task_id = task_id
         self._facts = facts
@@ -216,7 +215,7 @@ class _Watcher:
 
     def _current_facts(self) -> TaskFacts:
         """Returns the task's current status and attempts. Raises NotFoundError if retention has deleted the task."""
-        _, status, epoch = self._state.task_status(self._task_id)
+        status, epoch = self._output.status(self._task_id)
         if status < 0 or (STATUSES[status], epoch) != (self._facts.status, self._facts.epoch):
             facts = self._output.facts(self._task_id)
             if facts is None or (facts.tenant, facts.created_at) != (self._facts.tenant, self._facts.created_at):
@@ -259,14 +258,15 @@ class _Follower(_Watcher):
         return unsubscribe
 
     def _read_task(self, task: TaskOutput | None, messages: list[bytes]) -> tuple[list[bytes], bool]:
-        if (state := self._output.states.get(self._task_id)) is None:
+        if (state := self._output.states.get(self._task_id, self._facts.status, self._facts.epoch)) is None:
             raise unknown_task()
         if (state.status, state.epoch) != (self._facts.status, self._facts.epoch):
             return messages, True  # The task changed since its status was read, so ask to be called again.
         if self._below is not None and state.end is None:
             if self._below.questions is None:
                 return messages, False
-            state = dataclasses.replace(state, questions={**state.questions, **self._below.questions})
+            if self._below.questions:
+                state = dataclasses.replace(state, questions={**state.questions, **self._below.questions})
         messages += self._cursor.before_output(state, task)
         if not self._read_output(task, messages):
             return messages, True

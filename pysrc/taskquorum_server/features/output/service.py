@@ -79,6 +79,9 @@ class OutputService:
         self._wakers: dict[bytes, set[Callable[[int], None]]] = {}
         self._written: set[bytes] = set()
         """Tasks with new output. Their watchers are woken once, at the end of the current event loop iteration."""
+        self._statuses: dict[bytes, tuple[int, int]] = {}
+        """The status and epoch of each watched task, from its watchers' last read until its next change."""
+        self._is_waking = False
         self._streams: dict[Endable, tuple[str, tuple[str | None, int]]] = {}
         """The open streams, each with its tenant and with the leader and term under which it started."""
         self._leaderships: set[tuple[str | None, int]] = set()
@@ -131,13 +134,19 @@ class OutputService:
     def write(self, tenant: str | None, agent_id: str, write: OutputWrite) -> OutputWritten:
         """Stores one write. `tenant` is the caller's tenant, or None for all. Another tenant's task is treated as nonexistent."""
         task_id = uuid_bytes(write.task_id)
-        revision, status, epoch = self._node.native.task_status(task_id)
-        owner = self._node.native.task_budget(task_id)[0]
+        checked = self._checked(task_id, agent_id, write)
+        status, epoch = self._statuses.get(task_id, (-1, 0))
+        is_known = checked is not None and status in HELD and epoch == write.epoch and not write.last
+        if not is_known:
+            status, epoch = self.status(task_id)
+        owner = self._node.native.task_budget(task_id)[0] if checked is None else checked.tenant
         is_visible = status >= 0 and tenant in (None, owner)
         if is_visible and write.epoch > epoch:
             return self._defer(EARLY_MS)
-        task = self._held(task_id, owner, agent_id, write, revision) if is_visible and status in HELD else None
-        if task is None or write.epoch != epoch:
+        if not is_visible or status not in HELD or write.epoch != epoch:
+            return STALE
+        task = checked or self._check(task_id, agent_id, write)
+        if task is None:
             return STALE
         attempt, now = next(reversed(task.attempts.values())), self._loop.time()
         if write.size > attempt.size or write.last:  # A request that arrives out of order must not shrink the size.
@@ -151,26 +160,30 @@ class OutputService:
             spans = [(span.offset, _run(span.step, span.run)) for span in write.spans]
             events = [Event(one.type, one.data.encode(), one.offset, _run(one.step, one.run)) for one in write.events]
             self.store.write(task, attempt, write.offset, write.text.encode(), now, spans, write.first_event, events)
-        if task_id in self._wakers and task_id not in self._written:
+        if task_id in self._wakers:
+            if not self._written:
+                self._loop.call_soon(self._wake)
             self._written.add(task_id)
-            self._loop.call_soon(self._wake, task_id)
         return OutputWritten("ok", tail.end, event_count=tail.events.end if write.event_count else msgspec.UNSET)
 
-    def _held(self, task_id: bytes, tenant: str, agent_id: str, write: OutputWrite, revision: int) -> TaskOutput | None:
+    def _checked(self, task_id: bytes, agent_id: str, write: OutputWrite) -> TaskOutput | None:
+        """Returns the task's stored output if an earlier write of the same attempt has been checked."""
+        if (task := self.store.task(task_id)) is None:
+            return None
+        newest = next(reversed(task.attempts.values()))
+        if (newest.epoch, newest.agent_id) != (write.epoch, agent_id):
+            return None
+        # A task id can be reused after the task is deleted, so the stored output may be from an earlier task. On an attempt's
+        # first write, compare the creation times to rule that out.
+        is_same_task = write.offset > write.oldest or any(first.at == task.created_at for first in self.timeline(task_id)[:1])
+        return task if is_same_task else None
+
+    def _check(self, task_id: bytes, agent_id: str, write: OutputWrite) -> TaskOutput | None:
         """Checks that the agent that sent `write` holds the task, and returns the task's stored output, or None if it does not.
 
         The agent's attempt is added to the stored output if it is new.
         """
-        task = self.store.task(task_id)
-        if task is not None and task.tenant == tenant:
-            newest = next(reversed(task.attempts.values()))
-            # A task id can be reused after the task is deleted, so the stored output may be from an earlier task. On an attempt's
-            # first write, compare the creation times to rule that out.
-            if (newest.epoch, newest.agent_id) == (write.epoch, agent_id) and (
-                write.offset > write.oldest or any(first.at == task.created_at for first in self.timeline(task_id)[:1])
-            ):
-                return task
-        _, placement = self._node.native.task_placement(task_id)
+        revision, placement = self._node.native.task_placement(task_id)
         if placement is None or _decode_holder(placement) != _Holder(write.epoch, agent_id):
             return None
         facts = self.facts(task_id)
@@ -183,16 +196,36 @@ class OutputService:
         self._deferred += 1
         return OutputWritten("deferred", retry_after_ms=wait_ms)
 
-    def _wake(self, task_id: bytes) -> None:
-        self._written.discard(task_id)
-        for wake in list(self._wakers.get(task_id, ())):
-            wake(0)
+    def _wake(self) -> None:
+        written = self._written
+        self._written = set()
+        self._is_waking = True
+        try:
+            for task_id in written:
+                for wake in list(self._wakers.get(task_id, ())):
+                    wake(0)
+        finally:
+            self._is_waking = False
 
     # ---- watchers -------------------------------------------------------------------------------
 
+    def status(self, task_id: bytes) -> tuple[int, int]:
+        """Returns a task's status and epoch. New output alone does not make it read them again."""
+        if self._is_waking and task_id in self._statuses:
+            return self._statuses[task_id]
+        found = self._node.native.task_status(task_id)[1:]
+        if task_id in self._wakers:
+            self._statuses[task_id] = found
+        return found
+
     def subscribe(self, task_id: bytes, wake: Callable[[int], None]) -> Callable[[], None]:
         """Calls `wake` after each write and each change of the task, until the returned function is called."""
-        unwatch = self._node.watch_task(task_id, wake)
+
+        def on_change(status: int) -> None:
+            self._statuses.pop(task_id, None)
+            wake(status)
+
+        unwatch = self._node.watch_task(task_id, on_change)
         self._wakers.setdefault(task_id, set()).add(wake)
 
         def unsubscribe() -> None:
@@ -201,6 +234,7 @@ class OutputService:
             wakers.discard(wake)
             if not wakers:
                 self._wakers.pop(task_id, None)
+                self._statuses.pop(task_id, None)
 
         return unsubscribe
 

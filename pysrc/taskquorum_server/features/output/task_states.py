@@ -18,7 +18,7 @@ from msgspec import Raw
 
 from taskquorum.common.explanation import explanation
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import API_BASE, PAYLOAD_BYTES_MAX, SETTLED_STATUSES, STATUSES
+from taskquorum.common.protocol import API_BASE, PAYLOAD_BYTES_MAX, SETTLED_STATUSES
 from taskquorum_server._native import BLOB_REFERENCE, LongRead, limit_reads
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http.reads import LOOP_ROWS_MAX
@@ -137,11 +137,10 @@ class TaskStates:
         wakers.add(wake)
         return lambda: wakers.discard(wake)
 
-    def get(self, task_id: bytes) -> TaskState | None:
-        """Returns the state of a followed task, or None if the task has been deleted."""
+    def get(self, task_id: bytes, status: str, epoch: int) -> TaskState | None:
+        """Returns the state of a followed task, or None if the task has been deleted. The caller has just read its status."""
         followed = self._followed[task_id]
-        _, status, epoch = self._node.native.task_status(task_id)
-        if followed.state is None or status < 0 or (followed.state.status, followed.state.epoch) != (STATUSES[status], epoch):
+        if followed.state is None or (followed.state.status, followed.state.epoch) != (status, epoch):
             followed.state = self._read(task_id, followed)
         return followed.state
 
