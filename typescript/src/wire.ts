@@ -1575,10 +1575,13 @@ export interface components {
              * @enum {string}
              */
             when_busy?: "interrupt" | "queue" | "reject" | "replace";
-            /** @default  */
-            session_title?: string;
             /**
              * @description The session's title, if this turn creates the session.
+             * @default
+             */
+            session_title?: string;
+            /**
+             * @description Whether a task that has steps resumes if its budget is exhausted by then.
              * @default false
              */
             resume_over_budget?: boolean;

@@ -163,8 +163,9 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     session: Name | UnsetType = UNSET
     when_busy: WhenBusy = "queue"
     session_title: str = ""
-    resume_over_budget: bool = False
     """The session's title, if this turn creates the session."""
+    resume_over_budget: bool = False
+    """Whether a task that has steps resumes if its budget is exhausted by then."""
     parent_task_id: None = None
     """Only null is accepted. A running task adds children with `expand`."""
 

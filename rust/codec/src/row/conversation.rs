@@ -94,7 +94,7 @@ impl ConversationRow {
 
     /// Returns whether the late items are few enough for a turn to append them again, behind its own.
     pub fn can_move_late_items(&self) -> bool {
-        let count = self.late_items.first().map_or(0, |late| self.next_item - late.first_number);
+        let count = self.late_items.first().map_or(0, |late| self.next_item + self.held_count - late.first_number);
         count <= Self::HELD_MAX && self.late_items.iter().map(|late| late.bytes).sum::<u64>() <= Self::HELD_BYTES_MAX
     }
 

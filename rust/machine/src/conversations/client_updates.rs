@@ -92,22 +92,24 @@ impl ApplyContext<'_> {
     }
 }
 
-/// Notes that the held items and `items` follow the newest turn, if that has not returned. Call it before they are appended.
+/// Notes that items follow the newest turn, if that has not returned. Call it before they are held or appended.
 fn note_late_items(row: &mut ConversationRow, items: &[Vec<u8>]) {
-    let bytes = row.held_bytes + items.iter().map(|item| item.len() as u64).sum::<u64>();
+    let bytes = items.iter().map(|item| item.len() as u64).sum::<u64>();
     let is_late = !row.newest_turn.is_empty() && !row.newest_has_returned;
     if bytes == 0 || !is_late || !row.can_move_late_items() {
         return;
     }
+    let first_number = row.next_item + row.held_count;
     match row.late_items.last_mut().filter(|late| late.turn == row.newest_turn) {
         Some(late) => late.bytes += bytes,
-        None => row.late_items.push(LateItems { turn: row.newest_turn.clone(), first_number: row.next_item, bytes }),
+        None => row.late_items.push(LateItems { turn: row.newest_turn.clone(), first_number, bytes }),
     }
 }
 
 impl StateContext<'_> {
     fn hold_items(&mut self, name: Name<'_>, update: &ConversationUpdate, turn: TaskId) -> ApplyResult {
         let row = self.conversation(name)?;
+        note_late_items(row, &update.append);
         let first_number = ConversationRow::FIRST_HELD + row.held_count;
         row.held_count += update.append.len() as u64;
         row.held_bytes += update.append.iter().map(|item| item.len() as u64).sum::<u64>();

@@ -124,11 +124,11 @@ fn items_are_late_until_a_turn_returns() {
     let first_numbers =
         |scenario: &Scenario| session(scenario).late_items.iter().map(|late| late.first_number).collect::<Vec<_>>();
     let mut scenario = with_running_turn();
-    accept(&mut scenario, "update-session s append=3 | cancel t kill | submit u session=s | update-session s append=4");
+    accept(&mut scenario, "update-session s append=3 | submit u session=s | update-session s append=4 | cancel t kill");
     assert_eq!(first_numbers(&scenario), [2, 4]);
     assert!(session(&scenario).can_move_late_items());
     accept(&mut scenario, &format!("update-session s append={}", ["1"; 98].join(",")));
     assert!(!session(&scenario).can_move_late_items());
-    accept(&mut scenario, "assign u a | complete u | update-session s append=5");
+    accept(&mut scenario, "wait 1 | assign u a | complete u | update-session s append=5");
     assert!(first_numbers(&scenario).is_empty());
 }

@@ -103,7 +103,9 @@ export function draw({ session, items, firstNumber, hasEarlier, held, turns, unr
   const end = firstNumber + items.length;
   /** @type {(number: number) => Element[]} */
   const turnsBefore = (number) =>
-    unrecorded.filter(({ task }) => Math.max(firstNumber, Math.min(end, numberAfter(session, task.id))) === number).map(drawUnrecorded);
+    unrecorded
+      .filter(({ task }) => Math.max(firstNumber, Math.min(end, numberAfter(session, task.id))) === number)
+      .map(drawUnrecorded);
   return [
     h(
       "div.headline",
@@ -117,7 +119,10 @@ export function draw({ session, items, firstNumber, hasEarlier, held, turns, unr
       { key: "chat" },
       session.state !== null && h("li", { key: "state" }, folded("State", value(session.state))),
       hasEarlier && link("Earlier messages", { before: firstNumber }),
-      items.flatMap((item, position) => [...turnsBefore(firstNumber + position), drawItem(item, `Item ${firstNumber + position}`, turns)]),
+      items.flatMap((item, position) => [
+        ...turnsBefore(firstNumber + position),
+        drawItem(item, `Item ${firstNumber + position}`, turns),
+      ]),
       nextCursor && link("Earlier turns", { cursor: nextCursor }),
       turnsBefore(end),
       held.length > 0 && h("li.muted", { key: "held" }, "Added during this turn. The model gets these in the next one."),
