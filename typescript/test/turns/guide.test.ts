@@ -23,7 +23,7 @@ after(() => rmSync(folder, { recursive: true }));
 cpSync(join(PACKAGE, "package.json"), join(folder, "package.json"));
 symlinkSync(join(PACKAGE, "node_modules"), join(folder, "node_modules"));
 // The guide comes last, so that its agent.py replaces those of the other pages.
-const PAGES = ["integrations/langchain", "integrations/openai-agents", "reference/chat", "guides/chat"];
+const PAGES = ["integrations/langchain", "integrations/openai-agents", "guides/model-calls", "guides/chat"];
 const guide = PAGES.map((page) => readFileSync(join(ROOT, `docs/${page}.md`), "utf8")).join("\n");
 for (const [, name = "", code = ""] of guide.matchAll(/```\w+ title="(.+?)"\n(.*?)```/gs)) {
   writeFileSync(join(folder, name), code.replace("@/sign-in", "./sign-in.js"));

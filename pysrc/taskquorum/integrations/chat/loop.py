@@ -36,7 +36,7 @@ class ApiFormat(Format, Protocol):
 
 
 class Turn:
-    """The handle through which your loop writes a chat turn's reply (see docs/reference/chat.md).
+    """The handle through which your loop writes a chat turn's reply (see docs/guides/model-calls.md).
 
     Attributes:
         messages: The history and the prompt in the API's format, without a system prompt. Responses and the results of calls
