@@ -349,3 +349,29 @@ async def test_the_command_prints_text_and_notes_separately(single: Cluster) -> 
     assert await run(greeted.id) == (0, "Hello", '[tool: {"name":"search"}]\n[completed (cost: tokens=3): 42]\n')
     status, output, _ = await run(failed.id, "--json")
     assert (status, json.loads(output)["status"]) == (1, "failed")
+
+
+async def test_live_followers_get_the_events_that_one_gets_who_reconnects_after_every_write(single: Cluster) -> None:
+    node = single.leader()
+    agent, task_id, epoch = held_by_hand(node)
+    pieces = [("", "a"), ("", "é\n"), ("one", "b"), ("one", '"c"'), ("one", "😀"), ("two", "d"), ("one", "e"), ("", "f")]
+    offset = 0
+    starts = {}
+    after = None
+    async with (
+        AsyncClient(node.url) as client,
+        aclosing(client.follow(task_id)) as first,
+        aclosing(client.follow(task_id)) as second,
+    ):
+        for step, text in pieces:
+            end = offset + len(text.encode())
+            spans = [{"offset": offset, "step": step, "run": starts.setdefault(step, offset)}] if step else []
+            assert write(node, "other", task_id, epoch, offset, text, size=end, spans=spans)["status"] == "stale_epoch"
+            for _ in range(2):
+                assert write(node, agent, task_id, epoch, offset, text, size=end, spans=spans)["offset"] == end
+            async with aclosing(client.follow(task_id, after=after)) as resumed:
+                expected = await up_to(resumed, "text")
+            assert output_of(expected) == [("text", step, text)]
+            assert await up_to(first, "text") == await up_to(second, "text") == expected
+            offset = end
+            after = expected[-1].id

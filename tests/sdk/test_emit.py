@@ -126,3 +126,18 @@ async def test_first_and_last_text_do_not_wait_for_a_batch(monkeypatch):
         assert await received.get() == ["23"]
         sender.emit(("a", 1), "4", "next")
         assert (await sender.flush(("a", 1), True), await received.get()) == (0, ["4"])
+
+
+async def test_output_arrives_through_a_proxy_that_chunks_its_responses() -> None:
+    seen = []
+
+    async def chunked(writes: list[dict]) -> web.Response:
+        response = await taking(seen)(writes)
+        response.enable_chunked_encoding()
+        return response
+
+    async with sending_to(chunked) as sender:
+        for epoch in range(4):
+            sender.emit(("task", epoch), "text")
+            assert await sender.flush(("task", epoch), is_whole=True) == 0
+    assert [write["epoch"] for write in seen] == [0, 1, 1, 2, 3]

@@ -91,6 +91,17 @@ class DirectPosts:
         self._opening.add(opening := asyncio.Task(self._open(self._link.server, path, body, then)))
         opening.add_done_callback(on_opened)
 
+    def response_to(self, path: str, body: bytes) -> asyncio.Future[Any]:
+        """Works like `post`, and returns a future of the response."""
+        response = self._loop.create_future()
+
+        def then(value: Any) -> None:
+            if not response.done():
+                response.set_result(value)
+
+        self.post(path, body, then)
+        return response
+
     def close(self) -> None:
         for task in self._opening:
             task.cancel()

@@ -86,8 +86,12 @@ class _Spans:
         self._uses: Counter[Run] = Counter()
         self.bytes = 0
 
+    @property
+    def last(self) -> Run:
+        return self._runs[-1] if self._runs else NO_STEP
+
     def add(self, offset: int, run: Run) -> None:
-        if run == (self._runs[-1] if self._runs else NO_STEP):
+        if run == self.last:
             return
         if run not in self._shared:
             self._shared[run] = run
@@ -216,6 +220,14 @@ class Tail:
             self._spans = self._spans or _Spans()
             for start, run in [(known, first), *later]:
                 self._spans.add(start, run)
+
+    @property
+    def last_run(self) -> Run:
+        return NO_STEP if self._spans is None else self._spans.last
+
+    def extend(self, text: bytes) -> None:
+        """Appends more text of `last_run`."""
+        self._kept += text
 
     def trim(self, bytes_max: int) -> None:
         """Drops the oldest text and events until at most `bytes_max` bytes remain."""

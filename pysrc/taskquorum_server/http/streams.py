@@ -69,6 +69,9 @@ class EventStream:
         self._cancel: Callable[[], None] = lambda: None
         self._scheduled = False
         self._sent_at = 0.0
+        self._clock = call.loop.time
+        self.is_caught_up = False
+        """True if everything that `read` had is sent, and the connection has room for more."""
 
     def begin(self) -> None:
         """Starts the response and sends any data that is already available."""
@@ -91,6 +94,7 @@ class EventStream:
 
     def end(self, *last: bytes) -> None:
         """Stops reading, and ends the stream once the waiting messages and `last` have been sent. The client may reconnect."""
+        self.is_caught_up = False
         self._unsubscribe()
         self._cancel()
         self._ended()
@@ -114,14 +118,22 @@ class EventStream:
         """Sends any new data, unless the client is not keeping up."""
         guarded(self._send, self._failed)
 
+    def push(self, message: bytes) -> None:
+        """Sends a message without blob references in place of a call of `read`. The stream must be caught up."""
+        assert self._stream is not None and self._writer is not None
+        self._writer.send((message,))
+        self._sent_at = self._clock()
+        self.is_caught_up = self._stream.writable
+
     def _send(self) -> None:
         stream, writer = self._stream, self._writer
+        self.is_caught_up = False
         self._scheduled = False
         if stream is None or writer is None or not stream.open:
             return
         if not writer.is_empty:
             writer.flush()
-            self._sent_at = self._call.loop.time()
+            self._sent_at = self._clock()
         if self._is_ending:
             self._finish(stream, writer)
             return
@@ -130,6 +142,7 @@ class EventStream:
         messages, more = self._read()
         if messages:
             self._write(messages)
+        self.is_caught_up = stream.writable and not more and not self._is_ending
         if more and stream.writable and not self._scheduled:
             self._scheduled = True
             self._call.loop.call_soon(self.pump)  # Yields to the event loop between two chunks.
@@ -137,7 +150,7 @@ class EventStream:
     def _write(self, messages: list[bytes]) -> None:
         if self._writer is not None and not self._is_ending:
             self._writer.send(self._shown(messages))
-            self._sent_at = self._call.loop.time()
+            self._sent_at = self._clock()
 
     def _shown(self, messages: list[bytes]) -> list[bytes]:
         headers = self._call.request.headers
@@ -153,7 +166,7 @@ class EventStream:
         stream = self._stream
         if stream is None or not stream.open or self._is_ending:
             return
-        left = self._sent_at + self._framing.keepalive_s - self._call.loop.time()
+        left = self._sent_at + self._framing.keepalive_s - self._clock()
         if left > 0:
             self._schedule_keepalive(left)
             return

@@ -27,6 +27,7 @@ import aiohttp
 import orjson
 
 from taskquorum.client.body_limits import is_too_large_for_proxy
+from taskquorum.client.direct_posts import DirectPosts
 from taskquorum.client.transport import Link, backoff_s, may_repeat
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import Key
@@ -144,6 +145,7 @@ class _Output(Emitted):
         "is_deferred",
         "is_whole",
         "key",
+        "sent_at",
         "step",
         "token_bytes",
         "tokens",
@@ -155,6 +157,7 @@ class _Output(Emitted):
         self.acknowledged = start
         """The offset up to which the leader has acknowledged the output."""
         self.acknowledged_events = first_event
+        self.sent_at = 0.0
         self.is_deferred = False
         """True if the leader has asked the agent to pause sending this output."""
         self.flushed: asyncio.Future[None] | None = None
@@ -176,6 +179,9 @@ class OutputSender:
     def __init__(self, link: Link, agent_id: str, is_running: Callable[[Key], bool]) -> None:
         """`link` must not be shared, because a failed output request must not move the agent's assignments to another server."""
         self._link = link
+        self._posts = DirectPosts(link)
+        self._indirect_until = 0.0
+        self._has_delivered = False
         self._path = f"/agents/{segment(agent_id)}/output"
         self._is_running = is_running
         self._loop = asyncio.get_running_loop()
@@ -285,6 +291,7 @@ class OutputSender:
         if self._sending is not None:
             self._sending.cancel()
             await asyncio.wait([self._sending])
+        self._posts.close()
         await self._link.close()
 
     def _remove(self, output: _Output) -> None:
@@ -324,9 +331,10 @@ class OutputSender:
         probe_at, batch_at, failures = self._loop.time() + PROBE_S, 0.0, 0
         while self._outputs:
             if self._loop.time() >= probe_at:
-                probe_at = self._loop.time() + PROBE_S
+                probe_at = self._loop.time() + PROBE_S / 4
                 for output in list(self._outputs.values()):
-                    self._mark_due(output)
+                    if output.sent_at + PROBE_S < probe_at:
+                        self._mark_due(output)
             self._has_due.clear()
             self._has_urgent.clear()
             is_early = (now := self._loop.time()) < batch_at
@@ -346,6 +354,7 @@ class OutputSender:
                 await self._pause_after(error, failures)
             else:
                 failures = 0
+                self._has_delivered = True
                 await asyncio.sleep(now + GAP_S - self._loop.time())
 
     def _take(self, outputs: dict[Key, _Output]) -> list[tuple[_Output, dict[str, Any]]]:
@@ -355,6 +364,7 @@ class OutputSender:
             while outputs and size < self._request_bytes and len(batch) < WRITES_MAX:
                 self._dequeue(output := next(iter(outputs.values())))
                 write, write_bytes = _next_write(output, min(WRITE_BYTES_MAX, self._request_bytes))
+                output.sent_at = self._loop.time()
                 batch.append((output, write))
                 size += write_bytes
         return batch
@@ -373,13 +383,26 @@ class OutputSender:
         if omitted := {name for name, until in self._omitted_until.items() if self._loop.time() < until}:
             writes = [{name: value for name, value in write.items() if name not in omitted} for write in writes]
         try:
-            return (await self._link.once("POST", self._path, body=orjson.dumps({"writes": writes}), timeout_s=REQUEST_S)).body
+            return await self._request(orjson.dumps({"writes": writes}))
         except ProblemError as error:
             newest = next((names for names in (_EVENT_FIELDS, ("spans",)) if any(names[0] in write for write in writes)), None)
             if error.code != "unknown_field" or newest is None:
                 raise
         self._omitted_until |= dict.fromkeys(newest, self._loop.time() + REFUSED_S)
         return await self._post(writes)
+
+    async def _request(self, body: bytes) -> Any:
+        """Posts directly while requests succeed. Otherwise it uses the link, which can tell what has gone wrong."""
+        response = None
+        is_direct = self._has_delivered and self._loop.time() >= self._indirect_until and self._posts.is_possible
+        if is_direct:
+            async with asyncio.timeout(REQUEST_S):
+                response = await self._posts.response_to(self._path, body)
+        if isinstance(response, dict) and "items" in response:
+            return response
+        if is_direct:
+            self._indirect_until = self._loop.time() + REFUSED_S
+        return (await self._link.once("POST", self._path, body=body, timeout_s=REQUEST_S)).body
 
     def _on_written(self, output: _Output, had_ended: bool, written: Mapping[str, Any]) -> None:
         if written["status"] == "stale_epoch":

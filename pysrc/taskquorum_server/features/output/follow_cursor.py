@@ -23,6 +23,7 @@ import msgspec
 
 from taskquorum.common.output import NO_STEP, REPLAYED, Event, Run
 from taskquorum.errors import InvalidError
+from taskquorum_server.features.output.appended import Appended, text_event
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
 from taskquorum_server.features.output.schema import CustomEvent, StepWait
 from taskquorum_server.features.output.store import TaskOutput
@@ -64,6 +65,8 @@ class FollowCursor(Cursor):
     root_id: str = ""
     """The task's id, if the stream includes the questions of its descendants."""
     starts_now: bool = False
+    _last_text: tuple[int, int, Run] | None = None
+    """If the last message was text, the attempt and offset after it, and its run."""
 
     @classmethod
     def resuming(cls, event_id: str | None, name: str) -> Self:
@@ -136,8 +139,20 @@ class FollowCursor(Cursor):
                 return None if self.attempt > ended else self._skip_events(attempt.event_count)
         return Cursor.advance(self, task, ended, sent_nothing, bytes_max)
 
+    def continue_text(self, appended: Appended) -> bytes | None:
+        """Returns the message that `advance` would return, if the text directly follows the client's last message."""
+        if self._last_text != (appended.attempt, appended.start, appended.run):
+            return None
+        self.offset = appended.end
+        return self._text(appended.run, appended.data)
+
+    def _text(self, run: Run, data: bytes) -> bytes:
+        self._last_text = (self.attempt, self.offset, run)
+        return b"event: text\nid: %b\ndata: %b\n\n" % (self._id(self.offset), data)
+
     def _enter(self, attempt: int) -> None:
         self.attempt, self.offset, self.event_number, self.has_discarded = attempt, 0, 0, False
+        self._last_text = None
 
     def _skip_events(self, number: int) -> bytes:
         self.event_number = number
@@ -149,9 +164,10 @@ class FollowCursor(Cursor):
             return self._message("gap", {"attempt": attempt, "dropped": dropped})
         if run == REPLAYED:
             return b""
-        return self._begin(run) + self._message("text", {"attempt": attempt, "step": run.step, "text": text})
+        return self._begin(run) + self._text(run, text_event(attempt, run, text))
 
     def _event(self, event: Event) -> bytes:
+        self._last_text = None
         step = event.run.step
         if event.type == "custom":
             discard, custom = self._begin(event.run), _decode_custom(event.data)
@@ -211,10 +227,11 @@ class FollowCursor(Cursor):
         return runs
 
     def _id(self, offset: int) -> bytes:
-        questions = b"".join(b"-%d" % one for one in self.questions)
+        questions = b"".join(b"-%d" % one for one in self.questions) if self.questions else b""
         return b"%d-%d-%d-%d-%x%b" % (self.attempt, offset, self.event_number, self.has_discarded, self.wait_checksum, questions)
 
     def _message(self, kind: str, fields: Mapping[str, Any], offset: int | None = None) -> bytes:
+        self._last_text = None
         # Users' JSON is passed through unchanged, and a line break between its tokens would end the `data` field.
         data = msgspec.json.encode({"type": kind, **fields}).replace(b"\n", b" ").replace(b"\r", b" ")
         return b"event: %b\nid: %b\ndata: %b\n\n" % (kind.encode(), self._id(self.offset if offset is None else offset), data)

@@ -18,6 +18,7 @@ from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.output import EVENT_BYTES_MAX, WRITE_BYTES_MAX
 from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError, UnavailableError
+from taskquorum_server.features.output.appended import Appended
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
 from taskquorum_server.features.output.follow_cursor import FollowCursor
 from taskquorum_server.features.output.questions_below import QuestionsBelow
@@ -45,7 +46,7 @@ def write(call: Call, output: OutputService) -> None:
         return
     agent_id, writes = call.name("id"), call.decode(_body).writes
     for position, one in enumerate(writes):
-        _check(one, f"/writes/{position}")
+        _check(one, position)
     node, term = call.node, call.node.term
     take = partial(output.write, call.tenant, agent_id)
     written = [take(one) for one in writes]
@@ -70,11 +71,11 @@ def write(call: Call, output: OutputService) -> None:
         answer()
 
 
-def _check(write: OutputWrite, place: str) -> None:
+def _check(write: OutputWrite, number: int) -> None:
     text = write.text.encode()
     if len(text) > WRITE_BYTES_MAX:
         raise InvalidError(
-            f"the text of one write must have at most {WRITE_BYTES_MAX} bytes, got {len(text)}", field=f"{place}/text"
+            f"the text of one write must have at most {WRITE_BYTES_MAX} bytes, got {len(text)}", field=f"/writes/{number}/text"
         )
     before = -1
     for position, span in enumerate(write.spans):
@@ -84,10 +85,12 @@ def _check(write: OutputWrite, place: str) -> None:
                 "spans must be in ascending order and start at a character boundary within the text, got the offset "
                 f"{span.offset}"
             )
-            raise InvalidError(detail, field=f"{place}/spans/{position}/offset")
+            raise InvalidError(detail, field=f"/writes/{number}/spans/{position}/offset")
         before = index
+    if not write.events:
+        return
     for position, event in enumerate(paced(write.events)):
-        _check_event(event, f"{place}/events/{position}/data")
+        _check_event(event, f"/writes/{number}/events/{position}/data")
 
 
 def _check_event(event: OutputEvent, field: str) -> None:
@@ -181,7 +184,10 @@ class _Watcher:
         self._stream.begin()
 
     def _subscribe(self, wake: Callable[[int], None]) -> Callable[[], None]:
-        return self._output.subscribe(self._task_id, wake)
+        return self._output.subscribe(self._task_id, wake, self._on_output)
+
+    def _on_output(self, appended: Appended | None) -> None:
+        self._stream.pump()
 
     def _read(self) -> tuple[list[bytes], bool]:
         if not self._node.is_leader or self._node.term != self._term:
@@ -256,6 +262,13 @@ class _Follower(_Watcher):
                 end()
 
         return unsubscribe
+
+    def _on_output(self, appended: Appended | None) -> None:
+        may_push = self._stream.is_caught_up and self._node.term == self._term
+        if appended is not None and may_push and (message := self._cursor.continue_text(appended)) is not None:
+            self._stream.push(message)
+        else:
+            self._stream.pump()
 
     def _read_task(self, task: TaskOutput | None, messages: list[bytes]) -> tuple[list[bytes], bool]:
         if (state := self._output.states.get(self._task_id, self._facts.status, self._facts.epoch)) is None:

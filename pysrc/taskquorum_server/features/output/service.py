@@ -12,14 +12,16 @@ import math
 from asyncio import AbstractEventLoop, TimerHandle
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
-from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.output import NO_STEP, REPLAYED, Event, Run
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import BusyError
+from taskquorum_server.features.output.appended import Appended, text_event
+from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX
 from taskquorum_server.features.output.questions_below import QuestionsBelow
 from taskquorum_server.features.output.schema import OutputWrite, OutputWritten
 from taskquorum_server.features.output.store import AttemptOutput, OutputStore, TaskOutput
@@ -57,6 +59,17 @@ class _Holder(msgspec.Struct):
     agent_id: str | None
 
 
+@dataclass(slots=True, eq=False)
+class _Watched:
+    """A task that has watchers."""
+
+    readers: set[Callable[[Appended | None], None]] = field(default_factory=set)
+    status: tuple[int, int] | None = None
+    """The task's status and epoch, from the last read until its next change."""
+    writer: tuple[TaskOutput, int, AttemptOutput] | None = None
+    """The attempt that is known to hold the task until that change, with its number."""
+
+
 _decode_facts: Final = msgspec.json.Decoder(TaskFacts).decode
 _decode_timeline: Final = msgspec.json.Decoder(list[TimelineEvent]).decode
 _decode_holder: Final = msgspec.json.Decoder(_Holder).decode
@@ -64,6 +77,13 @@ _decode_holder: Final = msgspec.json.Decoder(_Holder).decode
 
 def _run(step: str, start: int) -> Run:
     return Run(step, start) if step or (step, start) == REPLAYED else NO_STEP
+
+
+def _is_from(write: OutputWrite, run: Run) -> bool:
+    if not write.spans:
+        return run == NO_STEP
+    span = write.spans[0]
+    return span.offset == write.offset and (span.step, span.run) == run
 
 
 class OutputService:
@@ -76,11 +96,9 @@ class OutputService:
         self._loop = loop
         self.states = TaskStates(node, loop)
         self.repeating_searches: set[QuestionsBelow] = set()
-        self._wakers: dict[bytes, set[Callable[[int], None]]] = {}
-        self._written: set[bytes] = set()
+        self._watched: dict[bytes, _Watched] = {}
+        self._written: dict[_Watched, Appended | None] = {}
         """Tasks with new output. Their watchers are woken once, at the end of the current event loop iteration."""
-        self._statuses: dict[bytes, tuple[int, int]] = {}
-        """The status and epoch of each watched task, from its watchers' last read until its next change."""
         self._is_waking = False
         self._streams: dict[Endable, tuple[str, tuple[str | None, int]]] = {}
         """The open streams, each with its tenant and with the leader and term under which it started."""
@@ -133,12 +151,12 @@ class OutputService:
 
     def write(self, tenant: str | None, agent_id: str, write: OutputWrite) -> OutputWritten:
         """Stores one write. `tenant` is the caller's tenant, or None for all. Another tenant's task is treated as nonexistent."""
-        task_id = uuid_bytes(write.task_id)
+        task_id = bytes.fromhex(write.task_id.replace("-", ""))
+        watched = self._watched.get(task_id)
+        if watched is not None and (written := self._extend(watched, tenant, agent_id, write)) is not None:
+            return written
         checked = self._checked(task_id, agent_id, write)
-        status, epoch = self._statuses.get(task_id, (-1, 0))
-        is_known = checked is not None and status in HELD and epoch == write.epoch and not write.last
-        if not is_known:
-            status, epoch = self.status(task_id)
+        status, epoch = self.status(task_id)
         owner = self._node.native.task_budget(task_id)[0] if checked is None else checked.tenant
         is_visible = status >= 0 and tenant in (None, owner)
         if is_visible and write.epoch > epoch:
@@ -148,7 +166,8 @@ class OutputService:
         task = checked or self._check(task_id, agent_id, write)
         if task is None:
             return STALE
-        attempt, now = next(reversed(task.attempts.values())), self._loop.time()
+        number, attempt = next(reversed(task.attempts.items()))
+        now = self._loop.time()
         if write.size > attempt.size or write.last:  # A request that arrives out of order must not shrink the size.
             attempt.size, attempt.is_final = max(attempt.size, write.size), write.last
         attempt.event_count = max(attempt.event_count, write.event_count)
@@ -160,11 +179,40 @@ class OutputService:
             spans = [(span.offset, _run(span.step, span.run)) for span in write.spans]
             events = [Event(one.type, one.data.encode(), one.offset, _run(one.step, one.run)) for one in write.events]
             self.store.write(task, attempt, write.offset, write.text.encode(), now, spans, write.first_event, events)
-        if task_id in self._wakers:
-            if not self._written:
-                self._loop.call_soon(self._wake)
-            self._written.add(task_id)
+        if watched is not None:
+            watched.writer = (task, number, attempt)
+            self._announce(watched, None)
         return OutputWritten("ok", tail.end, event_count=tail.events.end if write.event_count else msgspec.UNSET)
+
+    def _extend(self, watched: _Watched, tenant: str | None, agent_id: str, write: OutputWrite) -> OutputWritten | None:
+        """Stores a write that only continues the text of a checked attempt. Returns None for any other write."""
+        if watched.writer is None or write.last or write.events or len(write.spans) > 1:
+            return None
+        task, number, attempt = watched.writer
+        is_writer = write.epoch == attempt.epoch and agent_id == attempt.agent_id and tenant in (None, task.tenant)
+        if not is_writer or attempt.is_final or self.store.task(task.task_id) is not task:
+            return None
+        tail = attempt.tail
+        text = write.text.encode()
+        start = write.offset
+        end = start + len(text)
+        has_all_text = start == tail.end == attempt.size and end == write.size
+        has_all_events = write.first_event == write.event_count == attempt.event_count == tail.events.end
+        if not has_all_text or not has_all_events or len(text) > CHUNK_BYTES_MAX:
+            return None
+        if text:
+            run = tail.last_run
+            now = self._loop.time()
+            if not _is_from(write, run) or self.store.wait_s(task, now):
+                return None
+            self.store.extend(task, attempt, text, now)
+            self._announce(watched, Appended(number, start, end, run, text_event(number, run, write.text)))
+        return OutputWritten("ok", end, 0, write.event_count or msgspec.UNSET)
+
+    def _announce(self, watched: _Watched, appended: Appended | None) -> None:
+        if not self._written:
+            self._loop.call_soon(self._wake)
+        self._written[watched] = None if watched in self._written else appended
 
     def _checked(self, task_id: bytes, agent_id: str, write: OutputWrite) -> TaskOutput | None:
         """Returns the task's stored output if an earlier write of the same attempt has been checked."""
@@ -198,12 +246,12 @@ class OutputService:
 
     def _wake(self) -> None:
         written = self._written
-        self._written = set()
+        self._written = {}
         self._is_waking = True
         try:
-            for task_id in written:
-                for wake in list(self._wakers.get(task_id, ())):
-                    wake(0)
+            for watched, appended in written.items():
+                for on_output in tuple(watched.readers):
+                    on_output(appended)
         finally:
             self._is_waking = False
 
@@ -211,30 +259,34 @@ class OutputService:
 
     def status(self, task_id: bytes) -> tuple[int, int]:
         """Returns a task's status and epoch. New output alone does not make it read them again."""
-        if self._is_waking and task_id in self._statuses:
-            return self._statuses[task_id]
+        watched = self._watched.get(task_id)
+        if self._is_waking and watched is not None and watched.status is not None:
+            return watched.status
         found = self._node.native.task_status(task_id)[1:]
-        if task_id in self._wakers:
-            self._statuses[task_id] = found
+        if watched is not None and watched.status != found:
+            watched.status = found
+            watched.writer = None
         return found
 
-    def subscribe(self, task_id: bytes, wake: Callable[[int], None]) -> Callable[[], None]:
-        """Calls `wake` after each write and each change of the task, until the returned function is called."""
+    def subscribe(
+        self, task_id: bytes, wake: Callable[[int], None], on_output: Callable[[Appended | None], None]
+    ) -> Callable[[], None]:
+        """Calls `wake` after each change of the task and `on_output` after writes, until the returned function is called."""
+        watched = self._watched.setdefault(task_id, _Watched())
 
         def on_change(status: int) -> None:
-            self._statuses.pop(task_id, None)
+            watched.status = None
+            watched.writer = None
             wake(status)
 
         unwatch = self._node.watch_task(task_id, on_change)
-        self._wakers.setdefault(task_id, set()).add(wake)
+        watched.readers.add(on_output)
 
         def unsubscribe() -> None:
             unwatch()
-            wakers = self._wakers.get(task_id, set())
-            wakers.discard(wake)
-            if not wakers:
-                self._wakers.pop(task_id, None)
-                self._statuses.pop(task_id, None)
+            watched.readers.discard(on_output)
+            if not watched.readers and self._watched.get(task_id) is watched:
+                del self._watched[task_id]
 
         return unsubscribe
 

@@ -145,20 +145,35 @@ class OutputStore:
         events: Sequence[Event] = (),
     ) -> None:
         """Appends text and events to an attempt's output, skipping those that are already stored."""
-        owner, limits, size = self._tenants[task.tenant], self._limits, len(text) + sum(event.size for event in events)
+        tail = attempt.tail
+        before = len(tail)
+        spans_before = tail.span_bytes
+        tail.write(offset, text, spans)
+        tail.events.write(first_event, events)
+        attempt.size = max(attempt.size, tail.end)
+        self._count(task, size=len(tail) - before, span_bytes=tail.span_bytes - spans_before)
+        self._apply_limits(task, len(text) + sum(event.size for event in events), now)
+
+    def extend(self, task: TaskOutput, attempt: AttemptOutput, text: bytes, now: float) -> None:
+        """Appends more text of the step that wrote last, to an attempt whose earlier text has all arrived."""
+        attempt.tail.extend(text)
+        attempt.size += len(text)
+        self._count(task, len(text))
+        self._apply_limits(task, len(text), now)
+
+    def _apply_limits(self, task: TaskOutput, size: int, now: float) -> None:
+        """Charges a write of `size` bytes to the rate limits, and evicts what exceeds the size limits."""
+        owner = self._tenants[task.tenant]
+        limits = self._limits
         task.paid_until = max(task.paid_until, now) + size / limits.task_bytes_per_s
         owner.paid_until = max(owner.paid_until, now) + size / limits.tenant_bytes_per_s
         self._paid_until = max(self._paid_until, now) + size / limits.node_bytes_per_s
-        before, spans_before = len(attempt.tail), attempt.tail.span_bytes
-        attempt.tail.write(offset, text, spans)
-        attempt.tail.events.write(first_event, events)
-        attempt.size = max(attempt.size, attempt.tail.end)
         self.bytes_received += size
-        self._count(task, size=len(attempt.tail) - before, span_bytes=attempt.tail.span_bytes - spans_before)
         owner.tasks.move_to_end(task.task_id)
         owner.with_text[task.task_id] = task
         owner.with_text.move_to_end(task.task_id)
-        self._evict(task, task.bytes - limits.task_bytes)
+        if not 0 < task.bytes <= limits.task_bytes:
+            self._evict(task, task.bytes - limits.task_bytes)
         while (over := owner.bytes - limits.tenant_bytes) > 0:
             self._evict(next(iter(owner.with_text.values())), over)
         while (over := self.bytes - limits.node_bytes) > 0:
