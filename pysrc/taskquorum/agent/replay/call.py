@@ -130,6 +130,8 @@ class Work(NamedTuple):
     timeout_s: float | None = None
     is_block: bool = False
     """True if the work is the body of a `ctx.open_step` block. Such work cannot be retried or interrupted."""
+    only_reads: bool = False
+    """True for the SDK's own reads from the cluster. They are harmless in a revoked attempt, whose record is rejected."""
 
 
 class CallCounts:

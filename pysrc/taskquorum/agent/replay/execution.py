@@ -318,7 +318,7 @@ class Execution:
             call.extra_notes.pop("uncharged", None)
             self._ledger.opened.add(call)
             await self._ledger.journal.write(self._ledger.record_of(call, "begun"))
-        if not self._hold.is_held():
+        if not self._hold.is_held() and not work.only_reads:
             await self._hold.wait_until_held()
         if self._ledger.ending is not None:
             raise self._ledger.interruption()

@@ -48,7 +48,7 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
     name = "call_at" if is_absolute else "call_later"
     schedule: Callable[..., asyncio.TimerHandle] = getattr(loop, name)
 
-    def observed(time: float, callback: Any, *arguments: Any, **options: Any) -> asyncio.TimerHandle:
+    def observed(time: float, callback: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> asyncio.TimerHandle:
         future = arguments[0] if arguments and asyncio.isfuture(arguments[0]) else None
         if (timers := own_timers()) is None or (future is None and not _ends_block(callback)):
             return schedule(time, callback, *arguments, **options)
@@ -65,10 +65,10 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
         return handle
 
     def call_at(when: float, callback: Any, *arguments: Any, **options: Any) -> asyncio.TimerHandle:
-        return observed(when, callback, *arguments, **options)
+        return observed(when, callback, arguments, options)
 
     def call_later(delay: float, callback: Any, *arguments: Any, **options: Any) -> asyncio.TimerHandle:
-        return observed(delay, callback, *arguments, **options)
+        return observed(delay, callback, arguments, options)
 
     if getattr(schedule, "__module__", None) != __name__:
         setattr(loop, name, call_at if is_absolute else call_later)

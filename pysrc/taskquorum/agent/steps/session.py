@@ -153,7 +153,9 @@ class Session:
             return changes.copy() if are_wanted and changes is not None else SessionChanges()
 
     def _recorded(self, name: str, match: Any, read: Callable[[], Awaitable[Any]], finish: Callable[[Any, str], Any]) -> Any:
-        call = entries.draw(self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read), is_constant=True)
+        call = entries.draw(
+            self._attempt, "step", f"ctx.session.{name}", None, None, match, Work(read, only_reads=True), is_constant=True
+        )
         return entries.perform_one(self._attempt, call, finish)
 
     # ---- changing ---------------------------------------------------------------------------------
@@ -254,7 +256,7 @@ def read_history(
         return list(await window.read(session._reads.newest))
 
     match = {"last": window.stored_count}
-    call = entries.draw(attempt, "step", "ctx.session.items", None, None, match, Work(read), is_constant=True)
+    call = entries.draw(attempt, "step", "ctx.session.items", None, None, match, Work(read, only_reads=True), is_constant=True)
     call.extra_notes[_HISTORY_NOTE] = 1
 
     def finish(stored: list[Any], _: object) -> ModelHistory:

@@ -62,7 +62,9 @@ class SessionReads:
             chosen[described["digest"]] = list(items)
             return described
 
-        call = entries.draw(attempt, "step", session_ranges.STEP_NAME, None, None, match, Work(describe), is_constant=True)
+        call = entries.draw(
+            attempt, "step", session_ranges.STEP_NAME, None, None, match, Work(describe, only_reads=True), is_constant=True
+        )
 
         async def resolve() -> tuple[list[Any], Any]:
             (outcome,) = await entries.outcomes(attempt, [call])

@@ -23,10 +23,17 @@ class Piece(NamedTuple):
     text: str
     is_finishing: bool
     headers: dict[str, str] | None
+    event: Any = None
+    """The JSON in `text`, if it is one event that has just been parsed. It is not recorded."""
 
 
-PIECES: Final = Codec(lambda piece: [_PADDING.sub("", piece.text), *piece[1:]], lambda fields: Piece(*fields))
-"""OpenAI pads its events with random text, which is left out because it cannot be compressed."""
+def _recorded(piece: Piece) -> tuple[str, bool, dict[str, str] | None]:
+    """OpenAI pads its events with random text, which is left out because it cannot be compressed."""
+    text = _PADDING.sub("", piece.text) if "obfuscation" in piece.text else piece.text
+    return text, piece.is_finishing, piece.headers
+
+
+PIECES: Final = Codec(_recorded, lambda fields: Piece(*fields))
 
 
 def headers_of(response: Any) -> dict[str, str]:
@@ -40,7 +47,12 @@ def encoding_of(headers: dict[str, str] | None) -> str:
     return "latin-1" if CONTENT_TYPE in (headers or {}).get("content-type", "") else "utf-8"
 
 
-class AsyncBody:
+class _Body:
+    last: tuple[bytes, Any] = (b"", None)
+    """The bytes that the body has yielded last, and their `Piece.event`."""
+
+
+class AsyncBody(_Body):
     """The body of a streamed response. `rebuild` returns it for a record that has no pieces."""
 
     def __init__(self, items: ModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
@@ -54,14 +66,16 @@ class AsyncBody:
             # The caller may stop reading at this piece and finish the task, so wait until the call has been recorded.
             if piece.is_finishing:
                 await self._items.result()
-            yield piece.text.encode(encoding)
+            chunk = piece.text.encode(encoding)
+            self.last = (chunk, piece.event)
+            yield chunk
             piece = await anext(self._items, None)
 
     async def aclose(self) -> None:
         await self._items.aclose()
 
 
-class SyncBody:
+class SyncBody(_Body):
     """The blocking form of `AsyncBody`."""
 
     def __init__(self, items: SyncModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
@@ -74,7 +88,9 @@ class SyncBody:
         while piece is not None:
             if piece.is_finishing:
                 self._items.result()
-            yield piece.text.encode(encoding)
+            chunk = piece.text.encode(encoding)
+            self.last = (chunk, piece.event)
+            yield chunk
             piece = next(self._items, None)
 
     def close(self) -> None:

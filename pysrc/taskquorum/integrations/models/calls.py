@@ -263,9 +263,13 @@ class LiveCall:
         """Passes an item to the reader of `ModelCalls.stream`. After the first item, an error is no longer retried."""
         # If the response has hit its output limit, hold back the remaining items until the token usage arrives. The usage shows
         # whether our budget caused the cut, in which case the reader must get an error instead of a normal end of stream.
-        self._held.append(item)
-        if not ((meter := current_meter.get()) and meter.cut_at):
-            self._release()
+        meter = current_meter.get()
+        if meter is not None and meter.cut_at:
+            self._held.append(item)
+        elif self._channel is not None:
+            if self._held:
+                self._release()
+            self._channel.send(item, replay_of(self._ctx).ledger.delivered)
 
     def _release(self) -> None:
         items, self._held = self._held, []

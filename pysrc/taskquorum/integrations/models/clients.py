@@ -197,9 +197,11 @@ class _Call:
         Returns False if the rest of the stream is not needed.
         """
         live.emit_reasoning(self.endpoint.reasoning, event)
-        live.emit(self.endpoint.add(event))
+        text = self.endpoint.add(event)
+        live.emit(text)
         if self.endpoint.is_visible(event):
-            live.send(Piece(_encoded(event), self.endpoint.is_finishing, None if self._has_sent else headers_of(received)))
+            headers = None if self._has_sent else headers_of(received)
+            live.send(Piece(_encoded(event), self.endpoint.is_finishing, headers, event if text else None))
             self._has_sent = True
         return self.endpoint.is_finishing or not live.is_closed
 
@@ -237,7 +239,7 @@ class _Call:
         else:
             response = streamed_response(httpx2, request, source)
             # The body consists of server-sent events, also for a client that expects the binary format of Bedrock.
-            decoder = _Decoder(client._library.module._streaming.ServerSentEvent)
+            decoder = _Decoder(client._library.module._streaming.ServerSentEvent, source)
             client = copy.copy(client)
             client._make_sse_decoder = lambda *_: decoder
         return client._process_response(
@@ -258,17 +260,26 @@ def _only_validation_errors() -> Iterator[None]:
 class _Decoder:
     """Reads the output of `_encoded`. That always arrives as whole events, so it needs none of a general decoder's buffering."""
 
-    def __init__(self, event_class: Callable[..., Any]) -> None:
+    def __init__(self, event_class: Callable[..., Any], body: AsyncBody | SyncBody) -> None:
         self._event_class = event_class
+        self._body = body
 
     def iter_bytes(self, chunks: Iterable[bytes]) -> Iterator[Any]:
         for chunk in chunks:
-            yield from map(self._event, chunk.decode().split("\n\n")[:-1])
+            yield from self._events(chunk)
 
     async def aiter_bytes(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[Any]:
         async for chunk in chunks:
-            for text in chunk.decode().split("\n\n")[:-1]:
-                yield self._event(text)
+            for event in self._events(chunk):
+                yield event
+
+    def _events(self, chunk: bytes) -> Iterable[Any]:
+        yielded, parsed = self._body.last
+        if parsed is None or chunk is not yielded:
+            return map(self._event, chunk.decode().split("\n\n")[:-1])
+        event = self._event(chunk[:-2].decode())
+        event.json = parsed.copy
+        return (event,)
 
     def _event(self, text: str) -> Any:
         name, _, data = text.rpartition("\n")

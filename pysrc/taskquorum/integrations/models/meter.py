@@ -225,7 +225,12 @@ class Meter:
     @property
     def cut_at(self) -> int | None:
         """The limit with which the budget has cut a response off, if it has."""
-        return self._reached or next((one.limit for one in self._sent if one.limit and one.exchange.has_reached(one.limit)), None)
+        if self._reached:
+            return self._reached
+        for one in self._sent:
+            if one.limit and one.exchange.has_reached(one.limit):
+                return one.limit
+        return None
 
     def failure(self) -> dict[str, Any] | None:
         return self._sent[-1].exchange.failure() if self._sent else None
