@@ -1,5 +1,6 @@
 """Runs the programs in `examples/` against three real nodes, as a reader would, and checks their output."""
 
+import asyncio
 import json
 import re
 import subprocess
@@ -8,8 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from tests.support.cluster import Cluster
+from tests.support.fleet import fleet_of
+from tests.support.process import Process
 
 pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
@@ -73,3 +78,24 @@ def test_a_deadline_is_negotiated(shared: Cluster) -> None:
     deal = told(shared, "negotiated_deadline.py")
     assert deal["bids"] == [[1, 2], [1, 9], [2, 2], [2, 9]]
     assert (deal["by"], deal["rounds"], deal["why"]) == ("slow", 2, "the cheapest that keeps the deadline")
+
+
+async def test_a_question_is_posted_with_a_link_to_the_inbox(shared: Cluster) -> None:
+    posted = asyncio.Queue()
+
+    async def receive(request):
+        posted.put_nowait((await request.json())["text"])
+        return web.Response()
+
+    async def asks(ctx, _):
+        await ctx.ask("Refund <!channel>?")
+
+    app = web.Application()
+    app.router.add_post("/", receive)
+    async with TestServer(app) as webhook, fleet_of(shared, asks) as fleet, asyncio.timeout(END_S):
+        await fleet.reaches((await fleet.client.submit(fleet.task("asks"))).id, "input_required")
+        environment = {"WEBHOOK_URL": str(webhook.make_url("/")), "TASKQUORUM_SERVER": shared.servers}
+        with Process([sys.executable, str(EXAMPLES / "notify.py")], environment=environment):
+            while "Refund" not in (text := await posted.get()):
+                pass
+    assert text == "Refund &lt;!channel&gt;?\nhttp://127.0.0.1:8080/ui/#/inbox"

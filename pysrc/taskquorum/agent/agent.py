@@ -22,7 +22,7 @@ import os
 import signal
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
@@ -38,6 +38,7 @@ from taskquorum.agent.config import (
     switch,
 )
 from taskquorum.agent.isolation import child as child_process
+from taskquorum.agent.notices.subscription import Subscription
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.agent.worker import collector, forks
@@ -174,6 +175,7 @@ class Agent:
         self._publications: dict[str, Publication | None] = {}
         """The task types that override the agent's `publish` setting. None means that the type is not published."""
         self._defaults: dict[str, TypeDefaults] = {}
+        self._subscriptions: dict[str, Subscription] = {}
         self.bidders: dict[str, BidFunction] = {}
         self.counts = Counts()
         self._stop: Callable[[], None] | None = None
@@ -196,6 +198,8 @@ class Agent:
         fail_on_warnings: bool | None = None,
         retry: Retry | int | None = None,
         timeout: float | timedelta | None = None,
+        on: str | Collection[str] | None = None,
+        of: str | Collection[str] | None = None,
     ) -> Callable[[F], F]: ...
 
     @mistakes.explains_unknown_options
@@ -212,6 +216,8 @@ class Agent:
         fail_on_warnings: bool | None = None,
         retry: Retry | int | None = None,
         timeout: float | timedelta | None = None,
+        on: str | Collection[str] | None = None,
+        of: str | Collection[str] | None = None,
     ) -> F | Callable[[F], F]:
         """Decorator that registers a function to run the tasks of one type.
 
@@ -232,6 +238,9 @@ class Agent:
             fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
             retry: The maximum number of attempts, or a `Retry` policy, for the tasks that have no `retry` of their own.
             timeout: How long one attempt may run, in seconds or as a `timedelta`, for the tasks that have no `run_ms`.
+            on: Makes the function a handler, which gets a task for each event of these kinds: `"failed"`, `"question"` or
+                `"budget"` (see docs/guides/handlers.md).
+            of: Limits a handler to the failures and questions of these task types.
 
         Returns:
             The function itself, or a decorator if no function was passed.
@@ -257,6 +266,8 @@ class Agent:
                 fail_on_warnings=fail_on_warnings,
                 retry=retry,
                 timeout=timeout,
+                on=on,
+                of=of,
             )
             return function
 
@@ -281,6 +292,8 @@ class Agent:
         fail_on_warnings: bool | None = None,
         retry: Retry | int | None = None,
         timeout: float | timedelta | None = None,
+        on: str | Collection[str] | None = None,
+        of: str | Collection[str] | None = None,
     ) -> None:
         """Registers a function to run the tasks of one type. This is `task` without the decorator syntax.
 
@@ -296,6 +309,9 @@ class Agent:
             fail_on_warnings: Overrides the agent's `fail_on_warnings` for this function.
             retry: The maximum number of attempts, or a `Retry` policy, for the tasks that have no `retry` of their own.
             timeout: How long one attempt may run, in seconds or as a `timedelta`, for the tasks that have no `run_ms`.
+            on: Makes the function a handler, which gets a task for each event of these kinds: `"failed"`, `"question"` or
+                `"budget"` (see docs/guides/handlers.md).
+            of: Limits a handler to the failures and questions of these task types.
 
         Raises:
             TypeError: The task type is not a string, or `function` is not callable.
@@ -314,6 +330,7 @@ class Agent:
                 f"a function is already registered for the task type {task_type!r}. Rename one of the functions, or give "
                 "it another type with @agent.task('name')."
             )
+        subscription = None if on is None and of is None else Subscription.of(on, of)
         if retry is not None or timeout is not None:
             self._defaults[task_type] = TypeDefaults.of(retry, timeout)
         if publish is False:
@@ -331,6 +348,8 @@ class Agent:
             self.config.fail_on_warnings_by_type[task_type] = fail_on_warnings
         if not child_process.is_importing():
             mistakes.warn_about_function(task_type, function)
+        if subscription is not None:
+            self._subscriptions[task_type] = subscription
         self.functions[task_type] = function
 
     def prepared_functions(self) -> dict[str, TaskFunction]:
@@ -510,7 +529,7 @@ class Agent:
             for name, function in self.prepared_functions().items()
         }
         publications = self._publication_bodies()
-        await AgentLoop(self.config, types, self.counts, self.bidders, retirement, publications).run(stop)
+        await AgentLoop(self.config, types, self.counts, self.bidders, retirement, publications, self._subscriptions).run(stop)
         return self.counts
 
     # Hide these methods from type checkers, which would otherwise accept any attribute of an agent and any call of it.

@@ -583,6 +583,8 @@ class AsyncClient(
         label: str | None = None,
         prefix: str | None = None,
         from_revision: int | None = None,
+        status: str | Sequence[str] = (),
+        or_warning: str | None = None,
     ) -> AsyncIterator[WatchEvent]:
         """Streams events until the client is closed.
 
@@ -594,6 +596,8 @@ class AsyncClient(
             label: Only events of tasks with this label, written as `key=value`.
             prefix: Only changes of keys that start with this prefix.
             from_revision: The first revision to deliver. By default, only new events are delivered.
+            status: Only events after which a task has this status, or one of these. They arrive up to 0.1 seconds later.
+            or_warning: With `status`, also the completion of each task that has a warning with this code.
 
         Raises:
             GoneError: The events at the requested revision have been compacted.
@@ -601,6 +605,8 @@ class AsyncClient(
         """
         of_kinds = ",".join(kinds) or None
         given = {"kinds": of_kinds, "task": task, "label": label, "prefix": prefix, "tenant": self.tenant}
+        given["status"] = (status if isinstance(status, str) else ",".join(status)) or None
+        given["or_warning"] = or_warning
         params = {key: value for key, value in given.items() if value is not None}
         last: int | None = None
         self.link.session()  # Raises at once for an invalid CA file, which must not be retried as an outage.

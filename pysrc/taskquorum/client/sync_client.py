@@ -1471,6 +1471,8 @@ class Client(SyncBase):
         label: str | None = None,
         prefix: str | None = None,
         from_revision: int | None = None,
+        status: str | Sequence[str] = (),
+        or_warning: str | None = None,
     ) -> Iterator[WatchEvent]:
         """Streams events until the client is closed.
 
@@ -1482,9 +1484,21 @@ class Client(SyncBase):
             label: Only events of tasks with this label, written as `key=value`.
             prefix: Only changes of keys that start with this prefix.
             from_revision: The first revision to deliver. By default, only new events are delivered.
+            status: Only events after which a task has this status, or one of these. They arrive up to 0.1 seconds later.
+            or_warning: With `status`, also the completion of each task that has a warning with this code.
 
         Raises:
             GoneError: The events at the requested revision have been compacted.
             ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
         """
-        return self._iterate(self.aio.watch(kinds=kinds, task=task, label=label, prefix=prefix, from_revision=from_revision))
+        return self._iterate(
+            self.aio.watch(
+                kinds=kinds,
+                task=task,
+                label=label,
+                prefix=prefix,
+                from_revision=from_revision,
+                status=status,
+                or_warning=or_warning,
+            )
+        )

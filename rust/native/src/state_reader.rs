@@ -375,6 +375,20 @@ impl StateReader {
         Ok((events.newest, events.oldest, rows))
     }
 
+    #[expect(clippy::type_complexity, reason = "the tuple is the Python signature")]
+    fn events_with_status<'py>(
+        &self,
+        py: Python<'py>,
+        statuses: Vec<String>,
+        or_warning: Option<&str>,
+        from_revision: u64,
+        limit: usize,
+    ) -> PyResult<(u64, u64, Vec<(u64, Bound<'py, PyBytes>)>)> {
+        let (_, events) = self.read(py, |rows| query::events_with_status(rows, &statuses, or_warning, from_revision, limit))?;
+        let rows = events.rows.iter().map(|(revision, json)| (*revision, bytes(py, json))).collect();
+        Ok((events.newest, events.oldest, rows))
+    }
+
     fn raft_log<'py>(&self, py: Python<'py>, from_index: u64, limit: usize) -> PyResult<(u64, u64, Vec<Bound<'py, PyBytes>>)> {
         let handle = self.handle()?;
         let rows = released(py, || {

@@ -15,6 +15,8 @@ from typing import Any
 from taskquorum.agent.bidding import BidFunction
 from taskquorum.agent.config import AgentConfig, Counts
 from taskquorum.agent.context import Context
+from taskquorum.agent.notices.handlers import Handlers
+from taskquorum.agent.notices.subscription import Subscription
 from taskquorum.agent.runner.agent_logs import announce, show_warnings
 from taskquorum.agent.runner.executor import TaskType
 from taskquorum.agent.runner.task_factory import guard
@@ -51,7 +53,9 @@ class AgentLoop:
         bidders: Mapping[str, BidFunction] = {},
         retirement: Retirement | None = None,
         publications: Mapping[str, bytes] = {},
+        subscriptions: Mapping[str, Subscription] = {},
     ) -> None:
+        self._handlers = Handlers(config, subscriptions) if subscriptions else None
         self._publications = publications
         self._publishing: asyncio.Task[None] | None = None
         self._retirement = retirement or Retirement(config)
@@ -95,7 +99,7 @@ class AgentLoop:
         try:
             patience_s = self._departure.patience_s
             while not stop.is_set() and not self._retirement.due.is_set():
-                registered = asyncio.create_task(self._registration.register())
+                registered = asyncio.create_task(self._register())
                 await asyncio.wait({registered, stopping}, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
                 if not registered.done():
                     registered.cancel()
@@ -114,12 +118,19 @@ class AgentLoop:
             if self._publishing is not None:
                 await asyncio.wait({self._publishing}, timeout=CLOSE_S)
                 self._publishing.cancel()
+            if self._handlers is not None:
+                await self._handlers.close()
             await self._dispatcher.close()
             unguard()
             stopping.cancel()
             await self._link.close()
 
     # ---- one registration -----------------------------------------------------------------------
+
+    async def _register(self) -> Registered:
+        if self._handlers is not None:
+            await self._handlers.start()
+        return await self._registration.register()
 
     async def _serve(self, granted: Registered, stopping: asyncio.Task[bool]) -> None:
         """Runs tasks until the registration ends, or until the agent has been stopped or has retired, and has drained."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, KEY_BYTES_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, KEY_BYTES_MAX, STATUSES
 from taskquorum_server.auth.permissions import LOOKS, READS, SHARES
 from taskquorum_server.features.state import answers, keys, leases, schema, transactions, watch
 from taskquorum_server.http import query
@@ -65,6 +65,8 @@ ROUTES: Final = (
             query.LABEL,
             query.text("prefix", KEY_BYTES_MAX, "Limit key events to keys with this prefix.", length_min=0),
             query.tenant("Limit task and key events to this tenant."),
+            query.choices("status", STATUSES, "Send only events after which a task has such a status, up to 0.1 s later."),
+            query.text("or_warning", 255, "With `status`, also send the completion of each task that has this warning."),
         ),
         headers=RESUMES, permission=READS,
     ),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+from asyncio import TimerHandle
+from collections.abc import Callable
 from typing import Final
 
 from taskquorum.errors import GoneError, InvalidError
@@ -16,10 +19,14 @@ from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.streams import EventStream
 
 KINDS: Final = ("task", "node", "agent", "lock", "kv", "budget", "quota", "conflict", "negotiation")
+SELECTION_S: Final = 0.1
+"""A watch with `status` reads this often. It rejects nearly all events, so waking it for each commit would slow the node."""
 
 
 def watch(call: Call, tail: EventTail) -> None:
     """Streams changes starting at `from_revision` or after `Last-Event-ID`. Without either, only new changes are sent."""
+    if "or_warning" in call.query and "status" not in call.query:
+        raise InvalidError("or_warning adds events to those of `status`. Pass that parameter too", field="or_warning")
     next_revision = first_revision(call)
     if next_revision <= _newest(call) + 1:
         _watch(call, tail, next_revision)
@@ -30,12 +37,17 @@ def watch(call: Call, tail: EventTail) -> None:
 def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
     native = call.state
     event_filter = EventFilter.of(call.query)._replace(tenant_only=call.tenant is not None)
+    statuses = call.query.get("status")
+    read_events: Callable[[int, int], tuple[int, int, list[tuple[int, bytes]]]] = native.events
+    if statuses is not None:
+        read_events = functools.partial(native.events_with_status, list(statuses), call.query.get("or_warning"))
+        event_filter = event_filter._replace(kinds=frozenset({"task"}).intersection(event_filter.kinds or KINDS))
     if event_filter.kinds is not None and event_filter.kinds >= set(KINDS):
         event_filter = event_filter._replace(kinds=None)
     sent, started = next_revision - 2, False
 
     def read_stored() -> Chunk:
-        newest, oldest, rows = native.events(next_revision, REVISIONS_READ_MAX)
+        newest, oldest, rows = read_events(next_revision, REVISIONS_READ_MAX)
         if next_revision < oldest:
             raise GoneError(
                 f"revisions before {oldest} have been compacted. Read the current state, then watch from its revision",
@@ -46,7 +58,8 @@ def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
 
     def read() -> tuple[list[bytes], bool]:
         nonlocal next_revision, sent, started
-        chunk = tail.read_from(next_revision) or read_stored()
+        cached = tail.read_from(next_revision) if statuses is None else None
+        chunk = cached or read_stored()
         messages = []
         for row in chunk.rows:
             message = row.message(event_filter)
@@ -70,7 +83,25 @@ def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
         sent = next_revision - 1
         return b'id: %d\ndata: {"revision":%d,"events":[]}\n\n' % (sent, sent)
 
-    EventStream(call, SSE, read, progress, tail.follow()).begin()
+    if statuses is None:
+        EventStream(call, SSE, read, progress, tail.follow()).begin()
+    else:
+        EventStream(call, SSE, read, progress, subscribe=functools.partial(_wake_regularly, call)).begin()
+
+
+def _wake_regularly(call: Call, wake: Callable[[int], None]) -> Callable[[], None]:
+    timer: TimerHandle
+
+    def tick() -> None:
+        nonlocal timer
+        timer = call.loop.call_later(SELECTION_S, tick)
+        wake(0)
+
+    def stop() -> None:
+        timer.cancel()
+
+    timer = call.loop.call_later(SELECTION_S, tick)
+    return stop
 
 
 def first_revision(call: Call) -> int:

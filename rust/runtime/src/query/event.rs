@@ -1,10 +1,11 @@
 //! Reads the events of the watch stream by revision.
 
+use codec::TaskId;
 use codec::row::{AgentStatus, Cf, Event, EventKind, EventRow, StateRead, key};
 
 use super::json::{self, Object};
 use super::lock::hold_fields;
-use super::task::labels;
+use super::task::{has_warning, labels};
 use super::{Result, limits, meta};
 
 /// A batch of events from the watch stream.
@@ -21,21 +22,72 @@ pub struct Events {
 /// Returns the events starting at `from_revision` (inclusive), limited to `limit` revisions and [`limits::EVENTS_BYTES_MAX`]
 /// bytes. If any are returned, the caller should continue after the last one.
 pub fn events(rows: &dyn StateRead, from_revision: u64, limit: usize) -> Result<Events> {
+    selected(rows, from_revision, limit, |_| Ok(true))
+}
+
+/// Works like [`events`] for the events that leave a task in one of the `statuses`, or complete a task that has `or_warning`.
+/// The last revision that was read is returned even without such an event, so that the caller can continue after it.
+pub fn events_with_status(
+    rows: &dyn StateRead,
+    statuses: &[String],
+    or_warning: Option<&str>,
+    from_revision: u64,
+    limit: usize,
+) -> Result<Events> {
+    selected(rows, from_revision, limit, |event| {
+        let Ok(kind) = EventKind::try_from(event.kind) else { return Ok(false) };
+        if kind.aggregate() == "task" && statuses.iter().any(|status| status == event.status().name()) {
+            return Ok(true);
+        }
+        match (kind, or_warning, TaskId::from_slice(&event.id)) {
+            (EventKind::TaskCompleted, Some(code), Ok(id)) => has_warning(rows, id, code),
+            _ => Ok(false),
+        }
+    })
+}
+
+fn selected(
+    rows: &dyn StateRead,
+    from_revision: u64,
+    limit: usize,
+    is_wanted: impl Fn(&Event) -> Result<bool>,
+) -> Result<Events> {
     let meta = meta(rows)?;
-    let (mut found, mut bytes, mut broken) = (Vec::new(), 0, Ok(()));
-    let limit = limit.clamp(1, limits::PAGE_ITEMS_MAX);
-    rows.scan(Cf::Event, b"", &key::event(from_revision), &mut |key, value| {
+    let mut revisions_left = limit.clamp(1, limits::PAGE_ITEMS_MAX);
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut skipped = None;
+    let mut read_row = |key: &[u8], value: &[u8]| -> Result<bool> {
         let last = <[u8; 8]>::try_from(key).map_or(0, u64::from_be_bytes);
-        let Ok(row) = codec::row::decode::<EventRow>(value).map_err(|error| broken = Err(error)) else { return false };
-        row.by_revision(last).filter(|(revision, _)| *revision >= from_revision).all(|(revision, events)| {
-            let mut out = Vec::new();
-            json::array(&mut out, events, |out, event| write(out, event, revision, row.wall_us));
-            bytes += out.len();
-            found.push((revision, out));
-            found.len() < limit && bytes < limits::EVENTS_BYTES_MAX
-        })
+        let row = codec::row::decode::<EventRow>(value)?;
+        for (revision, events) in row.by_revision(last).filter(|(revision, _)| *revision >= from_revision) {
+            let mut wanted = Vec::new();
+            for event in events {
+                if is_wanted(event)? {
+                    wanted.push(event);
+                }
+            }
+            skipped = wanted.is_empty().then_some(revision);
+            if skipped.is_none() {
+                let mut out = Vec::new();
+                json::array(&mut out, wanted, |out, event| write(out, event, revision, row.wall_us));
+                bytes += out.len();
+                found.push((revision, out));
+            }
+            revisions_left -= 1;
+            if revisions_left == 0 || bytes >= limits::EVENTS_BYTES_MAX {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    };
+    let mut has_room = Ok(true);
+    rows.scan(Cf::Event, b"", &key::event(from_revision), &mut |key, value| {
+        has_room = read_row(key, value);
+        matches!(has_room, Ok(true))
     })?;
-    broken?;
+    has_room?;
+    found.extend(skipped.map(|revision| (revision, b"[]".to_vec())));
     Ok(Events { newest: meta.revision, oldest: meta.oldest_event_revision(), rows: found })
 }
 
@@ -175,6 +227,10 @@ mod tests {
         let rest = events(&rows, 6, 10).expect("read");
         assert_eq!(rest.rows.len(), 1);
         assert_eq!(parsed(&rest.rows[0].1)[0]["object"]["value"], json!([1]));
+        let completed = events_with_status(&rows, &["completed".into()], None, 0, 10).expect("read");
+        assert_eq!(completed.rows, [piece.rows[0].clone(), (9, b"[]".to_vec())]);
+        let failed = events_with_status(&rows, &["failed".into()], Some("reply_failed"), 0, 2).expect("read");
+        assert_eq!(failed.rows, [(5, b"[]".to_vec())]);
     }
 
     /// One row holds the events of revisions 4, 6 and 7.

@@ -64,7 +64,7 @@ pub use conflict::{ConflictQuery, conflict, conflicts};
 pub use conversation::{conversation, conversation_items, conversations};
 pub use cost::task_cost;
 pub use document::{Due, document, documents, due_schedules, pause_of};
-pub use event::{Events, events};
+pub use event::{Events, events, events_with_status};
 pub use failures::tally;
 pub use graph::task_graph;
 pub use json::rfc3339;

@@ -1,0 +1,1 @@
+"""Starts handlers: the tasks that are told of failures, questions and budget requests (docs/guides/handlers.md)."""
