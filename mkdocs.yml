@@ -43,11 +43,13 @@ nav:
       - guides/pools.md
       - guides/steps.md
       - guides/replay.md
+      - guides/rerun.md
       - guides/waiting.md
       - guides/graphs.md
       - guides/model-calls.md
       - guides/budgets.md
       - guides/approvals.md
+      - guides/handlers.md
       - guides/streaming.md
       - guides/conversations.md
       - guides/types.md

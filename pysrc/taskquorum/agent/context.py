@@ -30,6 +30,7 @@ from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
 from taskquorum.agent.step_inputs import recorded_inputs
+from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps import entries, key_reads
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.retry import Retry
@@ -639,6 +640,7 @@ class Context:
         return self._recorded("random", random.random, float)
 
     def _recorded(self, name: str, make: Callable[[], Any], convert: Callable[[Any], T]) -> Coroutine[Any, Any, T]:
+        @bookkeeping
         async def draw_value() -> Any:
             return make()
 

@@ -19,6 +19,7 @@ _SOURCES: Final = {
     "tasks": "get explain watch cancel delete reschedule logs list",
     "steps": "steps",
     "replay": "retry fork replay history",
+    "rerun": "rerun",
     "usage": "usage",
     "follow": "follow",
     "graphs": "import",

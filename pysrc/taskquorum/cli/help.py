@@ -10,7 +10,7 @@ from typing import Any, Final
 
 SECTIONS: Final = {
     "Get started": ("dev", "demo", "agent", "submit", "get", "list"),
-    "Inspect tasks": ("steps", "follow", "logs", "explain", "watch", "agents", "usage", "history", "replay"),
+    "Inspect tasks": ("steps", "follow", "logs", "explain", "watch", "agents", "usage", "history", "replay", "rerun"),
     "Control tasks": ("inbox", "approve", "deny", "input", "signal", "cancel", "retry", "fork", "reschedule", "delete"),
     "Connect other tools": ("exec", "pool", "demand", "mcp", "types"),
     "Schedules, graphs and limits": ("schedule", "template", "import", "budget", "quota", "tenant", "pause"),
@@ -42,6 +42,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "list": ("taskquorum list --status failed --type summarize", "taskquorum list --by-error"),
     "usage": ("taskquorum usage --by-model",),
     "history": (f"taskquorum history {_TASK} --output failure.json",),
+    "rerun": ("taskquorum rerun --type support --since 7d --max-cost '2 USD' worker:agent",),
     "replay": (f"taskquorum replay {_TASK} worker:agent", "taskquorum replay --type refund worker:agent"),
     "inbox": ("taskquorum inbox",),
     "steps": (f"taskquorum steps {_TASK}",),

@@ -90,7 +90,7 @@ def replay(
     *sources, target = arguments
     if bool(sources) == (task_type is not None) or (status and task_type is None):
         raise typer.BadParameter(f"name either tasks or a task type. Write {_USAGE}")
-    function, functions = _load(target), {}
+    function, functions = load_function(target), {}
     verdicts: Counter[str] = Counter()
     shown = []
     is_single = len(sources) == 1
@@ -119,7 +119,7 @@ def replay(
     raise typer.Exit(next((EXIT_CODES[name] for name in ("different", "incomplete") if verdicts[name]), 0))
 
 
-def _load(target: str) -> Any:
+def load_function(target: str) -> Any:
     from taskquorum.agent.agent import Agent
     from taskquorum.agent.isolation import child as child_process
     from taskquorum.cli.agent_runner import load_target
@@ -144,10 +144,13 @@ def _with_settings(function: Any, task_type: str, typed: bool) -> Any:
     return next((agent for agent in agents if agent.functions.get(task_type) is function), function)
 
 
+def is_file(source: str) -> bool:
+    return os.path.exists(source) or os.sep in source or source.endswith(".json")
+
+
 def _named(client: Client, sources: list[str]) -> Iterator[TaskHistory]:
     for source in sources:
-        is_file = os.path.exists(source) or os.sep in source or source.endswith(".json")
-        yield TaskHistory.load(source) if is_file else client.history(whole_id(client, source))
+        yield TaskHistory.load(source) if is_file(source) else client.history(whole_id(client, source))
 
 
 def _of_type(client: Client, task_type: str, statuses: list[str] | None) -> Iterator[TaskHistory]:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed, current
+from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps.model_costs import replay_of
 
 
@@ -40,9 +41,11 @@ def digest_of(ctx: Context, value: Any) -> str:
 
 
 # A replay's error names the parameter whose value differs.
+@bookkeeping
 async def _new_id(agent_name: str, prompt: Any = None, context_or_history: Any = None, *_deps: Any) -> str:
     return f"{agent_name}#{current().step_position}"
 
 
+@bookkeeping
 async def _new_unique_id(agent_name: str, prompt: Any = None, context_or_history: Any = None, *_deps: Any) -> str:
     return f"{agent_name}#{uuid.uuid4().hex[:12]}"

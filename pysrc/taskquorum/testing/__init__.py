@@ -1,6 +1,6 @@
 """Tools for testing programs that use taskquorum (see docs/guides/unit-tests.md).
 
-`TaskEnvironment` runs a task function in memory, and `replay` runs one against the history of a real task.
+`TaskEnvironment` runs a task function in memory, and `replay` and `rerun` run one against the history of a real task.
 `LocalCluster` starts a real single-node cluster whose clock can be moved
 forward. Importing this package requires neither the server nor pytest. Its names are imported lazily, because pytest loads the
 package on every run to find the `taskquorum_cluster` fixture.
@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from taskquorum.testing.history_replay import replay as replay
     from taskquorum.testing.local_cluster import LocalCluster as LocalCluster
     from taskquorum.testing.memory_session import MemorySession as MemorySession
+    from taskquorum.testing.reruns.batch import rerun as rerun
+    from taskquorum.testing.reruns.report import RerunReport as RerunReport
+    from taskquorum.testing.reruns.report import TaskRerun as TaskRerun
 
 _HOMES = {
     "Crashed": "exceptions",
@@ -29,9 +32,12 @@ _HOMES = {
     "MemorySession": "memory_session",
     "ReplayMismatch": "exceptions",
     "ReplayReport": "history_replay",
+    "RerunReport": "reruns.report",
     "TaskEnvironment": "environment",
     "TaskHistory": "history_replay",
+    "TaskRerun": "reruns.report",
     "replay": "history_replay",
+    "rerun": "reruns.batch",
 }
 
 __all__ = [
@@ -41,9 +47,12 @@ __all__ = [
     "MemorySession",
     "ReplayMismatch",
     "ReplayReport",
+    "RerunReport",
     "TaskEnvironment",
     "TaskHistory",
+    "TaskRerun",
     "replay",
+    "rerun",
 ]
 
 

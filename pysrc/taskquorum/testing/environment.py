@@ -179,13 +179,16 @@ class TaskEnvironment:
         return environment
 
     def _restore(self, history: TaskHistory) -> None:
+        self._restore_inputs(history)
+        if self.checkpoint is None:
+            self.checkpoint = unwrapped(history.task.get("checkpoint"))
+        self._task.memory.restore(history.task, history.journal)
+
+    def _restore_inputs(self, history: TaskHistory) -> None:
         task, self._history = history.task, history
         self.inputs, self.keys = {**history.inputs, **self.inputs}, {**history.keys, **self.keys}
-        if self.checkpoint is None:
-            self.checkpoint = unwrapped(task.get("checkpoint"))
         for content in history.blobs.values():
             self.blobs.add(content)
-        self._task.memory.restore(task, history.journal)
         names = ("tenant", "deadline", "due_at", "session", "forked_session")
         self._task.assigned = {**self._task.assigned, **{name: task[name] for name in names if name in task}}
 

@@ -31,13 +31,12 @@ from taskquorum.agent.runtime.callers import is_async, running_loop
 from taskquorum.agent.runtime.tracebacks import users_frames
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.json_values import decode, encode
-from taskquorum.common.rewind import entry_id
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
 from taskquorum.testing.exceptions import ReplayMismatch
 from taskquorum.testing.loops import PatientLoop
 from taskquorum.testing.memory_attempt import as_json
-from taskquorum.testing.step_store import StepStore
+from taskquorum.testing.step_retry import restore_last_error
 
 Verdict = Literal["same", "different", "incomplete"]
 Ending = Literal["completed", "failed", "waiting", "stopped"]
@@ -151,7 +150,7 @@ class _Run:
     async def _attempt(self) -> ReplayReport:
         loop, task = asyncio.get_running_loop(), self._environment._task
         if self._status in _FAILED:
-            _restore_last_error(task.memory.store)
+            restore_last_error(task.memory.store)
         task.memory.cancel_requested = self._status in ("cancelled", "cancelling") or "cancel_requested" in self._history.task
         task.memory.defers_deadline = lambda _: True
         attempt = task.begin_attempt(loop, caches_history=False)
@@ -310,16 +309,6 @@ def _end_of_stopped_turn(history: TaskHistory) -> StepId | None:
         if isinstance(result, Mapping) and result.get("ended") == "stopped":
             return StepId.from_wire(row)
     return None
-
-
-def _restore_last_error(store: StepStore) -> None:
-    """Gives the step that has failed the task its error back. The agent removed it so that a retry would run the step again."""
-    raised_by = store.notes.get("raised_by")
-    if not isinstance(raised_by, Mapping) or not {"name", "order", "error"} <= raised_by.keys():
-        return
-    row = store.rows.get(entry_id(raised_by))
-    if row is not None and row["status"] in ("open", "begun") and row.pop("reopened", False):
-        row.update(status="failed", error=raised_by["error"], order=raised_by["order"])
 
 
 def _ending_in_users_code(stack: TracebackType | None) -> TracebackType | None:

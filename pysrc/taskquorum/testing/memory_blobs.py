@@ -27,6 +27,11 @@ class MemoryBlobs:
         self._contents[blob.sha256] = content
         return blob
 
+    def share(self, other: MemoryBlobs) -> None:
+        """Makes both stores hold the blobs of either, from now on."""
+        other._contents |= self._contents
+        self._contents = other._contents
+
     def __getitem__(self, blob: Blob) -> bytes:
         if blob.sha256 not in self._contents:
             self.missed.append(blob.sha256)

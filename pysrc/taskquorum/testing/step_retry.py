@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
-from taskquorum.common.rewind import EntryId, enclosing, numbered, position, reopens_at_retry, rewound
+from taskquorum.common.rewind import EntryId, enclosing, entry_id, numbered, position, reopens_at_retry, rewound
 from taskquorum.testing.step_store import StepStore
 
 
@@ -58,3 +59,13 @@ def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[st
         else:
             store.delete(entry)
     return kept
+
+
+def restore_last_error(store: StepStore) -> None:
+    """Gives the step that has failed the task its error back. The agent removed it so that a retry would run the step again."""
+    raised_by = store.notes.get("raised_by")
+    if not isinstance(raised_by, Mapping) or not {"name", "order", "error"} <= raised_by.keys():
+        return
+    row = store.rows.get(entry_id(raised_by))
+    if row is not None and row["status"] in ("open", "begun") and row.pop("reopened", False):
+        row.update(status="failed", error=raised_by["error"], order=raised_by["order"])

@@ -18,6 +18,7 @@ from taskquorum.agent.runtime.callers import Caller
 from taskquorum.agent.step_inputs.digests import BRANCH, Value, differing
 from taskquorum.agent.step_inputs.fingerprint import Stable
 from taskquorum.agent.step_inputs.recorded_inputs import RecordedInput
+from taskquorum.agent.step_inputs.request_digests import Noted
 from taskquorum.agent.steps.retry import Retry
 from taskquorum.common.json_values import printable
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
@@ -178,6 +179,8 @@ class DurableCall:
     shape: str | None = None
     has_match: bool = False
     """True if `match=` was passed. Such a call never reuses a result that was recorded for a different `match=` value."""
+    noted: Noted | None = None
+    """In a rerun, the source of the note `request`."""
     left_out: tuple[Any, ...] = ()
     inputs: Mapping[str, str] = _EMPTY
     """A short digest of each argument and captured value, by name."""

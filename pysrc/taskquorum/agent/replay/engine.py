@@ -67,6 +67,8 @@ class Replay:
 
     is_local = False
     """True if the replay only checks a journal. It has no next attempt, and cannot read the cluster's keys."""
+    is_rerun = False
+    """True if outcomes come from another run's records, whose tool calls may have had other ids."""
     written_by: str | None = None
     """The agent version that had recorded the last step when this run began."""
     has_old_model_calls = False
@@ -622,10 +624,16 @@ class Replay:
             if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
                 call.doubt = call.extra_notes["doubt"] = doubt
             call.start()
-            if call.work is None:
-                self.waits.start(call)
-            else:
-                self.execution.start(call)
+            self._run(call)
+
+    def _run(self, call: DurableCall) -> None:
+        if call.work is None:
+            self.waits.start(call)
+        else:
+            self.execution.start(call)
+
+    def check_may_run(self, what: str) -> None:
+        """Adapters call this before work that no step guards. A rerun stops the task here. Thread-safe."""
 
     def _note_repeated_child(self, call: DurableCall) -> None:
         # This child may repeat an earlier child's effects. `may_repeat` makes it ask `verify` or a person before it runs one of

@@ -43,6 +43,7 @@ class Notes(TypedDict, total=False):
     inputs: Mapping[str, str]  # A short digest of each argument and captured value, and of the branch's arguments.
     traits: Mapping[str, str]
     gist: str  # For a model call, the fingerprint without the system prompt and settings.
+    request: str  # A digest of the whole request, if the fingerprint is not one. Only a rerun reads it.
     version: str  # For a model call, a digest of the agent's version.
     data_version: int  # Counts the retries that have changed the task's data.
 

@@ -16,6 +16,7 @@ from taskquorum import current, current_or_none, step
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.models.clients import is_durable
+from taskquorum.integrations.reruns import before_unrecorded_tool, noted
 from taskquorum.integrations.tool_steps import ToolStep
 
 
@@ -39,7 +40,13 @@ class _ToolCall:
 
     def as_step(self, function: Callable[[Any], Any]) -> Any:
         with self.variables.watching(tool=self._state):
-            return step(f"tool.{self._use.name}", key=lambda _: self._use.id, match=None)(function)(self._use.input)
+            return step(f"tool.{self._use.name}", key=lambda _: self._use.id, match=noted)(function)(self._use.input)
+
+    def addressed(self, result: Any) -> Any:
+        """A rerun can get the result of an equal call with another id."""
+        if isinstance(result, dict) and "tool_use_id" in result:
+            result["tool_use_id"] = self._use.id
+        return result
 
     def arguments(self, call: Callable[[Any], Any]) -> tuple[Any, ...]:
         return (self._use,) if self._tool is None else (types.SimpleNamespace(name=self._tool.name, call=call), self._use)
@@ -72,7 +79,10 @@ class _ToolCall:
 def _is_recorded(runner: Any, use: Any) -> bool:
     if current_or_none() is None or not is_durable(runner._client):
         return False
-    return use.name not in runner._client._model_calls.unrecorded_tools and not continues_old_run()
+    if use.name in runner._client._model_calls.unrecorded_tools or continues_old_run():
+        before_unrecorded_tool(current(), use.name)
+        return False
+    return True
 
 
 def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -86,7 +96,7 @@ def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
                 return call.checked(method(runner, *call.arguments(call.call)))
 
         with current().enforce_budget(), call.variables.restoring():
-            return call.as_step(run)
+            return call.addressed(call.as_step(run))
 
     return run_tool
 
@@ -102,6 +112,6 @@ def _awaiting(method: Callable[..., Any]) -> Callable[..., Any]:
                 return call.checked(await method(runner, *call.arguments(call.call_async)))
 
         with current().enforce_budget(), call.variables.restoring():
-            return await call.as_step(run)
+            return call.addressed(await call.as_step(run))
 
     return run_tool

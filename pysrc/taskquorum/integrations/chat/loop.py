@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from taskquorum import Context
+from taskquorum.agent.step_inputs.request_digests import noted
 from taskquorum.common.json_values import text_of
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.chat import memory
@@ -99,10 +100,11 @@ class Turn:
         """
         self._check_open(call)
         name = _step_name(call)
+        request = noted(call.input, arguments, keywords)
         try:
             async with self._draft.running(call):
                 return await self._report(
-                    call, self._ctx.step(name, function, *arguments, kwargs=keywords, key=call.id, match=None)
+                    call, self._ctx.step(name, function, *arguments, kwargs=keywords, key=call.id, match=request)
                 )
         finally:
             self._append_results()

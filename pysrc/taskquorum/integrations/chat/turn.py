@@ -11,6 +11,7 @@ from taskquorum import Context, LeaseLost, TaskFailed
 from taskquorum.agent.exceptions import is_budget_exhausted
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.step_inputs.request_digests import bookkeeping, noted
 from taskquorum.agent.steps import replies
 from taskquorum.agent.steps.model_costs import warn
 from taskquorum.common.json_values import text_of
@@ -146,6 +147,7 @@ class _Turn:
         """Records the reason and the unfinished text, so that a replay gives the same reply."""
         ending: Json = {"ended": self._reason(error), "streamed": self._draft.streamed()}
 
+        @bookkeeping
         async def describe() -> Json:
             return ending
 
@@ -155,7 +157,7 @@ class _Turn:
         # A full journal or a stop at this moment must not cost the turn its record.
         try:
             with contextlib.suppress(TaskFailed):
-                ending = await self._ctx.step("chat.end", describe, match=None)
+                ending = await self._ctx.step("chat.end", describe, match=noted(ending["ended"]))
         except asyncio.CancelledError as interruption:
             if not _ends_reply(self._ctx, interruption):
                 raise

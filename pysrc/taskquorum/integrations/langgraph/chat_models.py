@@ -157,6 +157,7 @@ class _Call:
             provider=described.get("ls_provider"),
             max_output_tokens=chosen_limit(described.get("ls_model_name") or "", described.get("ls_max_tokens")),
             base_url=getattr(model, "openai_api_base", None),
+            identify=lambda: (messages, options, described, model._identifying_params),
         )
         if (names := _counted.get()) is not None:
             names.append(self.request.model)

@@ -23,6 +23,7 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from taskquorum import SyncContext, current
 from taskquorum.integrations.langgraph.store import LOG, Address, Change, Saved, Store
+from taskquorum.integrations.reruns import bookkeeping
 
 
 class Run(NamedTuple):
@@ -284,6 +285,7 @@ def blocking_context() -> SyncContext:
     return cast(SyncContext, ctx)
 
 
+@bookkeeping
 def new_run_id(*_identity: Any) -> str:
     """Returns a random id for a graph invocation. The arguments are unused here, but a replay compares them to match the step."""
     return uuid.uuid4().hex[:16]

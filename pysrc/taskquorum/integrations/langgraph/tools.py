@@ -22,6 +22,7 @@ from taskquorum.integrations.langgraph.checkpointer import running
 from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
 from taskquorum.integrations.models.requests import recorders
+from taskquorum.integrations.reruns import before_unrecorded_tool, is_rerun
 from taskquorum.integrations.tool_steps import ToolStep, tool_names
 
 ToolResult = ToolMessage | Command[Any]
@@ -57,7 +58,7 @@ async def call_tool(
     request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[ToolResult]], unrecorded: Collection[str] = ()
 ) -> ToolResult:
     """Calls a tool as a step, or returns its recorded result."""
-    if (ctx := current_or_none()) is None or request.tool is None or request.tool.name in unrecorded:
+    if (ctx := current_or_none()) is None or not _is_recorded(ctx, request, unrecorded):
         return await handler(request)
     call, tool = request.tool_call, _AsyncTool(request, handler)
     with _around_step(ctx, request, tool.variables):
@@ -68,11 +69,18 @@ def call_tool_sync(
     request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult], unrecorded: Collection[str] = ()
 ) -> ToolResult:
     """Works like `call_tool` for a plain function."""
-    if (ctx := current_or_none()) is None or request.tool is None or request.tool.name in unrecorded:
+    if (ctx := current_or_none()) is None or not _is_recorded(ctx, request, unrecorded):
         return handler(request)
     call, tool = request.tool_call, _SyncTool(request, handler)
     with _around_step(ctx, request, tool.variables):
         return tool.result(ctx.step(call["name"], tool, call["args"], key=call["id"]))
+
+
+def _is_recorded(ctx: Context, request: ToolCallRequest, unrecorded: Collection[str]) -> bool:
+    if request.tool is not None and request.tool.name in unrecorded:
+        before_unrecorded_tool(ctx, request.tool.name)
+        return False
+    return request.tool is not None
 
 
 @functools.cache
@@ -118,7 +126,10 @@ class _Tool:
     def result(self, record: Any) -> ToolResult:
         if self._writes is None and "writes" in record:
             send_writes(self._config, _decode(record["writes"]))
-        return _decode(record)
+        result = _decode(record)
+        if self._writes is None and is_rerun(current()):
+            _address(result, self._request.tool_call["id"] or "")
+        return result
 
     def _record(self, result: ToolResult) -> dict[str, Any]:
         return _encode(result) | ({"writes": _encode(self._writes)} if self._writes else {})
@@ -163,6 +174,15 @@ def _around_step(ctx: Context, request: ToolCallRequest, variables: ToolStep) ->
             yield
     except _ControlFlow as carrier:
         raise carrier.args[0] from None
+
+
+def _address(result: Any, call_id: str) -> None:
+    """Makes the result of an equal call with another id the answer to this call."""
+    update = getattr(result, "update", None)
+    messages = update.get("messages") if isinstance(update, dict) else update
+    answers = [one for one in (messages if isinstance(messages, list) else [result]) if isinstance(one, ToolMessage)]
+    if answers:
+        answers[-1].tool_call_id = call_id
 
 
 def _encode(result: Any) -> dict[str, Any]:

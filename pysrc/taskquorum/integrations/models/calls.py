@@ -16,11 +16,13 @@ from taskquorum.agent.replay.call import Default, ModelWork, Preview
 from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.step_inputs.request_digests import Noted
 from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
 from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.chat.speech import current_speech
+from taskquorum.integrations.models import provider_tools
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
@@ -184,6 +186,8 @@ class ModelCalls:
         work = kind(self, current(), request, function, channel, fallbacks)
         if match is Default.AUTO:
             match = self.match(request) if callable(self.match) else self.match
+        if match is not Default.AUTO or request.identify is not None:
+            match = Noted(lambda: (request.model, request.content if request.identify is None else request.identify()), match)
         # A `@step` blocks if its function is a plain one. `ctx.step` would decide that by the kind of thread that calls it.
         as_step = step(
             name,
@@ -386,6 +390,9 @@ class _Work(ModelWork):
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
         request = self._request
+        replay = replay_of(self._ctx)
+        if replay.is_rerun and (request.has_provider_tools or provider_tools.lets_provider_act(request.content)):
+            replay.check_may_run(provider_tools.REASON)
         self._note(request.model)
         if self._channel is not None and self._channel.has_sent:
             self._ctx.add_cost(tokens=0, money=0)

@@ -26,6 +26,8 @@ class ModelRequest:
         base_url: The URL of the provider's API. If genai-prices knows the URL, it takes precedence over `provider`.
         operation: The value of the span attribute `gen_ai.operation.name`.
         describe: Returns a more readable form of `content`, which `record_inputs` then records instead.
+        identify: Returns everything that decides the response, if `content` is only a part of it. A rerun compares its digest.
+        has_provider_tools: Whether the provider may run tools for the request. A rerun then never sends it.
     """
 
     model: str
@@ -35,6 +37,8 @@ class ModelRequest:
     base_url: str | None = None
     operation: str = "chat"
     describe: Callable[[], Any] | None = None
+    identify: Callable[[], Any] | None = None
+    has_provider_tools: bool = False
 
     def estimate_input_tokens(self) -> int:
         """Returns a rough count of the tokens in `content`."""

@@ -14,6 +14,7 @@ import aiohttp
 
 from taskquorum import Context, current_or_none
 from taskquorum.agent.steps import model_costs
+from taskquorum.integrations.models import provider_tools
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
 from taskquorum.integrations.models.exchanges import Exchange, api_of, is_model_path, parsed
@@ -22,6 +23,7 @@ from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest
 from taskquorum.integrations.models.usage import Reading
+from taskquorum.integrations.reruns import is_rerun
 
 current_meter: Final[contextvars.ContextVar[Meter | None]] = contextvars.ContextVar("taskquorum_model_call", default=None)
 own_prices: Final[dict[str, Price]] = {}
@@ -74,11 +76,13 @@ def handler_for(request: Any) -> Handling | Recorder | None:
         with contextlib.suppress(RuntimeError):  # A body that is streamed, such as an upload, cannot be read.
             exchange = Exchange(api, str(request.url), parsed(request.content))
             if meter is not None and exchange.body:
+                _check_in_rerun(ctx, exchange)
                 return meter.handle(request, exchange)
             is_recorded = recorders and exchange.model and not model_costs.is_managed_by_step(ctx)
             if is_recorded and (api not in _NEWER_APIS or model_costs.records_newer_apis(ctx)):
                 return recorders[-1](ctx, request, exchange)
             if exchange.model:
+                _check_in_rerun(ctx, exchange)
                 return _observe(ctx, request, exchange)
             if not exchange.body.get("agent"):  # The request names neither a model nor a Gemini agent, so it is not a model call.
                 return None
@@ -87,6 +91,16 @@ def handler_for(request: Any) -> Handling | Recorder | None:
     if request.method == "POST":
         _warn_if_model(ctx, path)
     return None
+
+
+def _check_in_rerun(ctx: Context, exchange: Exchange) -> None:
+    if not is_rerun(ctx):
+        return
+    replay = model_costs.replay_of(ctx)
+    if provider_tools.lets_provider_act(exchange.body):
+        replay.check_may_run(provider_tools.REASON)
+    if current_meter.get() is None and not model_costs.is_accounted_for(ctx):
+        replay.check_may_run("a model request that neither a durable client nor a step's estimate keeps within the limit")
 
 
 def _observe(ctx: Context, request: Any, exchange: Exchange) -> Handling:

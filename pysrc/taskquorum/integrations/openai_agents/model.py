@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from agents import (
     AgentOutputSchemaBase,
+    CustomTool,
     FunctionTool,
     Handoff,
     Model,
@@ -94,7 +95,9 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
         name, key = await next_turn()
         await reader.load(key)
         with current().enforce_budget():
-            stream = calls.stream(_request(model, *arguments, **keywords), send, name=name, key=key, codec=EVENTS)
+            stream = calls.stream(
+                _request(model, *arguments, is_streamed=True, **keywords), send, name=name, key=key, codec=EVENTS
+            )
         async with contextlib.aclosing(stream), reader.reading(key, stream) as before_cancel:
             if before_cancel is not None:
                 for event in before_cancel:
@@ -180,7 +183,8 @@ def _request(
     output_schema: AgentOutputSchemaBase | None,
     handoffs: list[Handoff[Any, Any]],
     *_others: Any,
-    **_keywords: Any,
+    is_streamed: bool = False,
+    **keywords: Any,
 ) -> ModelRequest:
     content = [
         system_instructions,
@@ -191,12 +195,23 @@ def _request(
     ]
     name = str(getattr(model, "model", None) or type(model).__name__)
     base_url = getattr(getattr(model, "_client", model), "base_url", None)
+    hosted = [tool for tool in tools if not isinstance(tool, FunctionTool | CustomTool)]
+
+    def identify() -> Any:
+        settings = {field: value for field, value in vars(model_settings).items() if value is not None}
+        settings["extra_args"] = {**settings.get("extra_args", {}), "prompt_cache_key": None}  # Each run generates its own.
+        custom = [tool.tool_config for tool in tools if isinstance(tool, CustomTool)]
+        stored = [keywords.get(field) for field in ("previous_response_id", "conversation_id", "prompt")]
+        return content, settings, hosted, custom, stored, is_streamed
+
     return ModelRequest(
         name,
         content,
         max_output_tokens=model_settings.max_tokens,
         base_url=base_url and str(base_url),
         describe=lambda: dict(zip(("instructions", "input", "tools", "handoffs", "output_schema"), content, strict=True)),
+        identify=identify,
+        has_provider_tools=bool(hosted),
     )
 
 

@@ -33,7 +33,7 @@ from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
 from taskquorum.integrations.openai_agents.sessions import RecordedSession
 from taskquorum.integrations.openai_agents.task_session import TaskSession
-from taskquorum.integrations.openai_agents.tools import recorded_tool
+from taskquorum.integrations.openai_agents.tools import recorded_tool, unrecorded_tool
 
 _ORIGINAL = "_taskquorum_original"
 """The attribute in which a recording copy of an agent, model or provider keeps the original object.
@@ -110,7 +110,9 @@ class DurableRun:
         return is_approved(self._ctx, item.name or "a tool", item.arguments, key)
 
     def _tool(self, tool: Tool, agent_name: str) -> Tool:
-        return tool if tool.name in self._calls.unrecorded_tools else recorded_tool(self._ctx, tool, agent_name, self._key)
+        if tool.name in self._calls.unrecorded_tools:
+            return unrecorded_tool(self._ctx, tool)
+        return recorded_tool(self._ctx, tool, agent_name, self._key)
 
     def model(self, model: Model) -> Model:
         """Returns a copy of the model whose calls are steps of this run."""

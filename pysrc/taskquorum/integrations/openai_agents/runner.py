@@ -36,7 +36,8 @@ class DurableRunner(AgentRunner):
     """A runner that records runs inside a task. `run_sync` needs no override, because the inherited method calls `run`."""
 
     def __init__(self, plain: AgentRunner, calls: ModelCalls) -> None:
-        self.plain, self.calls = plain, calls
+        self.plain = plain
+        self.calls = calls
 
     async def run(self, starting_agent: Agent[Any], input: Input, **kwargs: Unpack[RunOptions[Any]]) -> RunResult:
         if (ctx := current_or_none()) is None:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from agents import Session
 
 from taskquorum import Context
+from taskquorum.integrations.reruns import noted
 
 _WRITES: Final = ("add_items", "pop_item", "clear_session", "run_compaction")
 _COMPACTION_FIELDS: Final = frozenset({"_response_id", "_deferred_response_id", "_last_unstored_response_id"})
@@ -42,13 +43,14 @@ class RecordedSession:
         @functools.wraps(method)
         async def recorded(*arguments: Any, **keywords: Any) -> Any:
             key = await asyncio.shield(self._run_id)
+            request = noted(arguments, keywords.get("limit")) if name == "get_items" else noted()
             if name not in _WRITES:
-                return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=None)
+                return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=request)
             # A session that takes the run's context may use it to choose the conversation.
             scope = {"wrapper": keywords["wrapper"]} if "wrapper" in keywords and name != "run_compaction" else {}
             added = (arguments or [keywords.get("items")])[0] if name == "add_items" else None
             write = _Write(self._ctx, self._session, name, functools.partial(method, *arguments, **keywords), scope, added)
-            return await write.finish(await self._ctx.step(f"session.{name}", write.run, key=key, match=None))
+            return await write.finish(await self._ctx.step(f"session.{name}", write.run, key=key, match=request))
 
         return recorded
 

@@ -33,6 +33,7 @@ from taskquorum.integrations.models.calls import continues_old_run, note_streame
 from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, delta_of, speaker_of
 from taskquorum.integrations.pydantic_ai.operations import StepBackend
 from taskquorum.integrations.pydantic_ai.run_state import call_output_function, output_function_named
+from taskquorum.integrations.reruns import before_unrecorded_tool
 
 
 def _not_json(error: Exception) -> BaseException:
@@ -115,12 +116,14 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
     async def wrap_output_process(
         self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any, handler: Callable[[Any], Awaitable[Any]]
     ) -> Any:
-        if not self.in_durable_context or not output_context.has_function or ctx.partial_output or continues_old_run():
+        if not self.in_durable_context or not output_context.has_function or ctx.partial_output:
             return await handler(output)
-        if self._calls.unrecorded_tools & {output_context.function_name, getattr(output_context.tool_def, "name", None)}:
+        names = {output_context.function_name, getattr(output_context.tool_def, "name", None)}
+        if self._calls.unrecorded_tools & names or continues_old_run():
+            before_unrecorded_tool(current(), output_context.function_name)
             return await handler(output)
         function = output_function_named(getattr(ctx.agent, "output_type", None), output_context.function_name)
-        return await call_output_function(ctx, f"{self.name}.output", function, lambda: handler(output))
+        return await call_output_function(ctx, f"{self.name}.output", function, output, lambda: handler(output))
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[Any], *, requests: DeferredToolRequests

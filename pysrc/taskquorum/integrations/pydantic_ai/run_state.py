@@ -14,11 +14,17 @@ from pydantic_ai.exceptions import ToolRetryError
 from pydantic_ai.usage import RunUsage
 
 from taskquorum import current
+from taskquorum.integrations.reruns import before_unrecorded_tool, noted
 from taskquorum.integrations.tool_steps import ToolStep
 
 
 async def call_tool(
-    run: RunContext[Any], name: str, key: str | None, function: Any, call: Callable[[RunContext[Any]], Awaitable[Any]]
+    run: RunContext[Any],
+    name: str,
+    key: str | None,
+    function: Any,
+    arguments: Any,
+    call: Callable[[RunContext[Any]], Awaitable[Any]],
 ) -> Any:
     """Runs a tool with a copy of the run's usage, and then adds to the run what the tool's own agents have used.
 
@@ -36,7 +42,7 @@ async def call_tool(
             added.extend([own - before] if own != before else [])
 
     with tool.watching(deps=run.deps, metadata=run.metadata, usage=added):
-        step = current().step(name, run_step, key=key, match=None)
+        step = current().step(name, run_step, key=key, match=noted(arguments))
     try:
         with tool.restoring():
             return await step
@@ -45,7 +51,9 @@ async def call_tool(
             run.usage.incr(usage)
 
 
-async def call_output_function(run: RunContext[Any], name: str, function: Any, call: Callable[[], Awaitable[Any]]) -> Any:
+async def call_output_function(
+    run: RunContext[Any], name: str, function: Any, output: Any, call: Callable[[], Awaitable[Any]]
+) -> Any:
     """Runs an output function. Its value can be of any class, so it is kept as a change to a watched dictionary."""
     outcome: dict[str, Any] = {}
     tool = ToolStep(current(), name, function, runs_inline=True)
@@ -66,10 +74,11 @@ async def call_output_function(run: RunContext[Any], name: str, function: Any, c
 
     # The output can be a part of `deps`. Watching them as one value keeps that identity.
     with tool.watching(deps_or_output=(run.deps, outcome), metadata=run.metadata, usage=run.usage):
-        step = current().step(name, run_step, key=f"{run.run_step}/{run.tool_call_id or ''}", match=None)
+        step = current().step(name, run_step, key=f"{run.run_step}/{run.tool_call_id or ''}", match=noted(output))
     with tool.restoring():
         record = await step
     if not record and not outcome:  # The value could not be stored, and the task has a warning that says so.
+        before_unrecorded_tool(current(), name)
         return await call()
     if "retry" in record:
         raise ModelRetry(record["retry"])

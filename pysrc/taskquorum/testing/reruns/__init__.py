@@ -1,0 +1,1 @@
+"""Runs recorded tasks against new code, with their histories as tables of outcomes (docs/guides/rerun.md)."""

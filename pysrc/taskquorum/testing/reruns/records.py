@@ -1,0 +1,111 @@
+"""A task's history as a table, in which a call finds the outcome of a recorded call with the same request."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from taskquorum.agent.replay.call import DurableCall, ModelWork
+from taskquorum.agent.replay.history import Entry, History, StepId
+from taskquorum.agent.step_inputs.digests import BRANCH, differing
+from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
+from taskquorum.common.task_history import TaskHistory
+from taskquorum.testing.step_retry import restore_last_error
+from taskquorum.testing.step_store import StepStore
+
+_FINGERPRINT_LENGTH: Final = 16
+_Index = tuple[str | None, ...]
+
+
+def is_model_call(call: DurableCall) -> bool:
+    function: object = call.work and call.work.function
+    return isinstance(function, ModelWork)
+
+
+class Records:
+    """Each record can be taken once."""
+
+    def __init__(self, recorded: TaskHistory) -> None:
+        store = StepStore(lambda: 0.0)
+        store.restore(recorded.journal)
+        if recorded.task["status"] == "failed":
+            restore_last_error(store)
+        self.history = History()
+        self.history.add(store.page())
+        self._rows = store.rows
+        self._inner: defaultdict[StepId | None, list[Entry]] = defaultdict(list)
+        self._indexed: defaultdict[_Index, dict[Entry, None]] = defaultdict(dict)
+        self.unused: dict[Entry, None] = {}
+        for entry in sorted(self.history.entries.values(), key=lambda one: (one.called_after, one.id.n, one.number)):
+            self._inner[entry.parent].append(entry)
+            if entry.has_outcome or entry.cancelled_after is not None or entry.status == "asked":
+                self.unused[entry] = None
+                for index in _indexes_of(entry):
+                    self._indexed[index][entry] = None
+
+    @property
+    def is_from_other_sdk(self) -> bool:
+        """Whether TypeScript or an early release has written the journal."""
+        fingerprints = filter(None, (entry.notes.get("fingerprint") for entry in self.history.entries.values()))
+        has_foreign_fingerprint = any(len(one) != _FINGERPRINT_LENGTH for one in fingerprints)
+        return has_foreign_fingerprint or any(entry.is_legacy for entry in self.history.entries.values())
+
+    def take(self, call: DurableCall) -> Entry | None:
+        """Returns a record of the same request, preferably from the same place in the function."""
+        request = (call.kind, call.name, call.extra_notes.get("request") or call.fingerprint)
+        indexes: list[_Index] = [(*request, call.key, call.branch), (*request, call.key)]
+        if not _is_told_apart_by_key(call):
+            indexes.append(request)
+        candidates = (entry for index in indexes for entry in self._indexed[index])
+        return self._taken(next((entry for entry in candidates if self._has_same_inputs(call, entry)), None))
+
+    def take_namesake(self, call: DurableCall) -> Entry | None:
+        """Returns a record with the call's kind and name, whatever its request was."""
+        return self._taken(next(iter(self._indexed[call.kind, call.name]), None))
+
+    def take_inside(self, entry: Entry) -> Iterator[Entry]:
+        """Yields the records of the calls that a step has made, at any depth."""
+        for inner in self._inner.pop(entry.id, ()):
+            self._taken(inner)
+            yield inner
+            yield from self.take_inside(inner)
+
+    def lacks_digest(self, call: DurableCall) -> bool:
+        """Returns whether a record with the step's name exists, but cannot be compared with it."""
+        entry = next(iter(self._indexed[call.kind, call.name]), None)
+        if entry is None or call.work is None or is_bookkeeping(call.work.function):
+            return False
+        if "request" in call.extra_notes:
+            return UNKNOWN in (call.extra_notes["request"], entry.notes.get("request", UNKNOWN))
+        return not call.work.only_reads and (call.fingerprint is None or "fingerprint" not in entry.notes)
+
+    def cost_of(self, entry: Entry) -> Counter[str]:
+        return Counter(self._row(entry).get("cost", {}))
+
+    def _row(self, entry: Entry) -> Mapping[str, Any]:
+        return self._rows[entry.id]
+
+    def _has_same_inputs(self, call: DurableCall, entry: Entry) -> bool:
+        if call.kind == "question" and "question" in self._row(entry):
+            return bool(self._row(entry)["question"].get("prompt") == call.request["question"]["prompt"])
+        return is_model_call(call) or set(differing(call.inputs, entry.notes)) <= {BRANCH}
+
+    def _taken(self, entry: Entry | None) -> Entry | None:
+        if entry is not None and entry in self.unused:
+            del self.unused[entry]
+            for index in _indexes_of(entry):
+                del self._indexed[index][entry]
+        return entry
+
+
+def _indexes_of(entry: Entry) -> list[_Index]:
+    name = (entry.kind, entry.id.name)
+    request = (*name, entry.notes.get("request") or entry.notes.get("fingerprint"))
+    return [name, request, (*request, entry.id.key), (*request, entry.id.key, entry.notes.get("branch", ""))]
+
+
+def _is_told_apart_by_key(call: DurableCall) -> bool:
+    """Returns True for a step without inputs, whose key is all that says what it does."""
+    has_inputs = call.has_match or "request" in call.extra_notes or call.inputs.keys() - {BRANCH}
+    return call.work is not None and call.has_own_key and not has_inputs

@@ -1,0 +1,230 @@
+"""Reruns one task with its children, and decides its verdict."""
+
+from __future__ import annotations
+
+import asyncio
+import bdb
+import contextvars
+import dataclasses
+from collections import Counter
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from typing import Any
+
+from taskquorum.agent.attempt.state import AttemptState
+from taskquorum.agent.config import TaskFunction
+from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.runner.invocation import invoke
+from taskquorum.agent.runner.outcome import ended_by
+from taskquorum.agent.runner.results import completed
+from taskquorum.agent.runtime.callers import call_on
+from taskquorum.agent.steps import state_log
+from taskquorum.common.json_values import decode
+from taskquorum.common.offloading import load
+from taskquorum.common.rewind import GENERATIONS_PER_REWIND
+from taskquorum.common.task_history import TaskHistory
+from taskquorum.testing.environment import TaskEnvironment
+from taskquorum.testing.memory_attempt import as_json
+from taskquorum.testing.reruns.engine import Finding, Permissions, RerunEngine
+from taskquorum.testing.reruns.records import Records
+from taskquorum.testing.reruns.report import TaskRerun, excerpt, reply_text, total
+
+
+@dataclasses.dataclass(frozen=True)
+class Setting:
+    """What all tasks of one rerun share."""
+
+    functions: Mapping[str, TaskFunction]
+    permissions: Permissions
+    currency: str
+    history_of: Callable[[str], TaskHistory | None]
+    """Returns a child's history. It may block."""
+
+
+def left_of(limits: Mapping[str, int], spent: Mapping[str, int]) -> dict[str, int]:
+    return {unit: max(0, limit - spent.get(unit, 0)) for unit, limit in limits.items()}
+
+
+class TaskRun:
+    """Create it on the event loop on which it runs."""
+
+    def __init__(self, setting: Setting, history: TaskHistory, data: Any, limits: Mapping[str, int]) -> None:
+        self._setting = setting
+        self._history = history
+        self._data = data
+        self._limits = limits
+        self._records = Records(history)
+        self._children: list[TaskRerun] = []
+        self._omissions: list[Finding] = []
+        self._environment = _environment_for(history, limits, setting.currency)
+        self._attempt = self._environment._task.begin_attempt(asyncio.get_running_loop(), caches_history=False)
+        self._engine = RerunEngine(self._attempt.state, self._records, setting.permissions, self._run_child)
+        vars(self._attempt).update(read=self._read, spend=self._spend)
+
+    async def run(self) -> TaskRerun:
+        task = self._history.task
+        old_error = _brief(task.get("error") or {}) if task["status"] == "failed" else None
+        found = TaskRerun(task["id"], task["task_type"], self._data, "same", old_result=task.get("result"), old_error=old_error)
+        if (obstacle := self._obstacle()) is not None:
+            return dataclasses.replace(found, verdict="not_checked", reason=obstacle)
+        found = await asyncio.Task(self._call(found), context=contextvars.Context())
+        recorded = map(self._records.cost_of, self._records.history.entries.values())
+        return dataclasses.replace(
+            found,
+            **self._finding(found)._asdict(),
+            old_cost=total([*recorded, *(child.old_cost for child in self._children)]),
+            new_cost=total([self._engine.reused_cost, self._own_spending(), *(child.new_cost for child in self._children)]),
+            spent=self._spending(),
+            model_calls=self._engine.model_calls + sum(child.model_calls for child in self._children),
+        )
+
+    def _obstacle(self) -> str | None:
+        task = self._history.task
+        generation = self._records.history.generation
+        began_after_checkpoint = all(
+            "saved" in entry.notes or "resumed" in entry.notes for entry in self._records.history.entries.values()
+        )
+        if task["task_type"] not in self._setting.functions:
+            return f"there is no function for the task type {task['task_type']!r}"
+        if task["status"] not in ("completed", "failed"):
+            return f"the task is {task['status']}, so it has no result to compare"
+        if task.get("cancel_requested"):
+            return "the task was stopped before its end"
+        if task.get("join"):
+            return "the task's result comes from a graph or from ctx.expand"
+        if self._records.is_from_other_sdk:
+            return "the steps were recorded by TypeScript or by an early release"
+        if generation % GENERATIONS_PER_REWIND or (generation and began_after_checkpoint):
+            return "forget_steps has deleted records of the task"
+        if self._history.missing:
+            return "the session has been edited since the turn read it"
+        return None
+
+    async def _call(self, found: TaskRerun) -> TaskRerun:
+        attempt = self._attempt
+        try:
+            returned = await invoke(attempt.context, self._setting.functions[found.task_type], as_json(self._data, "data"))
+            stored = decode((await completed(attempt.state, returned)).result or b"null")
+            found = dataclasses.replace(found, new_result=await load(self._environment.blobs, stored), has_finished=True)
+        except (KeyboardInterrupt, bdb.BdbQuit):
+            raise
+        except BaseException as raised:
+            if isinstance(raised, asyncio.CancelledError) and (own := asyncio.current_task()) and own.cancelling():
+                raise
+            if self._engine.stop is None and (error := ended_by(raised).wire.get("error")):
+                found = dataclasses.replace(found, new_error=_brief(error), has_finished=True)
+        finally:
+            attempt.end()
+        return found
+
+    # ---- the verdict ----------------------------------------------------------------------------
+
+    def _finding(self, found: TaskRerun) -> Finding:
+        if missed := self._environment.blobs.missed:
+            return Finding("not_checked", "the history lacks a blob", missed[0])
+        if self._engine.stop is not None:
+            return self._engine.stop
+        if not found.has_finished:
+            return Finding("not_checked", "the task would be suspended")
+        if self._environment.expanded:
+            return Finding("stopped", "the children of ctx.expand have no records")
+        self._note_omissions()
+        findings = [*self._engine.doubts_found, _difference(found), *self._omissions]
+        return next(filter(None, findings), Finding("same", ""))
+
+    def _note_omissions(self) -> None:
+        """Finds what the function no longer does. An equal result would hide a missing refund or approval."""
+        has_graph = any(step.key == state_log.KEY for step in self._records.history.entries)
+        for entry in self._records.unused:
+            has_happened = entry.status == "completed" and entry.cancelled_after is None
+            if not has_happened or entry.kind not in ("effect", "question", "child"):
+                continue
+            if entry.kind == "question" and has_graph:
+                reason = "the graph has skipped a question. If a tool asks it, name the tool in --redo"
+                self._omissions.append(Finding("not_checked", reason, entry.id.name))
+            else:
+                self._omissions.append(Finding("different", f"a recorded {entry.kind} no longer happens", entry.id.name))
+
+    # ---- what the function asks for -------------------------------------------------------------
+
+    async def _run_child(self, call: DurableCall, entry: Entry) -> TaskRerun | None:
+        task_type = call.request["task"]["task_type"]
+        data = call.request["task"].get("task_data")
+        if task_type not in self._setting.functions and call.fingerprint == entry.notes.get("fingerprint"):
+            self._engine.doubts_found.append(Finding("not_checked", f"there is no function for the child {task_type!r}"))
+            return None
+        history = await asyncio.to_thread(self._setting.history_of, entry.child_id) if entry.child_id else None
+        if history is None or history.task["task_type"] != task_type:
+            return TaskRerun("", task_type, data, "stopped", "there is no history")
+        run = TaskRun(self._setting, history, {} if data is None else data, left_of(self._limits, self._spending()))
+        run._environment.blobs.share(self._environment.blobs)
+        child = await run.run()
+        self._children.append(child)
+        self._omissions += run._omissions
+        self._environment.max_cost = left_of(self._environment.max_cost, child.spent)
+        if child.verdict in ("stopped", "not_checked"):
+            self._engine.doubts_found.append(Finding(child.verdict, f"in the child {call.name!r}, {child.reason}", child.detail))
+        return child
+
+    def _read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
+        if key not in self._history.keys:
+            call_on(self._attempt.loop, self._engine.halt, Finding("not_checked", "the history lacks the value of a key", key))
+            raise self._engine.ledger.interruption()
+        return type(self._attempt).read(self._attempt, state, key)
+
+    def _spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
+        """Outside a step, `ctx.spend` is about the task's own budget and steps that are probably reused."""
+        return type(self._attempt).spend(self._attempt, state, {} if state.step is None else cost)
+
+    def _own_spending(self) -> Counter[str]:
+        return Counter(self._environment.cost) + self._environment._task.charged_estimates
+
+    def _spending(self) -> dict[str, int]:
+        return total([self._own_spending(), *(child.spent for child in self._children)])
+
+
+def _environment_for(history: TaskHistory, limits: Mapping[str, int], currency: str) -> TaskEnvironment:
+    """Returns an environment with the task's identity and inputs, but without its progress."""
+    environment = TaskEnvironment(max_cost=limits)
+    environment._restore_inputs(history)
+    task = environment._task
+    task.memory.task_id = history.task["id"]
+    task.memory.task_type = history.task["task_type"]
+    task.assigned = {**task.assigned, "currency": currency}
+    return environment
+
+
+def _brief(error: Mapping[str, Any]) -> dict[str, str]:
+    return {"code": error.get("code", ""), "message": error.get("message", "")}
+
+
+def _difference(found: TaskRerun) -> Finding | None:
+    """Compares errors by their codes, because messages often vary."""
+    old_code = found.old_error and found.old_error["code"]
+    if found.new_error is not None:
+        code = found.new_error["code"]
+        return None if code == old_code else Finding("different", f"the task now fails with {code}", found.new_error["message"])
+    new = excerpt(reply_text(found.new_result))
+    if found.old_error is not None:
+        return Finding("different", f"the task no longer fails with {old_code}", new)
+    if _comparable(found.new_result) == _comparable(found.old_result):
+        return None
+    return Finding("different", "the result has changed", f"{excerpt(reply_text(found.old_result))} is now {new}")
+
+
+def _comparable(result: Any) -> Any:
+    """Leaves out the ids of tool calls and approvals in a result of `chat_turn`, because every request makes up new ones."""
+    match result:
+        case {"role": "assistant", "parts": [*parts]}:
+            return {**result, "parts": [_without_ids(part) for part in parts]}
+    return result
+
+
+def _without_ids(part: Any) -> Any:
+    match part:
+        case {"toolCallId": _, "approval": {**approval}}:
+            return {**part, "toolCallId": None, "approval": {**approval, "id": None}}
+        case {"toolCallId": _}:
+            return {**part, "toolCallId": None}
+    return part
