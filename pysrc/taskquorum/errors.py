@@ -75,31 +75,36 @@ class ProblemError(TaskquorumError):
 class MalformedError(ProblemError):
     """The request is not valid HTTP or JSON (status 400)."""
 
-    status, code = 400, "malformed"
+    status = 400
+    code = "malformed"
 
 
 class UnauthorizedError(ProblemError):
     """The token is missing, invalid, expired or revoked (status 401)."""
 
-    status, code = 401, "unauthorized"
+    status = 401
+    code = "unauthorized"
 
 
 class ForbiddenError(ProblemError):
     """The token does not have permission for this request (status 403). The message names the missing permission."""
 
-    status, code = 403, "forbidden"
+    status = 403
+    code = "forbidden"
 
 
 class NotFoundError(ProblemError):
     """The task, key or other object does not exist (status 404)."""
 
-    status, code = 404, "not_found"
+    status = 404
+    code = "not_found"
 
 
 class ConflictError(ProblemError):
     """The request is not possible in the object's current state (status 409)."""
 
-    status, code = 409, "wrong_state"
+    status = 409
+    code = "wrong_state"
 
 
 class StaleEpochError(ConflictError):
@@ -117,32 +122,37 @@ class StaleAgentError(ConflictError):
 class GoneError(ProblemError):
     """The requested revision has been compacted (status 410). `extra["oldest"]` is the oldest one that is still available."""
 
-    status, code = 410, "compacted"
+    status = 410
+    code = "compacted"
 
 
 class PreconditionFailedError(ProblemError):
     """The condition of a conditional write is not met (status 412). `extra["current"]` has the object's current state."""
 
-    status, code = 412, "precondition_failed"
+    status = 412
+    code = "precondition_failed"
 
 
 class InvalidError(ProblemError):
     """The request is well-formed, but has an invalid value (status 422). `field` identifies the value."""
 
-    status, code = 422, "invalid"
+    status = 422
+    code = "invalid"
 
 
 class BusyError(ProblemError):
     """A limit has been reached (status 429). Retry the request later."""
 
-    status, code = 429, "busy"
+    status = 429
+    code = "busy"
     retryable = True
 
 
 class UnavailableError(ProblemError):
     """The cluster cannot process the request at the moment, and did not apply it (status 503)."""
 
-    status, code = 503, "unavailable"
+    status = 503
+    code = "unavailable"
     retryable = True
 
 
@@ -170,7 +180,8 @@ class StillUnavailableError(UnavailableError, ServerUnreachableError):
 class StorageFullError(ProblemError):
     """A node's disk is nearly full, so new data is rejected (status 507). Running tasks can still complete."""
 
-    status, code = 507, "disk_full"
+    status = 507
+    code = "disk_full"
     retryable = True
 
 

@@ -94,13 +94,16 @@ class App:
         An unknown token may have just been created through another node. It is checked again, with `final`, once this node has
         caught up with the leader.
         """
-        authenticator, permission = self._access.authenticator, route.permission
+        authenticator = self._access.authenticator
+        permission = route.permission
         if authenticator is not None and not permission.open:
             entry = authenticator.authenticate(call.request.headers, permission, final)
             if entry is None:
                 call.node.await_read_index(lambda: self._authenticate(call, route, True), call.fail)
                 return
-            call.token_entry, call.principal, call.scopes = entry, entry.principal, permission.scopes
+            call.token_entry = entry
+            call.principal = entry.principal
+            call.scopes = permission.scopes
         self._handle(call, route)
 
     def _handle(self, call: Call, route: Route) -> None:

@@ -71,7 +71,9 @@ class Assembly:
         allow_skip_time: bool = False,
         stream_limits: StreamLimits | None = None,
     ) -> None:
-        state, lifetime, peers = node.native, Lifetime(loop), Peers(access.peers_tls)
+        state = node.native
+        lifetime = Lifetime(loop)
+        peers = Peers(access.peers_tls)
         router = Router(skip_time.allowed(ROUTES) if allow_skip_time else ROUTES)
         self.policy = policy = PolicyQueries(node)
         self.blobs = blobs = NodeBlobs()
@@ -83,7 +85,8 @@ class Assembly:
         output = OutputService(node, loop, stream_limits or StreamLimits())
         metrics.output = output.counters
 
-        demand, pool_reports = DemandMeter(node, policy), PoolReports()
+        demand = DemandMeter(node, policy)
+        pool_reports = PoolReports()
         metrics.count_demand = demand.by_task_type
 
         heartbeats = Heartbeats(node, loop.time)
@@ -123,7 +126,9 @@ class Assembly:
                 polls.end_all()
                 lifetime.end_streams()
 
-        node.on_elected, node.on_leader_lost, node.on_schedules_changed = on_elected, on_leader_lost, schedules.wake
+        node.on_elected = on_elected
+        node.on_leader_lost = on_leader_lost
+        node.on_schedules_changed = schedules.wake
         self.periodic: list[tuple[float, Callable[[], None]]] = [
             (FENCE_CHECK_S, end_if_fenced),
             (CHECK_S, alerts.check),

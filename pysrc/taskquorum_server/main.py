@@ -239,8 +239,10 @@ class _Process:
             config.allow_skip_time,
             self._stream_limits,
         )
-        app, alerts = parts.app, parts.alerts
-        alerts.certificates, alerts.expected = self._certificates, tuple(config.cluster)
+        app = parts.app
+        alerts = parts.alerts
+        alerts.certificates = self._certificates
+        alerts.expected = tuple(config.cluster)
         alerts.export(app.router.routes)
         metrics.process = lambda: {
             "start_seconds": self._start_s,

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -53,11 +54,9 @@ def test_threads_that_share_a_lock_take_turns(owner: str | None, url: str, door:
                 held.check()
                 inside.pop()
 
-        threads = [threading.Thread(target=work) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(10)
+        with ThreadPoolExecutor(4) as threads:
+            for done in [threads.submit(work) for _ in range(4)]:
+                done.result(60)
 
 
 async def test_tasks_that_share_a_lock_take_turns(client: AsyncClient, door: str) -> None:

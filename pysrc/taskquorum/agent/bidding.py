@@ -141,7 +141,8 @@ class Bidding:
         return bool(self._bids)
 
     def take(self, most: int) -> list[dict[str, Any]]:
-        taken, self._bids = self._bids[:most], self._bids[most:]
+        taken = self._bids[:most]
+        self._bids = self._bids[most:]
         return taken
 
     def requeue(self, bids: list[dict[str, Any]]) -> None:

@@ -100,7 +100,8 @@ class AgentConfig:
         if self.fail_on_warnings_by_type.get(state.branches.task_type, self.fail_on_warnings):
             state.fails_on_warnings = state.strict_replay = True
         if self.version:
-            state.version, state.version_wait_s = self.version, self.version_wait_s
+            state.version = self.version
+            state.version_wait_s = self.version_wait_s
         if self.check_replay:
             state.checks_replay = True
         if self.task_logs:

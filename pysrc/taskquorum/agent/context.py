@@ -243,7 +243,8 @@ class Context:
             Cancelled: Cancellation of the task was requested.
             LeaseLost: This agent no longer holds the attempt.
         """
-        until, stopping = lease_clock() + durations.seconds(timeout_s), self.stopping
+        until = lease_clock() + durations.seconds(timeout_s)
+        stopping = self.stopping
         while True:
             self.check()
             now = lease_clock()
@@ -349,7 +350,8 @@ class Context:
             Exception: The exception that the function raised, in this attempt or in an earlier one.
         """
         _check_name_is_first("step", name)
-        keywords, currency = {**keywords, **kwargs} if kwargs else keywords, "" if estimate is None else self.currency
+        keywords = {**keywords, **kwargs} if kwargs else keywords
+        currency = "" if estimate is None else self.currency
         work = entries.make_work(function, arguments, keywords, quota, estimate, retry, timeout, currency)
         return self._work("step", name, key, work, match, returns)
 
@@ -677,9 +679,11 @@ class Context:
         Raises:
             TimeoutError: The block did not finish in time.
         """
-        state, request = self._state, _sleep_request(seconds)
+        state = self._state
+        request = _sleep_request(seconds)
         call = entries.draw(state, "sleep", name, key, request)
-        call.request, call.is_time_limit = request, True
+        call.request = request
+        call.is_time_limit = True
         waiting = entries.perform_one(state, call)
         expiry: list[BaseException] = []
 
@@ -803,7 +807,8 @@ class Context:
                 )
         converters = [entries.converter_for(kind, of_step=False) for kind in kinds]
         # Encode and decode each task to copy it, so that later changes to the caller's data do not affect the child.
-        texts, calls = [encode(task.to_wire(), "task") for task in tasks], []
+        texts = [encode(task.to_wire(), "task") for task in tasks]
+        calls = []
         for task, text in zip(tasks, texts, strict=True):
             wire = decode(text)
             self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
@@ -817,11 +822,13 @@ class Context:
                 None,
                 (task.task_type, task.data),
             )
-            call.request, call.cancels_child = {"task": wire}, cancel_child
+            call.request = {"task": wire}
+            call.cancels_child = cancel_child
             calls.append(call)
 
         def finish(outcomes: list[Outcome]) -> Any:
-            results, errors = [], []
+            results = []
+            errors = []
             for outcome, convert in zip(outcomes, converters, strict=True):
                 outcome.call.request = {}
                 try:
@@ -944,7 +951,8 @@ class Context:
             question["otherwise"] = otherwise
         # Encode now, so that an invalid question raises at the user's call site.
         request = {"question": decode(encode(question, "question"))}
-        state, replay = self._state, self._state.ensure_replay()
+        state = self._state
+        replay = self._state.ensure_replay()
         call = entries.draw(state, kind, question["name"], key, question.get("prompt"), match)
         call.request = request
         if running_loop() is replay.loop and replay.ledger.phase is not Phase.LOADING and discards_result(caller):
@@ -993,7 +1001,8 @@ class Context:
             NotJsonError: The value cannot be stored as JSON.
             TooLargeError: The value is larger than 64 MiB.
         """
-        state, raw = self._state, encode_wrapped(checkpoint, "checkpoint", OFFLOADED_BYTES_MAX)
+        state = self._state
+        raw = encode_wrapped(checkpoint, "checkpoint", OFFLOADED_BYTES_MAX)
         if state.session_changes is not None:
             reason = "an attempt that resumes from this checkpoint would lack the turn's earlier changes to its session"
             raise TaskFailed("session_in_checkpoint", f"{reason}. Change the session after the last checkpoint.", retryable=False)
@@ -1008,7 +1017,8 @@ class Context:
             self._state.warnings.warn(value_losses.CODE, loss)
 
     async def _forget_steps(self, checkpoint: bytes) -> None:
-        state, replay = self._state, self._state.ensure_replay()
+        state = self._state
+        replay = self._state.ensure_replay()
         if replay.ledger.phase is Phase.LOADING:
             await replay.load()
         replay.warn_about_lossy_errors()

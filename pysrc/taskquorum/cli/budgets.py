@@ -45,7 +45,8 @@ def _readable(budget: Mapping[str, Any]) -> Mapping[str, Any]:
     if "currency" not in budget or not on_terminal():
         return budget
     shown = dict(budget)
-    currency, question = shown.pop("currency"), budget.get("question")
+    currency = shown.pop("currency")
+    question = budget.get("question")
     if money := budget["units"].get(MONEY):
         shown["units"] = {**budget["units"], MONEY: {name: amount_text(MONEY, one, currency) for name, one in money.items()}}
     for name in ("previous_spent", "each"):

@@ -49,7 +49,8 @@ def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
 
 def _print_summary(cluster: Mapping[str, Any]) -> None:
     """Prints whether the cluster works and what needs attention, followed by its nodes."""
-    quorum, leader = cluster.get("quorum") or {}, cluster.get("leader")
+    quorum = cluster.get("quorum") or {}
+    leader = cluster.get("leader")
     voters = f"{quorum.get('healthy', '?')} of {quorum.get('voters', '?')} voting nodes are healthy"
     if leader and quorum.get("has_quorum", True):
         print_line(f"The cluster is available. The leader is {leader}, and {voters}.")

@@ -135,7 +135,8 @@ def publish(
     server: ServerOption = SERVER,
 ) -> None:
     """Publish a task type, or replace its publication."""
-    inputs, outputs = _schema(input_schema), _schema(output_schema)
+    inputs = _schema(input_schema)
+    outputs = _schema(output_schema)
     with Client(server) as client:
         shown = client.publish_task_type(task_type, description, input_schema=inputs, output_schema=outputs, tenant=tenant)
     say(f"published {task_type!r} for " + ("all tenants" if shown["tenant"] == "*" else f"the tenant {shown['tenant']!r}"))

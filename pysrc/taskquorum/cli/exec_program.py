@@ -41,7 +41,9 @@ class Program:
     """A task function that runs a command. Each call runs in its own thread."""
 
     def __init__(self, command: Sequence[str], *, slots: int, kill_after_s: float, no_retry_codes: Collection[int]) -> None:
-        self._command, self._kill_after_s, self._no_retry_codes = command, kill_after_s, no_retry_codes
+        self._command = command
+        self._kill_after_s = kill_after_s
+        self._no_retry_codes = no_retry_codes
         self._slots = slots
         self._free = threading.Semaphore(slots)
         """Counts the free slots. An agent that has registered again gets tasks while lost programs may still be exiting."""
@@ -51,7 +53,8 @@ class Program:
             folder = Path(name).absolute()
             for file, value in (("data", data), ("inputs", dict(context.inputs))):
                 (folder / f"{file}.json").write_bytes(encode(value, file).replace(MEMBER_BYTES, b"$blob") + b"\n")
-            stdout, stderr = OutputTail(OFFLOADED_BYTES_MAX), OutputTail(STDERR_BYTES_SHOWN)
+            stdout = OutputTail(OFFLOADED_BYTES_MAX)
+            stderr = OutputTail(STDERR_BYTES_SHOWN)
             code = self._run(context, folder, stdout, stderr)
             if code != 0:
                 raise self._failure(code, stderr)
@@ -134,7 +137,8 @@ class _Reader(threading.Thread):
 
     def __init__(self, pipes: Mapping[IO[bytes], OutputTail], emit: Callable[[str], None]) -> None:
         super().__init__(name="taskquorum-exec-output", daemon=True)
-        self._pipes, self._emit = pipes, emit
+        self._pipes = pipes
+        self._emit = emit
         self._is_finishing = False
 
     def finish(self) -> None:

@@ -30,9 +30,11 @@ def read_text(file: str | Path) -> bytes:
     if str(file) == "-":
         if sys.stdin.isatty():
             say("reading JSON from the terminal; press Ctrl-D to finish")
-        raw, name = sys.stdin.buffer.read(FILE_BYTES_MAX + 1), "standard input"
+        raw = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+        name = "standard input"
     else:
-        raw, name = _read_file(str(file)), str(file)
+        raw = _read_file(str(file))
+        name = str(file)
     if len(raw) > FILE_BYTES_MAX:
         raise ValueError(f"{name} is larger than {FILE_BYTES_MAX >> 20} MiB. Split it into smaller files")
     try:
@@ -58,7 +60,8 @@ def _read_file(name: str) -> bytes:
 
 def read_json(file: str | Path) -> Any:
     """Parses the JSON in a file, or in standard input for `-`. Raises ValueError or OSError."""
-    text, name = read_text(file), "standard input" if str(file) == "-" else str(file)
+    text = read_text(file)
+    name = "standard input" if str(file) == "-" else str(file)
     try:
         return _parse(text)
     except orjson.JSONDecodeError as error:

@@ -28,7 +28,8 @@ def follow(
 
     It ends with the task's result, and exits with 1 unless the task completed. With --json, it prints one event per line.
     """
-    is_line_open, status = False, None
+    is_line_open = False
+    status = None
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         for event in client.follow(task_id, after=after):
@@ -63,7 +64,8 @@ def _remark(event: TaskEvent, task_id: str) -> str:
         case "waiting":
             return f"waiting: {event['detail']}" + (f" until {event['until']}" if event["until"] else "")
         case "end":
-            error, cost = event["error"], amounts_text(event["cost"], event["currency"])
+            error = event["error"]
+            cost = amounts_text(event["cost"], event["currency"])
             outcome = f"{error['code']}: {error['message']}" if error else json_text(event["result"])
             return f"{event['status']}{cost and f' (cost: {cost})'}" + (f": {outcome}" if outcome != "null" else "")
     return ""

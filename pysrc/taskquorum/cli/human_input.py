@@ -42,7 +42,8 @@ def inbox(
     """List the open questions and budget requests."""
     with Client(server) as client:
         page = client.inbox(tenant=tenant, limit=1000)
-        questions, budgets = list(page["questions"]), page["budget_requests"]
+        questions = list(page["questions"])
+        budgets = page["budget_requests"]
         while page["next_cursor"]:
             page = client.inbox(tenant=tenant, limit=1000, cursor=page["next_cursor"])
             questions += page["questions"]
@@ -73,11 +74,13 @@ def _decision(name: str, value: bool) -> Callable[..., None]:
     ) -> None:
         _decide(task_id, value, by, Client(server, tenant=tenant), json)
 
-    command.__name__, command.__doc__ = name, f"Answer a task's only question with {str(value).lower()}."
+    command.__name__ = name
+    command.__doc__ = f"Answer a task's only question with {str(value).lower()}."
     return command
 
 
-approve, deny = _decision("approve", True), _decision("deny", False)
+approve = _decision("approve", True)
+deny = _decision("deny", False)
 
 
 def _decide(task_id: str, value: bool, by: str | None, client: Client, json: bool) -> None:

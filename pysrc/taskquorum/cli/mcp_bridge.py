@@ -115,7 +115,8 @@ class Bridge:
             _track(self._requests, request_id, self._respond(message, line))
 
     def _take_form(self, response: Message) -> None:
-        form, result = self._open_forms.get(str(response.get("id"))), response.get("result")
+        form = self._open_forms.get(str(response.get("id")))
+        result = response.get("result")
         if form is not None and not form.done():
             form.set_result(result if isinstance(result, dict) else {"action": "cancel"})
 
@@ -142,7 +143,8 @@ class Bridge:
 
     async def _post(self, request: Message, wait_s: float, body: bytes | None = None) -> Message:
         """Sends a request, retrying it on other servers. Returns the JSON-RPC response, which is an error if none succeeded."""
-        method, wait_ms = str(request.get("method")), max(0, int(wait_s * 1000))
+        method = str(request.get("method"))
+        wait_ms = max(0, int(wait_s * 1000))
         headers = {
             "Idempotency-Key": f"mcp-{uuid.uuid4()}",
             "MCP-Protocol-Version": wire.to_header(_version_of(request) or self._legacy_version),
@@ -179,7 +181,8 @@ class Bridge:
             result = response.get("result", {})
             if result.get("resultType") != "input_required":
                 break
-            state, forms = result["requestState"], result["inputRequests"]
+            state = result["requestState"]
+            forms = result["inputRequests"]
             for key, form in forms.items():
                 if key not in self._asking and len(self._asking) < FORMS_MAX:
                     _track(self._asking, key, self._ask(state, key, form))

@@ -90,7 +90,8 @@ def replay(
     *sources, target = arguments
     if bool(sources) == (task_type is not None) or (status and task_type is None):
         raise typer.BadParameter(f"name either tasks or a task type. Write {_USAGE}")
-    function, functions = load_function(target), {}
+    function = load_function(target)
+    functions = {}
     verdicts: Counter[str] = Counter()
     shown = []
     is_single = len(sources) == 1

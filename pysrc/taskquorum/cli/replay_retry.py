@@ -67,7 +67,8 @@ def retry(
     if task_id is None:
         change_all(server, "retry", filters, dry_run=dry_run, yes=yes, json=json)
         return
-    value, replaced = _read_data(data), _read_result(result, from_step)
+    value = _read_data(data)
+    replaced = _read_result(result, from_step)
     limits = read_amounts(budget) if budget else None
     most = read_max_cost(max_cost) if max_cost else None
     with Client(server) as client:
@@ -95,7 +96,8 @@ def fork(
     json: JsonOption = False,
 ) -> None:
     """Copy a task, and run the copy again from one of its steps."""
-    value, replaced = _read_data(data), _read_result(result, from_step)
+    value = _read_data(data)
+    replaced = _read_result(result, from_step)
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         if dry_run:

@@ -78,8 +78,11 @@ def _whole(client: Client, items: Sequence[Mapping[str, Any]], number: int) -> M
 
 
 def _details(step: Mapping[str, Any], currency: str | None) -> dict[str, Any]:
-    notes, error, answered_by = step.get("notes", {}), step.get("error", {}), step.get("answered_by") or {}
-    start_ms, details = notes.get("start_ms"), error.get("details")
+    notes = step.get("notes", {})
+    error = step.get("error", {})
+    answered_by = step.get("answered_by") or {}
+    start_ms = notes.get("start_ms")
+    details = error.get("details")
     started = datetime.fromtimestamp(start_ms / 1000, UTC) if isinstance(start_ms, int) else None
     return {
         "number": step["number"],

@@ -14,7 +14,8 @@ from taskquorum.client.output import OutputChunk
 
 def print_output(chunks: Iterable[OutputChunk], json: bool) -> None:
     """Prints the chunks as text, or as one JSON line each. Text after a gap or from a new attempt starts on a new line."""
-    attempt, is_line_open = 1, False
+    attempt = 1
+    is_line_open = False
     steps: set[str] = set()
     for chunk in chunks:
         if json:
@@ -24,7 +25,8 @@ def print_output(chunks: Iterable[OutputChunk], json: bool) -> None:
         if chunk.is_gap or chunk.attempt != attempt:
             print_text("\n" * is_line_open)
             say(_remark(chunk))
-            attempt, is_line_open = chunk.attempt, False
+            attempt = chunk.attempt
+            is_line_open = False
         if chunk.begins and chunk.step in steps:
             # In a pipe no newline is added, so an attempt's text stays exactly as it was emitted.
             print_text("\n" * (is_line_open and on_terminal()))

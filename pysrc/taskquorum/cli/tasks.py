@@ -63,12 +63,14 @@ def whole_id(client: Client, given: str) -> str:
     if is_uuid(part) or not _PART.fullmatch(part):
         return given.strip()  # If this is not an id at all, the server reports the error.
     try:
-        found, among = [task.id for task in islice(client.search(id=part), SAME_ID_MAX)], "no task"
+        found = [task.id for task in islice(client.search(id=part), SAME_ID_MAX)]
+        among = "no task"
     except InvalidError as error:
         if error.code != "unknown_parameter":
             raise
         # A node of an earlier release cannot search by id.
-        found, among = [task.id for task in islice(client.search(), SEARCHED_MAX)], f"none of the newest {SEARCHED_MAX:,} tasks"
+        found = [task.id for task in islice(client.search(), SEARCHED_MAX)]
+        among = f"none of the newest {SEARCHED_MAX:,} tasks"
     found = [task_id for task_id in found if task_id.startswith(part) or task_id.endswith(part)]
     if not found:
         raise NotFoundError(
@@ -251,7 +253,8 @@ def _print_event(event: WatchEvent, json: bool) -> None:
         fields = {"revision": event.revision, "kind": event.kind, "type": event.type, "id": event.id}
         print_json({**fields, "object": event.object})
     else:
-        status, agent = event.object.get("status"), event.object.get("assigned_agent_id")
+        status = event.object.get("status")
+        agent = event.object.get("assigned_agent_id")
         rest = [cell for part in (status, agent) if part for cell in ("", str(part))]
         print_line(str(event.revision), "", event.kind, event.type, event.id, *rest, separator=" ", widths=(-8, 0, 6, 12))
 

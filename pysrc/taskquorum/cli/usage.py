@@ -28,7 +28,8 @@ def usage(
         print_json(today)
         return
     if by_model:
-        rows, fields = today["models"], ["model", "calls", "failed", "retries", "mean_duration_ms"]
+        rows = today["models"]
+        fields = ["model", "calls", "failed", "retries", "mean_duration_ms"]
     else:
         rows = [*today["task_types"], {**today["total"], "task_type": "(total)"}]
         fields = ["task_type", "completed", "failed", "cancelled", "retries", "mean_duration_ms", "mean_wait_ms"]

@@ -79,7 +79,8 @@ class BatchCalls(ClientBase):
             rejected, the item is a ProblemError, which is not raised.
         """
         check_specs(specs)
-        began, timeout_s = time.monotonic(), seconds(timeout_s)
+        began = time.monotonic()
+        timeout_s = seconds(timeout_s)
         wires = self._items(specs)
         whole = encode_each(wires, "item")
         items = list(whole)
@@ -142,7 +143,8 @@ class BatchCalls(ClientBase):
 
     def _items(self, specs: Iterable[Task | Dag]) -> list[dict[str, Any]]:
         """Returns batch items with their own ids or idempotency keys, so that retrying the batch creates no duplicates."""
-        given, wires = list(specs), []
+        given = list(specs)
+        wires = []
         for spec, unique in zip(given, uuid7s(len(given)), strict=True):
             wire = self._with_tenant(spec_to_wire(spec, "submit_many"))
             if isinstance(spec, Task):
@@ -233,11 +235,13 @@ def _batches(items: Sequence[bytes]) -> Iterator[slice]:
     if 0 < len(items) <= BATCH_ITEMS_MAX and sum(map(len, items)) + len(items) + 2 < BATCH_BODY_BYTES_MAX:
         yield slice(0, len(items))
         return
-    first, size = 0, 2
+    first = 0
+    size = 2
     for at, item in enumerate(items):
         if at > first and (at - first == BATCH_ITEMS_MAX or size + len(item) >= BATCH_BODY_BYTES_MAX):
             yield slice(first, at)
-            first, size = at, 2
+            first = at
+            size = 2
         size += len(item) + 1
     if items:
         yield slice(first, len(items))

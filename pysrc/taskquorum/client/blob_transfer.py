@@ -47,7 +47,9 @@ class BlobTransfer:
 
         Agents must leave it off, so that a task reads only the blobs of its own tenant.
         """
-        self._link, self._tenant, self._follows_references = link, tenant, follows_references
+        self._link = link
+        self._tenant = tenant
+        self._follows_references = follows_references
 
     async def upload(self, source: Source) -> Blob:
         """Uploads a blob. Uploading the same bytes again sends only the parts that the cluster does not have yet."""
@@ -55,11 +57,13 @@ class BlobTransfer:
             sha256, size = await asyncio.to_thread(_measure, file)
             begin = partial(self._call, "POST", "/blobs", json={"sha256": sha256, "bytes": size})
             state = await begin()
-            deadline, restarts = None, 0
+            deadline = None
+            restarts = 0
             while state["status"] != "stored":
                 try:
                     if (offset := state["received"]) < size:
-                        state, deadline = await self._send_part(file, sha256, offset, size), None
+                        state = await self._send_part(file, sha256, offset, size)
+                        deadline = None
                     else:
                         deadline = deadline or time.monotonic() + self._link.timeout_s + size / STORED_BYTES_PER_S_MIN
                         state = await self._finish(sha256, state, deadline)
@@ -144,10 +148,14 @@ class BlobTransfer:
 
     async def _resume(self, blob: Blob, download: _Download) -> None:
         """Downloads the rest of a blob. If a connection breaks, the next server continues from the same offset."""
-        link, tenant = self._link, (blob.tenant if self._follows_references else None) or self._tenant
-        attempt, deadline, closings = 0, time.monotonic() + link.timeout_s, link.closings
+        link = self._link
+        tenant = (blob.tenant if self._follows_references else None) or self._tenant
+        attempt = 0
+        deadline = time.monotonic() + link.timeout_s
+        closings = link.closings
         while True:
-            server, before = link.server, download.size
+            server = link.server
+            before = download.size
             pieces = link.read_bytes(f"/blobs/{blob.sha256}", {} if tenant is None else {"tenant": tenant}, before)
             try:
                 async with aclosing(pieces):
@@ -165,7 +173,8 @@ class BlobTransfer:
             link.next_server(server)
             attempt += 1
             if download.size > before:
-                attempt, deadline = 1, time.monotonic() + link.timeout_s
+                attempt = 1
+                deadline = time.monotonic() + link.timeout_s
             if link.closings != closings or time.monotonic() >= deadline:
                 raise ServerUnreachableError(
                     f"could not download blob {blob.sha256} from any server ({str(failure) or 'no response'}). Check that "
@@ -178,8 +187,10 @@ class _Download:
     """Buffers downloaded bytes, and writes and hashes them on a worker thread."""
 
     def __init__(self, file: BinaryIO, bytes_max: int | None) -> None:
-        self.digest, self.size = hashlib.sha256(), 0
-        self._file, self._bytes_max = file, bytes_max
+        self.digest = hashlib.sha256()
+        self.size = 0
+        self._file = file
+        self._bytes_max = bytes_max
         self._unwritten = bytearray()
         file.seek(0)
         file.truncate()
@@ -214,7 +225,8 @@ def _open(source: Source) -> BinaryIO:
 
 def _measure(file: BinaryIO) -> tuple[str, int]:
     """Returns the SHA-256 and the size of a file."""
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     while part := file.read(WRITE_BYTES):
         digest.update(part)
         size += len(part)

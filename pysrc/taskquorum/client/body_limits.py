@@ -59,7 +59,8 @@ async def shrink(blobs: BlobAccess, wire: Mapping[str, Any]) -> dict[str, Any] |
     values = sorted((value for value in values if len(value[0]) >= MOVED_BYTES_MIN), key=lambda value: -len(value[0]))
     if not values:
         return None
-    chosen, bytes_left = [], sum(len(raw) for raw, _, _ in values) // 2
+    chosen = []
+    bytes_left = sum(len(raw) for raw, _, _ in values) // 2
     for value in values:
         if bytes_left > 0:
             chosen.append(value)

@@ -84,7 +84,8 @@ class BudgetCalls(ClientBase):
         Raises:
             NotFoundError: The budget does not exist.
         """
-        path, params = f"/budgets/{segment(budget_id)}/reset", self._documents().tenant_params("budgets")
+        path = f"/budgets/{segment(budget_id)}/reset"
+        params = self._documents().tenant_params("budgets")
         shown: Mapping[str, Any] = (await self.link.call("POST", path, params=params)).body
         return shown
 
@@ -99,7 +100,8 @@ class BudgetCalls(ClientBase):
         Raises:
             ConflictError: The budget has no open question, or has a different one.
         """
-        path, body = f"/budgets/{segment(budget_id)}/answer", {"raise_by": dict(raise_by), "question": question}
+        path = f"/budgets/{segment(budget_id)}/answer"
+        body = {"raise_by": dict(raise_by), "question": question}
         params = self._documents().tenant_params("budgets")
         shown: Mapping[str, Any] = (await self.link.call("POST", path, json=body, params=params)).body
         return shown

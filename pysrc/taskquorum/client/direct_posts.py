@@ -34,8 +34,11 @@ class _Connection(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, server: str, head: tuple[bytes, bytes], on_end: Callable[[_Connection, Any], None]) -> None:
-        self.server, self.head, self._on_end = server, head, on_end
-        self.used_at, self._received = 0.0, b""
+        self.server = server
+        self.head = head
+        self._on_end = on_end
+        self.used_at = 0.0
+        self._received = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -63,7 +66,8 @@ class DirectPosts:
     """Keeps connections to a link's current server. Use it only on the event loop on which it was created."""
 
     def __init__(self, link: Link) -> None:
-        self._link, self._loop = link, asyncio.get_running_loop()
+        self._link = link
+        self._loop = asyncio.get_running_loop()
         self._idle: list[_Connection] = []
         self._busy: dict[_Connection, Then] = {}
         self._opening: set[asyncio.Task[None]] = set()
@@ -113,7 +117,8 @@ class DirectPosts:
         return self._link.credentials.tls()
 
     async def _open(self, server: str, path: str, body: bytes, then: Then) -> None:
-        url, link = URL(url_of(server, ""), encoded=True), self._link
+        url = URL(url_of(server, ""), encoded=True)
+        link = self._link
         # The session has the token and the other headers that every request of the link carries.
         headers = {
             "Host": url.raw_authority,

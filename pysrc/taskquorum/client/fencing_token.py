@@ -50,7 +50,8 @@ class Fence:
         self._lock = threading.Lock()
         self._highest = 0
         self._file = None if path is None else os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-        self._path, self._pid = os.path.abspath(path or ""), os.getpid()
+        self._path = os.path.abspath(path or "")
+        self._pid = os.getpid()
 
     def close(self) -> None:
         """Closes the fence's file, if it has one."""

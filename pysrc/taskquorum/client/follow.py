@@ -60,7 +60,8 @@ async def follow_task(
     options = {"descendants": "true"} if descendants else {}
     async with aclosing(resumed_stream(link, task_id, "follow", after, **options)) as messages:
         async for message in messages:
-            text, data = message.data, decode(message.data)
+            text = message.data
+            data = decode(message.data)
             if data["type"] == "end":
                 break
             yield TaskEvent(str(message.id), data["type"], data, text)

@@ -75,7 +75,8 @@ class HumanInputCalls(ClientBase):
         """
         raw = encode(value, "the signal")
         if task_id is not None:
-            path, key = f"/tasks/{segment(task_id)}/signals/{segment(name)}", idempotency_key or uuid7()
+            path = f"/tasks/{segment(task_id)}/signals/{segment(name)}"
+            key = idempotency_key or uuid7()
             call = self.link.call("POST", path, body=raw, headers={"Idempotency-Key": key}, safe=True)
         elif idempotency_key is not None:
             raise ValueError("idempotency_key applies only to a signal for one task: pass task_id too, or leave the key out")

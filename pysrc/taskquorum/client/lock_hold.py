@@ -93,10 +93,12 @@ class Hold:
         """Waits for the lock. Raises ConflictError with the code `lock_held` after `timeout_s`, or with the code `deadlock`."""
         if self.owner is None:
             self._body["owner"] = new_owner()
-        self._pid, closings = os.getpid(), self.link.closings
+        self._pid = os.getpid()
+        closings = self.link.closings
         while True:
             answer, sent = await self._wait()
-            self.grant, self.token = answer.body, int(answer.body["token"])
+            self.grant = answer.body
+            self.token = int(answer.body["token"])
             self._count(answer, sent)
             try:
                 if self._ttl_s is not None and self._until - lease_clock() < self._ttl_s * 2 / 3:
@@ -124,7 +126,8 @@ class Hold:
         requests: list[asyncio.Task[Answer]] = []
         try:
             while not patience.is_closed:
-                sent, wait_ms_max = lease_clock(), self.link.wait_ms_max
+                sent = lease_clock()
+                wait_ms_max = self.link.wait_ms_max
                 wait_ms = int(min(wait_ms_max, max(0, (deadline - sent) * 1000)))
                 request = asyncio.create_task(
                     self._acquire(wait_ms, None if self.timeout_s is None else ANSWER_S, is_first=not requests)
@@ -214,7 +217,8 @@ class Hold:
         """Renews the lock after each third of its TTL, until it is lost. Each request times out after a fifth of the TTL."""
         ttl_s = self._ttl_s
         while not self.lost:
-            pause_s, within_s = ATTEMPT_CHECK_S, ATTEMPT_CHECK_S
+            pause_s = ATTEMPT_CHECK_S
+            within_s = ATTEMPT_CHECK_S
             if ttl_s is not None:
                 left_s = self._until - lease_clock()
                 pause_s = min(left_s, max(ttl_s / 20, left_s - ttl_s * 2 / 3))

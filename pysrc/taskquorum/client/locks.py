@@ -54,7 +54,9 @@ class LocalLock:
         try:
             if self.hold is None:
                 await hold.acquire()
-                self.hold, self._caller, self._inside = hold, caller, 1
+                self.hold = hold
+                self._caller = caller
+                self._inside = 1
             elif hold.shared:
                 self._join(self.hold)
             else:
@@ -194,13 +196,15 @@ class Lock:
         already been lost during the current block, the function runs at once.
         """
         with self._callback_guard:
-            self._callback, is_lost = function, self._is_lost
+            self._callback = function
+            is_lost = self._is_lost
         if is_lost and self._lost in self._hold.on_lost:
             self._run_callback(function)
 
     def _lost(self) -> None:
         with self._callback_guard:
-            self._is_lost, callback = True, self._callback
+            self._is_lost = True
+            callback = self._callback
         if callback is not None:
             self._run_callback(callback)
         for block in self._blocks.values():

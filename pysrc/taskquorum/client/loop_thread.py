@@ -94,7 +94,8 @@ class LoopThread:
         """Cancels the work on the loop and stops the thread. Calling it again has no effect."""
         with self._lock:
             closed, self._closed = self._closed, True
-            loop, thread = self._loop, self._thread
+            loop = self._loop
+            thread = self._thread
         if closed or loop is None or thread is None or not thread.is_alive():
             return
         ended = asyncio.run_coroutine_threadsafe(self._end(), loop)

@@ -47,7 +47,10 @@ class _Queue:
     """Collects the calls of one iteration of the event loop, and starts an asyncio task for each group of them."""
 
     def __init__(self, link: Link, send: Callable[[list[_Call]], Awaitable[None]], calls_max: int, linger_s: float) -> None:
-        self._link, self._send, self._calls_max, self._linger_s = link, send, calls_max, linger_s
+        self._link = link
+        self._send = send
+        self._calls_max = calls_max
+        self._linger_s = linger_s
         self._calls: list[_Call] = []
         self._flush: asyncio.Handle | None = None
         self._requests: dict[asyncio.Task[None], list[_Call]] = {}
@@ -57,7 +60,8 @@ class _Queue:
     def add(self, *calls: _Call) -> None:
         self._calls += calls
         if self._flush is None:
-            loop, context = calls[0][1].get_loop(), contextvars.Context()
+            loop = calls[0][1].get_loop()
+            context = contextvars.Context()
             lingers = self._linger_s and self._requests
             self._flush = (
                 loop.call_later(self._linger_s, self._start, context=context)
@@ -68,7 +72,9 @@ class _Queue:
     def _start(self) -> None:
         if self._flush is not None:
             self._flush.cancel()
-        calls, self._calls, self._flush = [call for call in self._calls if not call[1].done()], [], None
+        calls = [call for call in self._calls if not call[1].done()]
+        self._calls = []
+        self._flush = None
         for first in range(0, len(calls), self._calls_max):
             group = calls[first : first + self._calls_max]
             request = asyncio.Task(self._request(group), loop=group[0][1].get_loop())
@@ -123,7 +129,8 @@ class Merging:
     """
 
     def __init__(self, link: Link) -> None:
-        self._link, self._calls = link, 0
+        self._link = link
+        self._calls = 0
         self._session: object = None
 
     def __enter__(self) -> None:
@@ -186,7 +193,9 @@ class Merging:
 
     async def _send_waits(self, calls: list[_Call]) -> None:
         """Sends one wait request for all the calls. A call whose task has not finished is queued for the next request."""
-        request, queue, wait_ms = asyncio.current_task(), self._waits, self._link.wait_ms_max
+        request = asyncio.current_task()
+        queue = self._waits
+        wait_ms = self._link.wait_ms_max
 
         def cancel_if_abandoned(ended: asyncio.Future[Any]) -> None:
             if request is not None and all(result.done() for _, result in calls):
@@ -202,7 +211,8 @@ class Merging:
             for result in results:
                 result.remove_done_callback(cancel_if_abandoned)
         found = {task["id"]: task for task in answer.body["items"]}
-        left, given = [], set()
+        left = []
+        given = set()
         for call in calls:
             task_id, result = call
             if result.done():

@@ -30,7 +30,9 @@ class Patience:
             waits_for_limits: Whether a 429 from a node is retried like an outage.
         """
         now = time.monotonic()
-        self._link, self._closings, self._waits_for_limits = link, link.closings, waits_for_limits
+        self._link = link
+        self._closings = link.closings
+        self._waits_for_limits = waits_for_limits
         self._deadline = math.inf if timeout_s is None else now + timeout_s
         self._contact_deadline = now + link.timeout_s if needs_contact else math.inf
         self._failures = 0
@@ -46,7 +48,8 @@ class Patience:
 
     async def pause_after(self, error: Exception) -> None:
         """Sleeps before the next retry. Raises instead if the error is not an outage, or if the call has run out of time."""
-        link, now = self._link, time.monotonic()
+        link = self._link
+        now = time.monotonic()
         is_refusal = isinstance(error, StillBusyError | StillUnavailableError)
         # StillBusyError and StillUnavailableError promise that the request had no effect. If an earlier try may have been
         # applied, report a plain ServerUnreachableError instead.

@@ -46,7 +46,9 @@ def _chunk(body: Mapping[str, Any], runs: dict[str, tuple[int, int]]) -> OutputC
     `runs` holds the latest attempt and execution of each step. It shows when a step has started over, even if the first text of
     the new execution was dropped.
     """
-    attempt, step, run = body["attempt"], body.get("step", ""), body.get("run", 0)
+    attempt = body["attempt"]
+    step = body.get("step", "")
+    run = body.get("run", 0)
     begins = bool(step) and runs.get(step) != (attempt, run)
     if begins:
         runs[step] = (attempt, run)

@@ -89,7 +89,8 @@ class ScheduleCalls(ClientBase):
         return Submitted.from_wire(answer.body, answer.revision)
 
     async def _on_schedule(self, name: str, verb: str, body: Mapping[str, Any] | None = None) -> Answer:
-        path, params = f"/schedules/{segment(name)}/{verb}", self._tenant_params(None)
+        path = f"/schedules/{segment(name)}/{verb}"
+        params = self._tenant_params(None)
         return await self.link.call("POST", path, json=body, params=params, safe=True)
 
 

@@ -137,11 +137,15 @@ class SearchCalls(ClientBase):
                 # Ignoring the filter would change more tasks than the caller meant.
                 raise TypeError(f"the filter {name} is None. Give it a value, or leave it out")
         body = {"action": action, "filter": _wire(filters), "limit": BATCH_ITEMS_MAX, "dry_run": dry_run, "count": dry_run}
-        matched, done, errors, before = 0, 0, {}, ""
+        matched = 0
+        done = 0
+        errors = {}
+        before = ""
         while True:
             # Sending a retry twice could rerun tasks that have failed again in between.
             answer = await self._post("/tasks/bulk", self._with_tenant(body), safe=dry_run or action == "cancel")
-            matched, done = matched + answer["matched"], done + answer["done"]
+            matched = matched + answer["matched"]
+            done = done + answer["done"]
             before = max(
                 before, answer["created_before"] or "", key=lambda text: datetime.fromisoformat(text or "1970-01-01T00Z")
             )

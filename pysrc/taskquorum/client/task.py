@@ -604,7 +604,8 @@ def warned(found: Iterable[tuple[Sequence[str], Sequence[Mapping[str, Any]]]]) -
     lines: dict[tuple[str, str], tuple[str, int]] = {}
     for types, warnings in found:
         for warning in warnings:
-            code, detail = warning["code"], warning["detail"]
+            code = warning["code"]
+            detail = warning["detail"]
             place = _OF_TASK.fullmatch(warning["field"]) if code == "no_agent" else None
             kind = types[int(place[1] or 0)] if place else ""
             key = (code, kind) if kind else ("", detail)

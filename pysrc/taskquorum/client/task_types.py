@@ -45,7 +45,8 @@ class TaskTypeCalls(ClientBase):
             "input_schema": None if input_schema is None else dict(input_schema),
             "output_schema": None if output_schema is None else dict(output_schema),
         }
-        path, params = f"/task-types/{segment(task_type)}", self._tenant_params(tenant)
+        path = f"/task-types/{segment(task_type)}"
+        params = self._tenant_params(tenant)
         shown: Mapping[str, Any] = (await self.link.call("PUT", path, json=body, params=params, safe=True)).body
         return shown
 

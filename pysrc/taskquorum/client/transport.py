@@ -204,7 +204,8 @@ class Link:
         self.has_reached_node = False
         """True once any node has responded, which shows that the address is correct."""
         self.proxies = {server: proxy_for(server) for server in self.servers}
-        self._cut_wait_ms, self._cut_until = LONG_WAIT_MS, 0.0
+        self._cut_wait_ms = LONG_WAIT_MS
+        self._cut_until = 0.0
         self._failing_since: float | None = None
         self._has_warned = False
         self._unreachable_since: float | None = None
@@ -248,7 +249,8 @@ class Link:
             # A proxy probably closed a healthy waiting request, so do not count the time until now as an outage.
             self._failing_since = None
             halved_ms = (min(wait_ms, lasted_ms) if is_timeout else wait_ms) // 2
-            self._cut_wait_ms, self._cut_until = max(CUT_WAIT_MS_MIN, min(self.wait_ms_max, halved_ms)), now + CUT_KEPT_S
+            self._cut_wait_ms = max(CUT_WAIT_MS_MIN, min(self.wait_ms_max, halved_ms))
+            self._cut_until = now + CUT_KEPT_S
 
     def is_outage(self, error: BaseException) -> bool:
         """Returns whether a failure is probably temporary.
@@ -296,16 +298,21 @@ class Link:
     def unreachable_error(self, failure: Exception, reason: str, request: str = "") -> ServerUnreachableError:
         """Returns the error for a request that has run out of time or of servers to try."""
         if isinstance(failure, ProblemError):
-            outcome, advice = "could not serve the request", "Try again later, or check `taskquorum cluster status`"
+            outcome = "could not serve the request"
+            advice = "Try again later, or check `taskquorum cluster status`"
         elif is_unconnected(failure) and not self.has_reached_node:
-            outcome, advice = "could not be reached", no_server_hint(self.servers)
+            outcome = "could not be reached"
+            advice = no_server_hint(self.servers)
         else:
-            outcome, advice = "did not respond", "Check the address and that the cluster is running"
+            outcome = "did not respond"
+            advice = "Check the address and that the cluster is running"
         suffix = f" (request: {request})" if request else ""
         return ServerUnreachableError(f"{', '.join(self.servers)} {outcome}: {reason.rstrip('.')}. {advice}{suffix}")
 
     def _note_contact(self) -> None:
-        self.has_reached_node, self._failing_since, self._has_warned = True, None, False
+        self.has_reached_node = True
+        self._failing_since = None
+        self._has_warned = False
 
     def _problem(self, response: aiohttp.ClientResponse, raw: bytes) -> ProblemError:
         problem = parse_problem(response.status, raw, response.headers.get("Retry-After"))
@@ -500,9 +507,12 @@ class Link:
         sent_at = time.monotonic()
         wait_until = sent_at + wait_ms / 1000
         deadline = wait_until + (self.timeout_s if timeout_s is None else timeout_s)
-        attempt, closings, is_adjustable = 0, self.closings, 0 < wait_ms <= WAIT_MS_MAX
+        attempt = 0
+        closings = self.closings
+        is_adjustable = 0 < wait_ms <= WAIT_MS_MAX
         last: Exception | None = None
-        why, may_have_applied = "", False
+        why = ""
+        may_have_applied = False
         hopeless: set[str] = set()
         """Servers on which a retry would fail in the same way."""
         probe = path_probes.probe_for(method, path)
@@ -547,7 +557,9 @@ class Link:
                 if not error.is_from_node:
                     self._note_cut(wait_ms, sent_at, is_timeout=error.status in _PROXY_TIMEOUTS)
                 may_have_applied |= method != "GET" and not may_repeat(error, safe=False)
-                pause, why, last = self._pause_after(error, attempt), str(error), error
+                pause = self._pause_after(error, attempt)
+                why = str(error)
+                last = error
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 broken = Unanswered(error, server, server in self._answered)
                 if not (safe or broken.nothing_sent):
@@ -561,7 +573,8 @@ class Link:
                 if last is not None and isinstance(error, TimeoutError) and limit_s < BRIEF_ATTEMPT_S:
                     why = f"{why.rstrip('.')}. The last try then ran out of time"
                 else:
-                    why, last = str(broken), error
+                    why = str(broken)
+                    last = error
             else:
                 is_early = wait_ms > 0 and time.monotonic() - sent_at < wait_ms / 1000 - TIMER_SLACK_S
                 return replace(answer, is_early=True) if is_early else answer
@@ -688,7 +701,8 @@ class _Wait:
 
     def __init__(self, waits: set[asyncio.Timeout], timeout_s: float | None, liveness: Liveness | None = None) -> None:
         self._liveness = liveness
-        self._waits, self._timeout = waits, asyncio.timeout(timeout_s)
+        self._waits = waits
+        self._timeout = asyncio.timeout(timeout_s)
 
     async def __aenter__(self) -> None:
         self._waits.add(await self._timeout.__aenter__())

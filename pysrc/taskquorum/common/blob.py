@@ -35,7 +35,9 @@ class Blob:
         """
         if not _SHA256.fullmatch(sha256.lower()):
             raise ValueError(f"a blob's SHA-256 must be 64 hexadecimal digits, got {sha256!r:.100}")
-        self.sha256, self.size, self.tenant = sha256.lower(), size, tenant
+        self.sha256 = sha256.lower()
+        self.size = size
+        self.tenant = tenant
 
     def __eq__(self, other: object) -> bool:
         return type(other) is type(self) and isinstance(other, Blob) and other.sha256 == self.sha256
@@ -65,7 +67,8 @@ class OffloadedValue(Blob):
 
     def __init__(self, blob: Blob, member: str = "", holds: tuple[Blob, ...] = ()) -> None:
         super().__init__(blob.sha256, blob.size, blob.tenant)
-        self.member, self.holds = member, holds
+        self.member = member
+        self.holds = holds
 
 
 def to_wire(blob: Blob, member: str = MEMBER) -> dict[str, Any]:

@@ -89,7 +89,10 @@ def _held_back(known: Document, found: Document) -> list[dict[str, Any]]:
 
 def _waits_for(shared: Document, task_id: str) -> dict[str, Any]:
     """Describes the shared limit or resource that a task is waiting for."""
-    kind, name, needs, has = shared["constraint"], shared["name"], shared.get("needs"), shared.get("has")
+    kind = shared["constraint"]
+    name = shared["name"]
+    needs = shared.get("needs")
+    has = shared.get("has")
     if kind == "isolation":
         kept = f"; {name} gets no new tasks until it is idle" if name else ""
         detail = f"it must run alone, because agents were lost while running it, and no agent is idle{kept}"
@@ -158,7 +161,8 @@ def _why(shown: Document, state: str | None, at_hand: str | None) -> str:
 
 
 def _why_ready(shown: Document, state: str | None) -> str:
-    agents, queue = shown["agents"], shown["queue"]
+    agents = shown["agents"]
+    queue = shown["queue"]
     if state == "proposed":
         return "it is being assigned"
     if shown["held_back"]:
@@ -190,7 +194,9 @@ def _would_run(shown: Document) -> list[str]:
 
 def phrase(one: Document) -> str:
     """Describes an unmet constraint, including the agent's actual value if that is known."""
-    kind, name, needs = one["constraint"], one.get("name"), one.get("needs")
+    kind = one["constraint"]
+    name = one.get("name")
+    needs = one.get("needs")
     has = f" (has {one['has']})" if one.get("has") is not None else ""
     if (kind, name) == ("label", VERSION_LABEL):
         return f"its version cannot replay the task{has}" if str(needs).startswith("!") else f"its version is not {needs}{has}"

@@ -44,7 +44,8 @@ def standard_proxy(server: str) -> str:
     """Returns the proxy that HTTPS_PROXY, HTTP_PROXY and NO_PROXY choose for a server's URL, or an empty string."""
     from urllib import request  # Imported here because it is slow to import and rarely needed.
 
-    parts, proxies = urlsplit(server), request.getproxies()
+    parts = urlsplit(server)
+    proxies = request.getproxies()
     if parts.scheme not in proxies or request.proxy_bypass(parts.netloc.rpartition("@")[2]):
         return ""
     return proxies[parts.scheme]

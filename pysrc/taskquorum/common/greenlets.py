@@ -27,7 +27,8 @@ def keep_loops_apart() -> None:
     """Lets each of this thread's greenlets run an event loop of its own. Does nothing without gevent."""
     if not is_patched():
         return
-    greenlet, hub = sys.modules["greenlet"], sys.modules["gevent"].get_hub()
+    greenlet = sys.modules["greenlet"]
+    hub = sys.modules["gevent"].get_hub()
     if not hasattr(hub, "_taskquorum_running"):
         hub._taskquorum_running = _Running()  # gevent starts its greenlets from the hub, so they inherit this.
         greenlet.settrace(_on_switch(greenlet.gettrace()))

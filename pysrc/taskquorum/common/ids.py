@@ -49,8 +49,11 @@ class _Sequence:
         now_ms = time.time_ns() // 1_000_000
         last_ms, count, stamp = self._last
         if now_ms > last_ms:
-            last_ms, count, stamp = now_ms, self._random.getrandbits(9), _stamp(now_ms)
-        digits, ids = self._random.randbytes(8 * amount).hex(), []
+            last_ms = now_ms
+            count = self._random.getrandbits(9)
+            stamp = _stamp(now_ms)
+        digits = self._random.randbytes(8 * amount).hex()
+        ids = []
         for at in range(0, 16 * amount, 16):
             count += 1
             if count > 0xFFF:  # The counter is exhausted (over 3,500 ids in one millisecond), so the next millisecond is used.

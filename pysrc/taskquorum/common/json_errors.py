@@ -30,7 +30,8 @@ _OFTEN: Final = tuple(
 
 def place(text: bytes, offset: int) -> str:
     """Formats an offset as `line 3, column 5`, counting characters from 1. A single-line text gets only the column."""
-    number, start = text.count(b"\n", 0, offset) + 1, text.rfind(b"\n", 0, offset) + 1
+    number = text.count(b"\n", 0, offset) + 1
+    start = text.rfind(b"\n", 0, offset) + 1
     line = f"line {number}, " if b"\n" in text.strip() else ""
     return f"{line}column {len(text[start:offset].decode(errors='replace')) + 1}"
 
@@ -63,7 +64,8 @@ def utf8(raw: bytes) -> bytes:
             raise ValueError(
                 f"the file starts like {encoding.upper()}, but is not valid {encoding.upper()} ({error.reason}). Save it as UTF-8"
             ) from None
-        byte, where = raw[error.start], place(raw, error.start)
+        byte = raw[error.start]
+        where = place(raw, error.start)
         raise ValueError(f"{where}: the byte 0x{byte:02X} is not UTF-8: save the file as UTF-8") from None
     return raw.removeprefix(BYTE_ORDER_MARK)
 

@@ -293,7 +293,8 @@ class _Encoder:
         private field that is hidden from `repr` is also left out, because it may be a secret.
         """
         kind = type(value)
-        fields, members = kind.__dataclass_fields__, {}
+        fields = kind.__dataclass_fields__
+        members = {}
         for name, item in _attributes(value).items():
             if name not in fields:
                 if name[:1] != "_" and not isinstance(getattr(kind, name, None), cached_property):
@@ -331,7 +332,9 @@ class _Encoder:
         if id(value) in self._enclosing or len(self._enclosing) > JSON_DEPTH_MAX // 2:
             raise _HoldsItself
         inner = _Encoder(self._what, _unchanged, self._with_hidden)
-        inner._enclosing, inner._dumps, inner._restores = (*self._enclosing, id(value)), self._dumps, True
+        inner._enclosing = (*self._enclosing, id(value))
+        inner._dumps = self._dumps
+        inner._restores = True
         return inner
 
     def _substitute(self, value: Any) -> Any:

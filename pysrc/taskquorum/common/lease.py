@@ -80,7 +80,8 @@ class Lease:
                 self._suspend_if_over(now)
             if key in self._held or submit_revision <= self._finished.get(key, -1):
                 return False
-            self._held[key], self._submits[key] = is_valid, submit_revision
+            self._held[key] = is_valid
+            self._submits[key] = submit_revision
             return True
 
     def finish(self, *keys: Key) -> None:

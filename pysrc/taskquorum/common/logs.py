@@ -53,7 +53,8 @@ class Repeats(logging.Filter):
         """For each message: when it was last logged, how long it is suppressed, and how many repeats were suppressed since."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        text, now = _original_message(record), self._now()
+        text = _original_message(record)
+        now = self._now()
         at, pause, more = self._written.get(text, (float("-inf"), 0.0, 0))
         if now - at < pause:
             self._written[text] = (at, pause, more + 1)
@@ -64,7 +65,8 @@ class Repeats(logging.Filter):
             # A message that has not occurred for twice its interval counts as new, and starts again with the shortest interval.
             self._written[text] = (now, min(2 * pause, REPEAT_S_MAX) if now - at < 2 * pause else REPEAT_S, 0)
         if more:
-            record.msg, record.args = f"{text} ({more} more times since it was last written)", None
+            record.msg = f"{text} ({more} more times since it was last written)"
+            record.args = None
             record.unescaped_message = None
         return True
 
@@ -90,7 +92,9 @@ def escape_records(logger: logging.Logger) -> None:
 def _escape_record(record: logging.LogRecord) -> bool:
     message = record.getMessage()
     if (escaped := _escaped(message)) != message:
-        record.unescaped_message, record.msg, record.args = message, escaped, None
+        record.unescaped_message = message
+        record.msg = escaped
+        record.args = None
     if record.exc_info:
         record.exc_text = CONTINUATION[1:] + continued(logging.Formatter().formatException(record.exc_info))
     return True
@@ -133,7 +137,8 @@ def set_up(level: str, form: str, **whose: str) -> None:
 
     Records of the logger `taskquorum.say` are written at any level. The keyword arguments are added to each JSON line as fields.
     """
-    handler, notices = logging.StreamHandler(sys.stderr), logging.StreamHandler(sys.stderr)
+    handler = logging.StreamHandler(sys.stderr)
+    notices = logging.StreamHandler(sys.stderr)
     as_json = form == "json"
     for one in (handler, notices):
         one.setFormatter(JsonLines(whose) if as_json else TextLines())

@@ -105,7 +105,8 @@ def _by_pydantic(kind: Any) -> Callable[[Any], Any]:
             # The value is validated as JSON, because strict models accept dates as strings only in JSON mode.
             return adapter.validate_json(encode_with_constants(as_input(value), "value"), **options)
         except pydantic.ValidationError as error:
-            first, more = error.errors()[0], error.error_count() - 1
+            first = error.errors()[0]
+            more = error.error_count() - 1
             path = _path_in(value, first["loc"], first["type"] == "missing")
             raise Mismatch(first["msg"] + (f" (and {more} more)" if more else ""), path) from error
 
@@ -145,7 +146,8 @@ def _by_msgspec(kind: Any, converter: Callable[[Any], Callable[[Any, str], Any]]
             # msgspec does not report the key of a mapping, so `*` is shown in its place.
             path = [name or position.replace("...", "*") for name, position in _MSGSPEC_PART.findall(place)]
             if missing := _MSGSPEC_MISSING.fullmatch(reason):
-                reason, path = "is missing", [*path, missing[1]]
+                reason = "is missing"
+                path = [*path, missing[1]]
             raise Mismatch(reason, path) from error
 
     return check

@@ -25,7 +25,9 @@ def split_money(text: str) -> tuple[int, str]:
         raise ValueError(
             f'money must be an amount with a currency, such as "0.50 USD", or an integer number of millionths, got {text[:100]!r}'
         )
-    whole, fraction, currency = found[1], (found[2] or "").rstrip("0"), found[3].upper()
+    whole = found[1]
+    fraction = (found[2] or "").rstrip("0")
+    currency = found[3].upper()
     if len(fraction) > 6:
         raise ValueError(f"money is counted in millionths, so it can have at most 6 decimal places, got {text[:100]!r}")
     return int(whole or 0) * MILLIONTHS + int(fraction.ljust(6, "0")), currency

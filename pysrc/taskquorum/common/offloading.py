@@ -42,13 +42,15 @@ async def offload(blobs: BlobAccess, raw: bytes, what: str, inline_bytes_max: in
         return raw
     if len(raw) > OFFLOADED_BYTES_MAX:
         raise TooLargeError(what, len(raw), OFFLOADED_BYTES_MAX)
-    content, member = raw, ""
+    content = raw
+    member = ""
     holds: tuple[Blob, ...] = ()
     if MEMBER_BYTES in raw:
         # The field name that marks blob references is random in each process. Replace it with a name that is derived from the
         # content, so that the same value always produces the same blob.
         member = f"$blob-{blake2b(raw.replace(MEMBER_BYTES, b''), digest_size=8).hexdigest()}"
-        content, holds = raw.replace(MEMBER_BYTES, member.encode()), tuple(dict.fromkeys(blobs_in(decode(raw))))
+        content = raw.replace(MEMBER_BYTES, member.encode())
+        holds = tuple(dict.fromkeys(blobs_in(decode(raw))))
     try:
         return encode_bounded(OffloadedValue(await blobs.upload(content), member, holds), what)
     except NotFoundError as error:

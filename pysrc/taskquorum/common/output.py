@@ -150,7 +150,9 @@ class Events:
         If earlier events are missing, the stored events are dropped, so that the buffer never has a gap.
         """
         if number > self.end:
-            self.start, self._kept, self.bytes = number, None, 0
+            self.start = number
+            self._kept = None
+            self.bytes = 0
         for event in islice(events, self.end - number, None):
             self._kept = self._kept or deque()
             self._kept.append(event)
@@ -207,10 +209,13 @@ class Tail:
         `spans` must be in ascending order. Text before the first span was emitted outside any step.
         """
         if offset > self.end:
-            self.start, self._kept, self._spans = offset, bytearray(), None
+            self.start = offset
+            self._kept = bytearray()
+            self._spans = None
         known = self.end
         self._kept += text[known - offset :]
-        first, later = NO_STEP, []
+        first = NO_STEP
+        later = []
         for start, run in spans:
             if start <= known:
                 first = run
@@ -263,7 +268,8 @@ class Tail:
                 break
             if cut > first:
                 yield Piece(self.start + first, bytes(self._kept[first:cut]), run)
-            first, run = cut, following
+            first = cut
+            run = following
         if last > first:
             yield Piece(self.start + first, bytes(self._kept[first:last]), run)
 

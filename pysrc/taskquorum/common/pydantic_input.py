@@ -117,7 +117,8 @@ class _Adapter:
         return all(expected is None or value[dumped] in expected for dumped, expected in tags.items())
 
     def _record(self, record: _Schema, value: dict[str, Any], config: _Schema) -> dict[str, Any]:
-        names, fields = _dumped_names(record, config), _fields(record)
+        names = _dumped_names(record, config)
+        fields = _fields(record)
         if not value.keys() >= set(names.values()):
             return value
         taken = {*names.values(), *_computed(record)}

@@ -55,9 +55,11 @@ def numbered(rows: Rows, number: int, field: str = "/from_step") -> EntryId:
 
 def enclosing(rows: Rows, entry: EntryId) -> list[EntryId]:
     """Returns the steps around an entry, the innermost first."""
-    found, row = {entry: None}, rows[entry]
+    found = {entry: None}
+    row = rows[entry]
     while "parent" in row and (outer := entry_id(row["parent"])) in rows and outer not in found:
-        found[outer], row = None, rows[outer]
+        found[outer] = None
+        row = rows[outer]
     return list(found)[1:]
 
 

@@ -56,7 +56,8 @@ async def read_items(
             found.clear()  # Start over, because a turn has removed items since the previous page was read.
             continue
         found.extend(page["items"])
-        found.last_number, found.dropped = page["last_number"], page["dropped"]
+        found.last_number = page["last_number"]
+        found.dropped = page["dropped"]
         if not page["more"] or len(found) == last:
             found.held = page.get("held", [])
             return found

@@ -42,7 +42,8 @@ class SseParser:
                 self._field(line)
             elif self._id is not None or self._data:
                 messages.append(SseMessage(self._id, "\n".join(self._data)))
-                self._id, self._data = None, []
+                self._id = None
+                self._data = []
         return messages
 
     def _field(self, line: str) -> None:

@@ -56,7 +56,8 @@ def schema_of(kind: Any) -> Schema:
     """
     types.converter(kind)
     describer = _Describer()
-    root, definitions = describer.describe(kind, {}), describer.definitions
+    root = describer.describe(kind, {})
+    definitions = describer.definitions
     by_reference = {_reference(name): name for name in definitions}
     while (name := by_reference.pop(root.get("$ref", ""), None)) is not None:
         root = {**definitions[name], **{key: value for key, value in root.items() if key != "$ref"}}
@@ -74,7 +75,8 @@ class _Describer:
 
     def describe(self, kind: Any, bound: types.Bound) -> Schema:
         kind = NoneType if kind is None else kind
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        origin = get_origin(kind) or kind
+        arguments = get_args(kind)
         if kind is Any or kind is object:
             return {}
         if kind is Self and Self in bound:

@@ -120,12 +120,14 @@ class _Builder:
     """Builds the converter for one type, which may be recursive."""
 
     def __init__(self, restores: bool, trusts_clients: bool) -> None:
-        self._restores, self._trusts_clients = restores, trusts_clients
+        self._restores = restores
+        self._trusts_clients = trusts_clients
         self._named: dict[tuple[Any, str], _Convert] = {}
 
     def build(self, kind: Any, bound: Bound) -> _Convert:
         kind = NoneType if kind is None else kind
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        origin = get_origin(kind) or kind
+        arguments = get_args(kind)
         if kind is Any or kind is object:
             return lambda value, tried: value
         if kind is Self and Self in bound:
@@ -166,7 +168,8 @@ class _Builder:
 
     def _record(self, kind: Any, bound: Bound) -> _Convert:
         """Builds the converter for a dataclass, a TypedDict or a NamedTuple."""
-        members, annotations = {}, annotations_of(kind, bound)
+        members = {}
+        annotations = annotations_of(kind, bound)
         for name in member_names(kind) or ():
             try:
                 members[name] = self.build(*annotations[name])

@@ -23,7 +23,8 @@ def between(original: Any, restored: Any, what: str) -> str | None:
             return _lost_zone(what, place, before)
         is_narrowed = type(before) is not type(after) and isinstance(before, type(after)) and _fields(after) is not None
         if is_narrowed and (lost := [name for name in _fields(before) or () if name not in (_fields(after) or ())]):
-            kind, base = type(before).__name__, type(after).__name__
+            kind = type(before).__name__
+            base = type(after).__name__
             return (
                 f"{_located(what, place)} has changed from {kind} to {base}, and lacks {', '.join(lost):.200}. Name the subclass "
                 f"in the type, as in {base} | {kind}."
@@ -94,7 +95,8 @@ def _parts(before: Any, after: Any) -> Iterator[tuple[object, Any, Any]]:
     if isinstance(before, set | frozenset | Mapping) and isinstance(after, set | frozenset | Mapping):
         restored = {key: key for key in after if type(key) not in _LEAVES}
         yield from ((key, key, restored[key]) for key in before if restored and key in restored)
-    members, others = _members(before), _members(after)
+    members = _members(before)
+    others = _members(after)
     yield from ((name, part, others[name]) for name, part in members.items() if name in others)
 
 

@@ -22,7 +22,9 @@ IDF_TERMS_MAX = 20_000
 NEIGHBOURS_KEPT = 5
 SIMILAR_MIN = 150
 """The lowest similarity, in thousandths, at which two files count as neighbors."""
-REPORT_TERMS, REPORT_PAIRS, REPORT_FILES = 40, 60, 200
+REPORT_TERMS = 40
+REPORT_PAIRS = 60
+REPORT_FILES = 200
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _STOP_WORDS = frozenset(
     """
@@ -78,7 +80,8 @@ def merge(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
 
 def inverse_frequency(groups: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     """Stage 3: computes the inverse document frequency of each term, in thousandths."""
-    documents, frequency = 0, Counter[str]()
+    documents = 0
+    frequency = Counter[str]()
     for group in groups:
         documents += len(group["files"])
         frequency.update(dict(group["frequency"]))

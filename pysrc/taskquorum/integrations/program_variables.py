@@ -65,7 +65,9 @@ def marks_of(value: Any) -> dict[str, str]:
 
 
 def _search(first: types.FunctionType) -> Variables:
-    found, functions, package = Variables([], {}), [first], str(first.__module__).partition(".")[0]
+    found = Variables([], {})
+    functions = [first]
+    package = str(first.__module__).partition(".")[0]
     for function in functions:
         names = set(_names(function.__code__))
         left: list[tuple[Mapping[str, Any], str | None]] = [(_cells(function), None), (function.__globals__, function.__module__)]
@@ -116,5 +118,6 @@ def _names(code: types.CodeType) -> Iterator[str]:
 @functools.lru_cache(maxsize=1_024)
 def _is_own(module: str, package: str) -> bool:
     """Returns whether a module belongs to the program: it is in `package`, or is not installed as a library."""
-    top, file = str(module).partition(".")[0], getattr(sys.modules.get(module), "__file__", None)
+    top = str(module).partition(".")[0]
+    file = getattr(sys.modules.get(module), "__file__", None)
     return top != "taskquorum" and (top in (package, "__main__") or (file is not None and not file.startswith(_LIBRARIES)))

@@ -35,7 +35,10 @@ class ToolStep:
         `runs_inline` is True if the framework runs the tool in the caller's `contextvars` context, so that the caller sees the
         values that the tool assigns with `ContextVar.set`.
         """
-        self._ctx, self._name, self._runs_inline, self._has_run = ctx, name, runs_inline, False
+        self._ctx = ctx
+        self._name = name
+        self._runs_inline = runs_inline
+        self._has_run = False
         found = variables_of(function, replay_of(ctx).state.branches.function)
         self._in_modules = found.in_modules
         self._in_context: dict[str, ContextVar[Any]] = {}

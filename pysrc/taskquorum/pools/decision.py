@@ -144,7 +144,8 @@ def decide(policy: Policy, memory: Memory, seen: Observation, now: float) -> tup
     tracked: dict[str, Tracked] = {}
     starting = idle = busy = useless = 0
     for job in seen.jobs:
-        before, agent = memory.jobs.get(job.uid, Tracked()), seen.agents.get(job.tags.get("agent", ""))
+        before = memory.jobs.get(job.uid, Tracked())
+        agent = seen.agents.get(job.tags.get("agent", ""))
         after = Tracked(agent is not None, None, before.is_stopped, has_ended(job))
         is_retired = _is_retired(policy, job)
         if has_ended(job):
@@ -168,7 +169,8 @@ def decide(policy: Policy, memory: Memory, seen: Observation, now: float) -> tup
                     idle += now - since < PASSED_OVER_S
                     # One new agent may have had a task between two rounds. If a second takes none, more would not help.
                     if now - since >= PASSED_OVER_S and after.is_unproven and (useless := useless + 1) > 1:
-                        idle, plan.problem = idle + 1, plan.problem or _takes_nothing(job)
+                        idle = idle + 1
+                        plan.problem = plan.problem or _takes_nothing(job)
                 else:
                     idle += not agent.held
                 tracked[job.uid] = after
@@ -205,7 +207,8 @@ def _backoff(policy: Policy, memory: Memory, seen: Observation, now: float, plan
     has_started = now > memory.backoff.retry_at + FORGET_FAILURES_S
     failures: list[str] = []
     for job in seen.jobs:
-        before, has_agent = memory.jobs.get(job.uid, Tracked()), job.tags.get("agent", "") in seen.agents
+        before = memory.jobs.get(job.uid, Tracked())
+        has_agent = job.tags.get("agent", "") in seen.agents
         if _is_retired(policy, job):
             continue
         has_started |= has_agent and not before.has_registered

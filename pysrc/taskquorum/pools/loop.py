@@ -89,13 +89,15 @@ class PoolLoop:
             if not self._is_accepted and isinstance(error, ProblemError) and error.is_from_node and not error.retryable:
                 raise
             log.warning("a request to the cluster failed, and the pool will retry it: %s", error)
-            self._memory, self._wait_s = self._memory.after_outage(), 0.0
+            self._memory = self._memory.after_outage()
+            self._wait_s = 0.0
             time.sleep(OUTAGE_S)
 
     def drain(self) -> None:
         """Gives the running tasks their grace period, before the engine signals their programs together with the agents."""
         deadline = time.monotonic() + self.file.agent.grace_s
-        own, drained = {job.tags.get("agent", "") for job in self.engine.jobs() if not has_ended(job)}, set[str]()
+        own = {job.tags.get("agent", "") for job in self.engine.jobs() if not has_ended(job)}
+        drained = set[str]()
         try:
             while own and time.monotonic() < deadline:
                 held = self._client.demand(self.file.task_types, **self._description(), pool=self.file.name)["pool_agents"]
@@ -138,7 +140,8 @@ class PoolLoop:
         held: Mapping[str, int] = demand["pool_agents"]
         records: dict[str, Mapping[str, Any]] = {}
         for job in jobs:
-            agent_id, before = job.tags.get("agent", ""), self._memory.jobs.get(job.uid)
+            agent_id = job.tags.get("agent", "")
+            before = self._memory.jobs.get(job.uid)
             record = self._agents.get(agent_id)
             if record is None:
                 # An agent can register and leave between two rounds.
@@ -167,7 +170,8 @@ class PoolLoop:
         for warning in plan.warnings:
             log.warning("%s", _presentable(warning))
         for number in plan.start:
-            launch, sent_at = self._launch(number), time.monotonic()
+            launch = self._launch(number)
+            sent_at = time.monotonic()
             try:
                 if self.engine.create(launch):
                     notices.info("created the job %s in %.3f s", launch.name, time.monotonic() - sent_at)
@@ -192,7 +196,8 @@ class PoolLoop:
         return errors[0] if errors else ""
 
     def _launch(self, number: int) -> Launch:
-        name, agent = self._policy.job_name(number), self.file.agent
+        name = self._policy.job_name(number)
+        agent = self.file.agent
         agent_id = f"{name}-{secrets.token_hex(4)}"
         variables = agent_environment(
             id=agent_id,
@@ -216,14 +221,16 @@ class PoolLoop:
         return ""
 
     def _report(self, problem: str, do_tasks_wait: bool) -> None:
-        problem, now = _presentable(problem), time.monotonic()
+        problem = _presentable(problem)
+        now = time.monotonic()
         if problem and problem != self._problem:
             log.warning("%s", problem)
         self._problem = problem
         reported, reported_at = self._reported
         if problem and do_tasks_wait:
             if problem != reported or now - reported_at >= REPORT_S:
-                file, self._reported = self.file, (problem, now)
+                file = self.file
+                self._reported = (problem, now)
                 self._client.report_pool_problem(file.name, problem, file.task_types, **self._description(), ttl_s=REPORT_TTL_S)
         elif reported != "":
             self._reported = ("", now)
@@ -249,15 +256,18 @@ class PoolLoop:
             log.warning("the pool keeps its previous settings: %s", error)
             return
         self.engine.close()
-        self.file, self.engine = file, engine
+        self.file = file
+        self.engine = engine
         before, self._policy = self._policy, self._new_policy()
         if before.digest != self._policy.digest:
             self._version = {}
-        self._memory, self._wait_s = replace(self._memory, backoff=Backoff()), 0.0
+        self._memory = replace(self._memory, backoff=Backoff())
+        self._wait_s = 0.0
         notices.info("applied the changed pool file: %d to %d agents", file.minimum, file.maximum)
 
     def _new_policy(self) -> Policy:
-        file, slots = self.file, self.file.agent.slots or 1
+        file = self.file
+        slots = self.file.agent.slots or 1
         return Policy(
             name=file.name,
             minimum=file.minimum,

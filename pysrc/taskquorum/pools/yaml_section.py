@@ -55,12 +55,14 @@ class Section:
 
     def error(self, message: str, *path: str | int) -> PoolFileError:
         """Returns an error with the line of the deepest part of `path` that exists in the file."""
-        line, entries = self._line, dict[str | int, tuple[yaml.Node, yaml.Node]](self._entries.items())
+        line = self._line
+        entries = dict[str | int, tuple[yaml.Node, yaml.Node]](self._entries.items())
         for part in path:
             if part not in entries:
                 break
             key, node = entries[part]
-            line, entries = _line(key), {}
+            line = _line(key)
+            entries = {}
             if isinstance(node, yaml.MappingNode):
                 entries.update(_entries(node).items())
             elif isinstance(node, yaml.SequenceNode):
@@ -202,7 +204,8 @@ def _check_nesting(path: Path, text: str) -> None:
 
 def _check_values(path: Path, root: yaml.Node) -> None:
     """Refuses duplicate keys, custom tags, curly quotes, and aliases that expand without bound."""
-    pending, count = [(root, 0)], 0
+    pending = [(root, 0)]
+    count = 0
     while pending:
         node, depth = pending.pop()
         count += 1
@@ -273,7 +276,8 @@ def _plain(node: yaml.Node) -> Any:
         return {key: _plain(value) for key, (_, value) in _entries(node).items()}
     if isinstance(node, yaml.SequenceNode):
         return [_plain(item) for item in node.value]
-    kind, text = node.tag.removeprefix(_TAG), str(node.value)
+    kind = node.tag.removeprefix(_TAG)
+    text = str(node.value)
     if kind == "null":
         return None
     if kind == "bool" and text.lower() in ("true", "false"):

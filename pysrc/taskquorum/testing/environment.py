@@ -121,13 +121,17 @@ class TaskEnvironment:
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
             session: Makes the task a turn of this session. The turn's changes are applied to it when `run` completes.
         """
-        self.inputs, self.answers, self.keys = dict(inputs or {}), dict(answers or {}), dict(keys or {})
+        self.inputs = dict(inputs or {})
+        self.answers = dict(answers or {})
+        self.keys = dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})
         self.budget = parse_amounts(budget or {}, DEFAULT_CURRENCY)
         self.max_cost = _limits_of(max_cost)
         """The task's own limits by unit, with money in millionths. Change them to continue a task that has reached one."""
-        self.held_locks, self.strict_replay = set(held_locks), strict_replay
-        self.fail_on_warnings, self.check_replay = fail_on_warnings, check_replay
+        self.held_locks = set(held_locks)
+        self.strict_replay = strict_replay
+        self.fail_on_warnings = fail_on_warnings
+        self.check_replay = check_replay
         self.checkpoint = round_trip(checkpoint, "checkpoint")
         """The checkpoint that was saved last."""
         self.attempts = 0
@@ -185,8 +189,10 @@ class TaskEnvironment:
         self._task.memory.restore(history.task, history.journal)
 
     def _restore_inputs(self, history: TaskHistory) -> None:
-        task, self._history = history.task, history
-        self.inputs, self.keys = {**history.inputs, **self.inputs}, {**history.keys, **self.keys}
+        task = history.task
+        self._history = history
+        self.inputs = {**history.inputs, **self.inputs}
+        self.keys = {**history.keys, **self.keys}
         for content in history.blobs.values():
             self.blobs.add(content)
         names = ("tenant", "deadline", "due_at", "session", "forked_session")
@@ -323,12 +329,14 @@ class TaskEnvironment:
         Returns:
             The `ctx` to pass to the function.
         """
-        task, loop = self._task, background_loop()
+        task = self._task
+        loop = background_loop()
         for name, given in self.answers.items() if not self.attempts else ():
             for value in islice(given, _EARLY_ANSWERS_MAX) if isinstance(given, Iterator) else [given]:
                 task.memory.answers.append({"name": name, "value": as_json(value, "answer")})
         attempt = task.begin_attempt(loop, caches_history=False)
-        attempt.state.main_thread, attempt.state.may_suspend = threading.current_thread(), False
+        attempt.state.main_thread = threading.current_thread()
+        attempt.state.may_suspend = False
         scheduler = self._scheduler(Interference())
         serving: list[asyncio.Task[None]] = []
 
@@ -397,7 +405,8 @@ class TaskEnvironment:
 
     async def _run(self, function: TaskFunction, data: Any, interference: Interference) -> Any:
         typed = with_types(function) if self._options["typed"] else None
-        task, data = self._task, self._history.data if data is None and self._history is not None else data
+        task = self._task
+        data = self._history.data if data is None and self._history is not None else data
         task.function, task.data, task.on_request = (
             typed or function,
             encode_bounded(data, "data", OFFLOADED_BYTES_MAX),
@@ -412,15 +421,22 @@ class TaskEnvironment:
 
     def _scheduler(self, interference: Interference) -> Scheduler:
         task, patience_s, self._patience_s = self._task, self._patience_s, 0.0
-        task.interference, task.attempts_in_run = interference, 0
+        task.interference = interference
+        task.attempts_in_run = 0
         return Scheduler(task, _make_child, task.clock() + patience_s, ATTEMPTS_MAX)
 
     def _relative(self, **options: Any) -> TaskEnvironment:
         """Returns a new environment that shares this one's children, answers, keys, budget, locks and blobs."""
         other = TaskEnvironment(strict_replay=self.strict_replay, **options)
-        other.fail_on_warnings, other.check_replay = self.fail_on_warnings, self.check_replay
-        other.children, other._has_typed_children, other.blobs = self.children, self._has_typed_children, self.blobs
-        other.answers, other.keys, other.budget, other.held_locks = self.answers, self.keys, self.budget, self.held_locks
+        other.fail_on_warnings = self.fail_on_warnings
+        other.check_replay = self.check_replay
+        other.children = self.children
+        other._has_typed_children = self._has_typed_children
+        other.blobs = self.blobs
+        other.answers = self.answers
+        other.keys = self.keys
+        other.budget = self.budget
+        other.held_locks = self.held_locks
         return other
 
     def _copy(self) -> TaskEnvironment:
@@ -431,7 +447,8 @@ class TaskEnvironment:
             )
         options = self._options | {"session": deepcopy(self.session)}
         copy = self._relative(inputs=self.inputs, checkpoint=self.checkpoint, max_cost=self.max_cost, **options)
-        copy.answers, copy._patience_s = dict(self.answers), self._patience_s
+        copy.answers = dict(self.answers)
+        copy._patience_s = self._patience_s
         for name, given in copy.answers.items():
             if isinstance(given, Iterator):
                 self.answers[name], copy.answers[name] = tee(given)
@@ -441,13 +458,15 @@ class TaskEnvironment:
 
 
 async def _make_child(parent: SimulatedTask, submitted: Mapping[str, Any]) -> SimulatedTask:
-    environment, kind = cast(TaskEnvironment, parent.environment), submitted["task_type"]
+    environment = cast(TaskEnvironment, parent.environment)
+    kind = submitted["task_type"]
     if kind not in environment.children:
         raise MissingChild(
             f"the task awaits a child task of the type {kind!r}, which the test has not defined. Pass its function or "
             "result in TaskEnvironment(children=...)."
         )
-    data, given = await load(environment.blobs, submitted.get("task_data")), environment.children[kind]
+    data = await load(environment.blobs, submitted.get("task_data"))
+    given = environment.children[kind]
     quota = next(iter(submitted.get("quotas", ())), None)
     child = environment._relative(task_type=kind, quota=quota, max_cost=submitted.get("max_cost"))
     environment.calls.append(Child(kind, data, child))

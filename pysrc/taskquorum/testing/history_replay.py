@@ -137,7 +137,9 @@ class _Run:
     """One attempt of a function in a `TaskEnvironment` that holds a recorded journal."""
 
     def __init__(self, history: TaskHistory, function: TaskFunction) -> None:
-        self._history, self._function, self._status = history, function, history.task["status"]
+        self._history = history
+        self._function = function
+        self._status = history.task["status"]
         self._environment = TaskEnvironment()
         self._environment._restore(history)
         self._missing: list[str] = list(history.missing)
@@ -148,7 +150,8 @@ class _Run:
             return runner.run(self._attempt(), context=contextvars.Context())
 
     async def _attempt(self) -> ReplayReport:
-        loop, task = asyncio.get_running_loop(), self._environment._task
+        loop = asyncio.get_running_loop()
+        task = self._environment._task
         if self._status in _FAILED:
             restore_last_error(task.memory.store)
         task.memory.cancel_requested = self._status in ("cancelled", "cancelling") or "cancel_requested" in self._history.task
@@ -157,7 +160,9 @@ class _Run:
         engine = CheckedReplay(attempt.state, self._history.journal["cluster_us"])
         engine.ledger.cancel_before = _end_of_stopped_turn(self._history)
         attempt.read = functools.partial(self._read, attempt.read)  # type: ignore[method-assign]
-        remove_guard, result, error = exit_guard.guard(loop), None, None
+        remove_guard = exit_guard.guard(loop)
+        result = None
+        error = None
         try:
             returned = await invoke(attempt.context, self._watched(), as_json(self._history.data, "data"))
             result = decode((await completed(attempt.state, returned)).result or b"null")
@@ -207,7 +212,8 @@ class _Run:
         found = engine.first_difference()
         ending: Ending = "completed" if error is None else "failed"
         if is_suspended:
-            ending, error = "stopped" if engine.held or found or engine.is_setup_missing else "waiting", None
+            ending = "stopped" if engine.held or found or engine.is_setup_missing else "waiting"
+            error = None
         stack = _ending_in_users_code(self._stack)
         frames = users_frames(traceback.extract_tb(stack))
         place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else None
@@ -216,13 +222,15 @@ class _Run:
         replayed = sum(call not in engine.held for call in engine.ledger.matcher.claims.values())
         verdict: Verdict = "same" if difference is None else "different"
         if engine.is_setup_missing:
-            verdict, difference = "incomplete", None
+            verdict = "incomplete"
+            difference = None
             summary = (
                 f"The replay stopped at {engine.held[0].title}, which has no record. save_checkpoint(forget_steps=True) may have "
                 "deleted it, in which case an agent runs it again."
             )
         elif missing and (difference is not None or ending == "failed"):
-            verdict, difference = "incomplete", None
+            verdict = "incomplete"
+            difference = None
             summary = f"The replay cannot be completed, because the history does not contain {missing[0]}."
         elif difference is not None:
             where = "" if difference.number is None else f" at step {difference.number}"
@@ -246,7 +254,8 @@ class _Run:
         error: BaseException | None,
         place: str | None,
     ) -> Difference | None:
-        task, has_completed = self._history.task, self._status == "completed"
+        task = self._history.task
+        has_completed = self._status == "completed"
         if error is not None and (found is not None or not self._is_recorded_error(error)):
             before = f", before it reaches {title(found.entry)}" if found and found.entry else ", which the recorded run did not"
             step, number = self._recorded(found)
@@ -278,7 +287,8 @@ class _Run:
 
     def _other_message(self, error: BaseException) -> str | None:
         """Returns the recorded message if the error has another one. That is no difference, because messages often vary."""
-        raised, recorded = ended_by(error).wire.get("error", {}), self._history.task.get("error") or {}
+        raised = ended_by(error).wire.get("error", {})
+        recorded = self._history.task.get("error") or {}
         if recorded.get("code") != raised.get("code"):
             recorded = recorded.get("cause") or {}
         message = str(recorded.get("message", ""))

@@ -182,7 +182,8 @@ async def _skip(client: AsyncClient, skip_ms: int) -> None:
     when it is done. The code waits for the lock's `expired` event, because acquiring the lock again would succeed even before the
     leader had processed it.
     """
-    marker, last_ms = f"taskquorum.testing/{uuid7()}", min(skip_ms, _MARKER_TTL_MS)
+    marker = f"taskquorum.testing/{uuid7()}"
+    last_ms = min(skip_ms, _MARKER_TTL_MS)
     before = await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms - last_ms}, safe=False)
     await client.acquire_lock(marker, "skip_time", ttl=_MARKER_TTL_MS / 1000)
     await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": last_ms}, safe=False)
@@ -256,7 +257,9 @@ class _RunningAgent:
 
     def __init__(self, agent: Agent, url: str) -> None:
         self.registered: Future[None] = _new_future()
-        self._agent, self._url, self._config = agent, url, agent.config
+        self._agent = agent
+        self._url = url
+        self._config = agent.config
         self._stop: Future[None] = _new_future()
         self._ended: Future[None] = _new_future()
         agent.config = replace(agent.config, servers=url, drain_grace_s=0.0, ca=None)

@@ -66,7 +66,8 @@ class PatientLoop(asyncio.SelectorEventLoop):
     """An event loop whose clock runs only while the loop is idle, so that no timeout expires at a breakpoint."""
 
     def __init__(self) -> None:
-        self._idle, self._began = _IdleSelector(), time.monotonic()
+        self._idle = _IdleSelector()
+        self._began = time.monotonic()
         super().__init__(self._idle)
 
     def time(self) -> float:

@@ -71,7 +71,10 @@ class MemoryAttempt:
     def __init__(
         self, task: _Task, assignment: Mapping[str, Any], loop: asyncio.AbstractEventLoop, histories: HistoryCache | None
     ) -> None:
-        self.loop, self.histories, self.task, self.environment = loop, histories, task, task.environment
+        self.loop = loop
+        self.histories = histories
+        self.task = task
+        self.environment = task.environment
         self.crashed = ""
         """Describes where the attempt crashed. Empty if it has not crashed."""
         self.is_over = False
@@ -81,14 +84,15 @@ class MemoryAttempt:
         self._estimates: dict[EntryId, Mapping[str, int]] = {}
         """The estimates of all running steps."""
         self._lock = threading.Lock()
-        inputs, strict = (
-            as_json(self.environment.inputs, "inputs"),
-            self.environment.strict_replay or self.environment.fail_on_warnings,
-        )
-        self.machine_version, self.has_stream, self.steps = DOUBTS_VERSION, False, None
+        inputs = as_json(self.environment.inputs, "inputs")
+        strict = self.environment.strict_replay or self.environment.fail_on_warnings
+        self.machine_version = DOUBTS_VERSION
+        self.has_stream = False
+        self.steps = None
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)
         self.state = self.context._state
-        self.state.fails_on_warnings, self.state.checks_replay = self.environment.fail_on_warnings, self.environment.check_replay
+        self.state.fails_on_warnings = self.environment.fail_on_warnings
+        self.state.checks_replay = self.environment.check_replay
         self.state.pause = self._skip_backoff
 
     # ---- ending the attempt -----------------------------------------------------------------------
@@ -103,7 +107,8 @@ class MemoryAttempt:
 
     def crash(self, where: str) -> None:
         """Stops the function as abruptly as possible without killing the process."""
-        self.crashed, replay = where, self.state.ensure_replay()
+        self.crashed = where
+        replay = self.state.ensure_replay()
         replay.end(Suspended({"await": {}}))  # Suspended is not an `Exception`, so the function's `except` blocks do not run.
         self.end()
         for task in (*(call.task for call in replay.ledger.running), self.state.root):
@@ -198,7 +203,8 @@ class MemoryAttempt:
     def _begin(self, path: str, fields: dict[str, Any]) -> Any:
         if (exhausted := self._exhausted(fields["estimate"])) is not None:
             raise exhausted
-        wanted, is_held_back = dict(fields.get("ceiling", {})), False
+        wanted = dict(fields.get("ceiling", {}))
+        is_held_back = False
         others = sum((Counter(one) for entry, one in self._granted.items() if entry != entry_id(fields)), Counter[str]())
         rooms = [
             (unit, limits[unit] - _spent(owner, unit))
@@ -208,7 +214,8 @@ class MemoryAttempt:
         for unit, room in rooms:
             wanted[unit] = max(min(wanted[unit], room - fields["enclosing"].get(unit, 0)), fields["estimate"][unit])
             is_held_back |= others[unit] > 0 and wanted[unit] + others[unit] > room - fields["enclosing"].get(unit, 0)
-        whole, least = dict(wanted), fields.get("least_share")
+        whole = dict(wanted)
+        least = fields.get("least_share")
         if least and all(room - others[unit] >= least[unit] for unit, room in rooms):
             is_held_back = False
             for unit, room in rooms:
@@ -221,11 +228,14 @@ class MemoryAttempt:
         if is_held_back:
             return {"held_back": "budget", "cluster_us": 0}
         response = self.task.memory.request("POST", path, fields)
-        self._granted[entry_id(fields)], self._estimates[entry_id(fields)] = wanted, fields["estimate"]
+        self._granted[entry_id(fields)] = wanted
+        self._estimates[entry_id(fields)] = fields["estimate"]
         return response | {"reserved": wanted, "is_share": wanted != whole} if wanted else response
 
     def _write(self, path: str, fields: dict[str, Any]) -> Any:
-        memory, interference, records = self.task.memory, self.task.interference, fields.get("steps", [])
+        memory = self.task.memory
+        interference = self.task.interference
+        records = fields.get("steps", [])
         with self._lock:
             for record in records:
                 # The cost was incurred even if a crash prevents the record from being written.

@@ -23,7 +23,9 @@ class MemoryTask:
 
     def __init__(self, clock: Callable[[], float], task_id: str, task_type: str = "test", checkpoint: Any = None) -> None:
         self.store = StepStore(clock)
-        self.task_id, self.task_type, self.checkpoint = task_id, task_type, checkpoint
+        self.task_id = task_id
+        self.task_type = task_type
+        self.checkpoint = checkpoint
         self.status = "ready"
         self.attempt = 0
         self.error: Mapping[str, Any] | None = None
@@ -49,7 +51,8 @@ class MemoryTask:
         self.attempt += 1
         self.store.epoch += 1
         self.store.release_places()
-        self.status, self._awaited = "cancelling" if self.cancel_requested else "running", {}
+        self.status = "cancelling" if self.cancel_requested else "running"
+        self._awaited = {}
         return {
             "task_id": self.task_id,
             "task_type": self.task_type,
@@ -64,7 +67,9 @@ class MemoryTask:
     def restore(self, task: Mapping[str, Any], journal: Mapping[str, Any]) -> None:
         """Takes over the identity and the steps of a task that has run in a cluster."""
         self.store.restore(journal)
-        self.task_id, self.task_type, self._has_steps = task["id"], task["task_type"], True
+        self.task_id = task["id"]
+        self.task_type = task["task_type"]
+        self._has_steps = True
         self.attempt = max(0, task.get("attempts", 0) - (task["status"] in (*ENDED, "running")))
         self.store.epoch = max((row["epoch"] for row in journal["items"]), default=0)
 
@@ -105,7 +110,8 @@ class MemoryTask:
                         f"the question {question['name']!r} was not answered before its deadline. Answer it earlier, or "
                         "pass otherwise= to give it a default."
                     )
-                    self.status, self.error = "failed", {"code": "input_timeout", "message": message, "retryable": False}
+                    self.status = "failed"
+                    self.error = {"code": "input_timeout", "message": message, "retryable": False}
         if self.status in SUSPENDED and self.old_question is None:
             self.status = self._waiting_status()
             if self.status == "input_required":
@@ -113,8 +119,11 @@ class MemoryTask:
         return self.status
 
     def _waiting_status(self) -> str:
-        store, awaited = self.store, self._awaited
-        calls, until_us, is_new = awaited.get("calls_ended", 0), awaited.get("until_cluster_us", 0), "seen_number" in awaited
+        store = self.store
+        awaited = self._awaited
+        calls = awaited.get("calls_ended", 0)
+        until_us = awaited.get("until_cluster_us", 0)
+        is_new = "seen_number" in awaited
         has_calls = calls and (store.calls_ended >= calls or not store.open_calls)
         has_answer = is_new and store.last_answer_number > awaited["seen_number"]
         if has_calls or has_answer or awaited.get("needs") or 0 < until_us <= store.cluster_us:
@@ -132,7 +141,8 @@ class MemoryTask:
 
     def request(self, method: str, path: str, body: Any = None, query: Mapping[str, Any] | None = None) -> Any:
         """Handles a decoded request whose path starts with `/tasks/{id}`. Raises ProblemError as the cluster would."""
-        route, query = "/".join(path.split("/")[3:]), query or {}
+        route = "/".join(path.split("/")[3:])
+        query = query or {}
         self.advance()
         if method == "GET" and route in ("", "steps"):
             return self.store.page(int(query.get("after", 0))) if route else self.shown()
@@ -176,10 +186,13 @@ class MemoryTask:
                 return self.store.begin(body)
             case "steps/forget":
                 if not (response := self.store.forget(body))["replayed"]:
-                    self.checkpoint, self.answers = body.get("checkpoint"), []
+                    self.checkpoint = body.get("checkpoint")
+                    self.answers = []
                 return response
             case "steps/await":
-                self._awaited, self._awaited_epoch, self.status = body, body["epoch"], "waiting"
+                self._awaited = body
+                self._awaited_epoch = body["epoch"]
+                self.status = "waiting"
                 self.store.notes = body.get("notes", self.store.notes)
                 if self.cancel_requested:
                     self.grant_last_attempt()
@@ -245,7 +258,8 @@ class MemoryTask:
         """Answers one of `open_questions`."""
         if question is self.old_question:
             self.answers.append({"name": question["name"], "value": value})
-            self.old_question, self.status = None, "ready"
+            self.old_question = None
+            self.status = "ready"
         else:
             self.store.answer(self._entry_of(question), value)
 
@@ -266,7 +280,9 @@ class MemoryTask:
         """Cancels a task that no agent holds, giving it one last attempt to clean up. Later child results and answers are
         ignored.
         """
-        self.status, self.cancel_requested, self._is_last_attempt = "ready", True, True
+        self.status = "ready"
+        self.cancel_requested = True
+        self._is_last_attempt = True
         self._last_shown = None
         self.store.questions.clear()
         self.store.open_calls.clear()
@@ -281,8 +297,14 @@ class MemoryTask:
         response = {"kept": rewind(self.store, body["from_step"], self.status == "completed")} if "from_step" in body else {}
         if self._has_steps:
             reopen_for_retry(self.store)
-        self.status, self.error, self.cancel_requested, self.old_question, self._awaited = "ready", None, False, None, {}
-        self.store.failures, self._is_last_attempt, self._last_shown = 0, False, None
+        self.status = "ready"
+        self.error = None
+        self.cancel_requested = False
+        self.old_question = None
+        self._awaited = {}
+        self.store.failures = 0
+        self._is_last_attempt = False
+        self._last_shown = None
         self.store.data_version += "task_data" in body and bool(self.store.rows)
         return response
 

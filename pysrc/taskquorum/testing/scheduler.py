@@ -29,7 +29,10 @@ class Scheduler:
 
     def __init__(self, root: SimulatedTask, make_child: MakeChild, patient_until: float, attempts_max: int) -> None:
         """An unanswered question does not stop the run until the clock has reached `patient_until`."""
-        self._root, self._make_child, self._patient_until, self._attempts_max = root, make_child, patient_until, attempts_max
+        self._root = root
+        self._make_child = make_child
+        self._patient_until = patient_until
+        self._attempts_max = attempts_max
         self._running: dict[SimulatedTask, asyncio.Task[bytes | BaseException | None]] = {}
         self._result: bytes | None = None
 

@@ -38,7 +38,9 @@ class SimulatedTask:
     """The private state behind a `TaskEnvironment`."""
 
     def __init__(self, environment: Scenario, task_type: str, quota: str | None, first_attempt: int) -> None:
-        self.environment, self.root, self.clock = environment, self, Clock()
+        self.environment = environment
+        self.root = self
+        self.clock = Clock()
         self.memory = MemoryTask(lambda: self.clock(), uuid7(), task_type)
         self.memory.attempt = self.memory.store.epoch = first_attempt - 1
         # Never run out of attempts, because the test decides how often the function is retried.
@@ -59,7 +61,8 @@ class SimulatedTask:
         self.sleeps: list[float] = []
         self.assigned: Mapping[str, Any] = {}
         """Further fields of each assignment, such as the deadline of a task that comes from a history."""
-        self._quota, self._histories = quota, HistoryCache()
+        self._quota = quota
+        self._histories = HistoryCache()
         self._unanswered: set[int] = set()
 
     @property
@@ -141,13 +144,16 @@ class SimulatedTask:
         if (attempt := self.live_attempt) is None:
             self.memory.grant_last_attempt()
         else:
-            self.memory.cancel_requested, self.memory.status = True, "cancelling"
+            self.memory.cancel_requested = True
+            self.memory.status = "cancelling"
             call_on(attempt.loop, attempt.state.ask_to_stop)
 
     # ---- children ---------------------------------------------------------------------------------
 
     def adopt(self, entry: EntryId, child: SimulatedTask) -> None:
-        child.root, child.clock, child.parent = self.root, self.clock, (self, entry)
+        child.root = self.root
+        child.clock = self.clock
+        child.parent = (self, entry)
         self.children[entry] = child
 
     def cancel_children(self) -> None:

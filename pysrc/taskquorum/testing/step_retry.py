@@ -42,7 +42,8 @@ def _is_reopened(store: StepStore, entry: EntryId) -> bool:
 def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[str, Any]]:
     """Deletes an entry, the entries nested in it and the entries called after its outcome. Returns the effects that were kept."""
     start = numbered(store.rows, from_step)
-    around, affected = enclosing(store.rows, start), rewound(store.rows, start)
+    around = enclosing(store.rows, start)
+    affected = rewound(store.rows, start)
     store.generation += 1
     if has_returned:
         store.last_called_after = store.last_number

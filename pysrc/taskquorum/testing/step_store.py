@@ -150,7 +150,9 @@ class StepStore:
     def begin(self, body: Mapping[str, Any]) -> dict[str, Any]:
         """Handles `POST /tasks/{id}/steps/begin`. It responds immediately and ignores `wait_ms`."""
         self._check_generation(body)
-        entry, quota, borrows = entry_id(body), body.get("quota", ""), body.get("borrows", False)
+        entry = entry_id(body)
+        quota = body.get("quota", "")
+        borrows = body.get("borrows", False)
         if entry in self.rows and self.rows[entry]["status"] not in ("open", "begun"):
             return self._response(replayed=True)
         if entry not in self._holders:
@@ -204,8 +206,10 @@ class StepStore:
             if row["status"] == "asked":
                 asked = {name: one for name, one in row.get("question", {}).items() if one is not None or name == "otherwise"}
                 self.questions[entry] = self.rows[entry]["question"] = {"id": row["number"], "name": row["name"], **asked}
-        self.notes, self.generation = page.get("notes", {}), page.get("generation", 0)
-        self.calls_ended, self.data_version = page.get("calls_ended", 0), page.get("data_version", 0)
+        self.notes = page.get("notes", {})
+        self.generation = page.get("generation", 0)
+        self.calls_ended = page.get("calls_ended", 0)
+        self.data_version = page.get("data_version", 0)
 
     def send_signal(self, name: str, value: Any) -> None:
         """Queues a signal that is addressed to this task."""
@@ -299,7 +303,8 @@ class StepStore:
 
     def _apply(self, record: Mapping[str, Any]) -> bool:
         """Applies one record. Returns False if the record was ignored."""
-        entry, status = entry_id(record), record.get("status", "completed")
+        entry = entry_id(record)
+        status = record.get("status", "completed")
         row = self.rows.get(entry)
         if status == "abandoned":
             self._holders.pop(entry, None)
@@ -352,7 +357,8 @@ class StepStore:
         self._closed_signals.discard(question.get("signal", ""))
 
     def _cancel(self, entry: EntryId, record: Mapping[str, Any]) -> bool:
-        row, after = self.rows.get(entry), record.get("cancelled_after", 0)
+        row = self.rows.get(entry)
+        after = record.get("cancelled_after", 0)
         if row is not None and "cancelled_after" in row:
             return False
         self._holders.pop(entry, None)

@@ -182,7 +182,8 @@ class AlertMonitor:
 
     def evaluate(self, view: _View) -> None:
         """Evaluates all alerts for the node's status and the counters of this process."""
-        self._statuses, self._tasks = Counter(member.status for member in view.nodes), view.tasks
+        self._statuses = Counter(member.status for member in view.nodes)
+        self._tasks = view.tasks
         self._log_members(view.membership)
         self._query_unplaceable()
         self._report_disk_space()
@@ -237,7 +238,8 @@ class AlertMonitor:
         return [member.node_id for member in view.nodes if member.status == DOWN]
 
     def _sample(self, view: _View) -> Sample:
-        metrics, node = self._metrics, self._node
+        metrics = self._metrics
+        node = self._node
         policy: Mapping[str, Any] = metrics.policy()
         requests, errors = metrics.availability_counts()
         unknown = self._unknown(view)
@@ -300,7 +302,8 @@ class AlertMonitor:
     def export(self, routes: Iterable[Route]) -> None:
         """Exposes the alerts, node counts, task counts and certificate expiry times as metrics."""
         metrics = self._metrics
-        metrics.alerts, metrics.nodes = self.gauges, self.nodes
+        metrics.alerts = self.gauges
+        metrics.nodes = self.nodes
         metrics.tasks, metrics.unplaceable = lambda: self._tasks, lambda: self._unplaceable.tasks
         metrics.certificates = lambda: self.certificates.at
         metrics.declare_responses(

@@ -322,7 +322,8 @@ class Alerts:
         )
 
     def _severity_of_errors(self, errors: int, now_s: float) -> str:
-        times, window_s = self._errors_at_s, self._limits.availability_window_s
+        times = self._errors_at_s
+        window_s = self._limits.availability_window_s
         if errors > self._errors:
             times.append(now_s)
         self._errors = errors
@@ -339,7 +340,8 @@ class Alerts:
         severity, threshold = ("critical", sample.disk_free_min) if full else ("warning", limits.disk_free)
         yield DISK_FULL, _Finding(full or sample.disk_free < limits.disk_free, sample.disk_free, threshold, text, severity)
 
-        files, connections = sample.files / sample.files_max, sample.connections / sample.connections_max
+        files = sample.files / sample.files_max
+        connections = sample.connections / sample.connections_max
         text = f"{sample.files} of at most {sample.files_max} files are open. Raise the limit (ulimit -n or LimitNOFILE)."
         if connections > files:
             text = (
@@ -370,7 +372,8 @@ class Alerts:
         yield BLOBS_MISSING, _Finding(lasted_s > limits.blobs_missing_s, sample.blobs_missing, 0, text)
 
         failures, left_out = sample.policy
-        has_failed, self._policy_failures = failures > self._policy_failures, failures
+        has_failed = failures > self._policy_failures
+        self._policy_failures = failures
         text = "the scheduling policy has failed on this node. See the node's log for the cause."
         if left_out:
             text += f" Tasks of these tenants are not being assigned for now: {_some([repr(tenant) for tenant in left_out])}"
@@ -400,7 +403,8 @@ class Alerts:
 
     def _judge_troubles(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """Evaluates the rules about work that has started but is not finishing."""
-        limits, troubles = self._limits, sample.troubles
+        limits = self._limits
+        troubles = sample.troubles
         recent = (one for one in troubles.failing if one.ago_ms <= limits.task_failure_window_s * 1000)
         failing = sorted((one for one in recent if one.attempts >= limits.task_failures), key=lambda one: -one.attempts)
         text = "task types keep failing: " + _some([f"{one} ({one.attempts} attempts in a row)" for one in failing])
@@ -429,13 +433,16 @@ def quantile(share: float, buckets: Buckets) -> float:
     total = buckets[-1][1] if buckets else 0
     if total == 0:
         return 0.0
-    rank, low, below = share * total, 0, 0
+    rank = share * total
+    low = 0
+    below = 0
     for bound, count in buckets:
         if bound is None:
             break
         if count >= rank:
             return low + (bound - low) * (rank - below) / (count - below) if count > below else float(bound)
-        low, below = bound, count
+        low = bound
+        below = count
     return float(low)
 
 
@@ -468,9 +475,11 @@ class NodeAlerts:
         alerts: dict[str, Alert] = {}
         for text in texts:
             if text == fenced:
-                name, severity = "fenced", "critical"
+                name = "fenced"
+                severity = "critical"
             elif text == writes_stopped:
-                name, severity = "writes_stopped", "critical"
+                name = "writes_stopped"
+                severity = "critical"
             else:
                 name, severity = next(
                     ((name, how) for pattern, name, how in _NODE_ALERTS if pattern.match(text)), ("node", "warning")

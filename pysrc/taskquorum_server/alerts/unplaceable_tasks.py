@@ -40,7 +40,9 @@ def unplaceable(policy: Policy, now_us: int) -> Unplaceable:
     queued = np.isin(view.tasks.state, (col.QUEUED, col.STALLED, col.GATHERED))
     waiting = np.bincount(view.tasks.klass[queued])
     most = np.argsort(-waiting, kind="stable")[:CLASSES_MAX]
-    tasks, types, handed_back = 0, dict[str, None](), b""
+    tasks = 0
+    types = dict[str, None]()
+    handed_back = b""
     for klass in most[waiting[most] > 0].tolist():
         able = np.ones(view.fleet.agent_count, np.bool_)
         for test in tests_of(view, klass):

@@ -79,7 +79,8 @@ class Webhook:
             The reason why deliveries are failing, or "" if no failure is known.
         """
         self._cluster_id = cluster_id
-        now, firing = self._now(), {alert.name: alert for alert in alerts}
+        now = self._now()
+        firing = {alert.name: alert for alert in alerts}
         for name, alert in firing.items():
             last = self._notified.get(name)
             if last is None or last[0].severity != alert.severity or now - last[1] >= REPEAT_S:

@@ -184,7 +184,8 @@ def grant_from_document(name: str, token_digest: str, document: bytes) -> Grant 
     if not _is_limit_consistent(stored.scopes, stored.task_types):
         return None
     expires = float("inf") if stored.expires_at is None else stored.expires_at.timestamp()
-    scopes, task_types = known_scopes(stored.scopes), frozenset(stored.task_types)
+    scopes = known_scopes(stored.scopes)
+    task_types = frozenset(stored.task_types)
     principal = Principal(name, scopes, tenant_of(stored.tenant), stored.fleet or name, task_types, stored.person or "")
     return Grant(principal, expires, stored.requests_per_s or 0)
 
@@ -195,13 +196,17 @@ def grant_from_claims(claims: Mapping[str, Any]) -> Grant:
     `scope` is a space-separated list (RFC 8693 §4.2), and `tenant` is a tenant name or `*`. `task_types` and `fleet` are
     optional. Raises UnauthorizedError if a claim is missing or malformed.
     """
-    scope, tenant, subject = claims.get("scope"), claims.get("tenant"), claims.get("sub", "")
+    scope = claims.get("scope")
+    tenant = claims.get("tenant")
+    subject = claims.get("sub", "")
     if not isinstance(scope, str) or not isinstance(tenant, str) or not tenant:
         raise UnauthorizedError(
             "the JWT must have the string claims 'scope' and 'tenant'. Add them in your identity provider", code="invalid_token"
         )
-    name, scopes = f"jwt:{subject}"[:255], scope.split()
-    fleet, task_types = claims.get("fleet", name), claims.get("task_types", [])
+    name = f"jwt:{subject}"[:255]
+    scopes = scope.split()
+    fleet = claims.get("fleet", name)
+    task_types = claims.get("task_types", [])
     if not isinstance(fleet, str) or not 0 < len(fleet) <= 255 or not fleet.isprintable():
         raise UnauthorizedError(
             "the JWT claim 'fleet' (or 'sub', if there is no 'fleet') must be a string of 1 to 255 printable characters",

@@ -79,7 +79,8 @@ class Browsers:
 
         MCP requires this check of its endpoint.
         """
-        origin, host = headers.get("origin"), headers.get("host", "")
+        origin = headers.get("origin")
+        host = headers.get("host", "")
         if origin is None or origin in self._origins:
             return
         if not (_is_own_origin(origin, host) and (_is_local(host) or _host_of(host) in self._hosts)):
@@ -146,7 +147,8 @@ def _is_local(authority: str) -> bool:
 
 def _is_own_origin(origin: str, authority: str) -> bool:
     """Returns whether the page was loaded from the address that the request was sent to."""
-    page, target = _ORIGIN.fullmatch(origin.lower()), _AUTHORITY.fullmatch(authority.lower())
+    page = _ORIGIN.fullmatch(origin.lower())
+    target = _AUTHORITY.fullmatch(authority.lower())
     if page is None or target is None or page["scheme"] not in _DEFAULT_PORTS:
         return False
     default_port = _DEFAULT_PORTS[page["scheme"]]

@@ -38,7 +38,8 @@ class LargeBodies:
         An unknown token is checked again once this node has caught up with the leader.
         """
         headers = request.headers
-        length, is_chunked = headers.get("content-length", "0"), "transfer-encoding" in headers
+        length = headers.get("content-length", "0")
+        is_chunked = "transfer-encoding" in headers
         if len(length) <= SMALL_LENGTH_DIGITS and not is_chunked:
             return
         try:

@@ -23,7 +23,10 @@ def all_tenants(*scopes: str) -> Permission:
 
 
 OPEN: Final = Permission(open=True)
-SUBMITS, WORKS, READS, OPERATES = own_tenant("submit"), own_tenant("work"), own_tenant("read"), own_tenant("operate")
+SUBMITS = own_tenant("submit")
+WORKS = own_tenant("work")
+READS = own_tenant("read")
+OPERATES = own_tenant("operate")
 SHARES: Final = own_tenant("submit", "work")
 """The permission for shared data, which both clients and agents may write."""
 LOOKS: Final = own_tenant("read", "submit", "work")

@@ -49,7 +49,8 @@ class Reference(NamedTuple):
 
 def references(command: cmd.Command, at: int | None = None) -> Iterator[Reference]:
     """Yields every tenant-owned object that a command refers to. `at` is the command's position in a transaction."""
-    tenant, agent_id = getattr(command, "tenant", None), getattr(command, "agent_id", None)
+    tenant = getattr(command, "tenant", None)
+    agent_id = getattr(command, "agent_id", None)
     if tenant is not None:
         yield Reference("tenant", tenant, at)
     if agent_id is not None:
@@ -136,7 +137,8 @@ class Tenancy:
                 "tenant is '*'",
                 code="wrong_tenant",
             ), True
-        all_known, own_agents = True, set() if own_agents is None else own_agents
+        all_known = True
+        own_agents = set() if own_agents is None else own_agents
         for reference in paced(named):
             if reference.kind == "agent" and reference.name in own_agents:
                 continue
@@ -218,7 +220,8 @@ def authorize_object(
 
     With `local`, this node's state decides even if it is out of date. `input_of` is a task that needs this task's result.
     """
-    tenant, is_limited = call.tenant, _is_limited(call.principal, reference.kind, call.scopes)
+    tenant = call.tenant
+    is_limited = _is_limited(call.principal, reference.kind, call.scopes)
     if tenant is None and not is_limited:
         then()
         return
@@ -331,14 +334,16 @@ def authorize_commands(
     call: Requester, commands: Sequence[cmd.Command], then: Callable[[Sequence[ProblemError | None]], None]
 ) -> None:
     """Authorizes the commands and calls `then` with one entry per command: the error, or None if it is allowed."""
-    tenant, tenancy = call.tenant, call.tenancy
+    tenant = call.tenant
+    tenancy = call.tenancy
     is_worker = call.principal.relies_on_work(("work",))
     if tenant is None and not is_worker:
         then([None] * len(commands))
         return
 
     def verdicts() -> Iterator[_Verdict]:
-        tenants_agents, own_agents = set[str](), set[str]()
+        tenants_agents = set[str]()
+        own_agents = set[str]()
         for command in paced(commands):
             problem, is_certain = _ALLOWED if tenant is None else tenancy.authorize(tenant, command, tenants_agents)
             if problem is None and is_worker:
@@ -357,7 +362,8 @@ def authorize_commands(
 
 def find_hidden_tasks(call: Requester, task_ids: Collection[str], then: Callable[[Collection[str]], None]) -> None:
     """Passes to `then` the tasks that belong to other tenants, or are outside the token's task types."""
-    tenant, tenancy = call.tenant, call.tenancy
+    tenant = call.tenant
+    tenancy = call.tenancy
     is_limited = bool(call.principal.task_types) and _is_limited(call.principal, "task", call.scopes)
     if (tenant is None and not is_limited) or not task_ids:
         then(())

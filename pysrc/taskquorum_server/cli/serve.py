@@ -93,7 +93,8 @@ def serve(**given: Any) -> NoReturn:
     from taskquorum_server import main
     from taskquorum_server.settings.config import load_config
 
-    file, only_checks = given.pop("config"), given.pop("check")
+    file = given.pop("config")
+    only_checks = given.pop("check")
     flags = {
         name: ",".join(one) if isinstance(one, list) else str(one)
         for name, one in given.items()

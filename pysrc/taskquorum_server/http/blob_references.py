@@ -58,7 +58,8 @@ def _split(pattern: re.Pattern[bytes], text: bytes) -> list[bytes]:
     """Works like `pattern.split`, but pauses regularly so that other requests can run. A body can have hundreds of thousands of
     matches.
     """
-    pieces, end = [], 0
+    pieces = []
+    end = 0
     for match in paced(pattern.finditer(text)):
         pieces.append(text[end : match.start()])
         end = match.end()

@@ -18,7 +18,8 @@ class _Ending:
     """Aborts the response when the client disconnects, its token becomes invalid or the node stops."""
 
     def __init__(self, stream: Stream, woken: asyncio.Event) -> None:
-        self._stream, self._woken = stream, woken
+        self._stream = stream
+        self._woken = woken
 
     def end(self) -> None:
         self._stream.abort()
@@ -56,9 +57,11 @@ async def send_bytes(call: Call, chunks: AsyncGenerator[bytes, None], extra: byt
     """Streams `chunks` as the response. An error before the first chunk is raised; a later OSError or ProblemError is logged."""
     async with aclosing(chunks):
         chunk = await anext(chunks, b"")
-        stream, drained = call.stream(OCTETS, extra, status), asyncio.Event()
+        stream = call.stream(OCTETS, extra, status)
+        drained = asyncio.Event()
         ending = _Ending(stream, drained)
-        stream.on_drain, call.request.on_gone = drained.set, ending.end
+        stream.on_drain = drained.set
+        call.request.on_gone = ending.end
         call.lifetime.streams.add(ending)
         try:
             while chunk and stream.open:

@@ -172,7 +172,8 @@ class Call(Caller):
         proposal.
         """
         if self._is_audited:
-            commands, done = (*commands, self._audit_command(len(commands))), then
+            commands = (*commands, self._audit_command(len(commands)))
+            done = then
             then = lambda outcomes: done(outcomes[:-1])  # noqa: E731
         Caller.propose_all(self, commands, then, failed)
 

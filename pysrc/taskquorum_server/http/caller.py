@@ -210,7 +210,8 @@ class Caller(ABC):
         """
         record = cmd.Audit(tenant, self.principal.id, action, subject=subject, detail=detail)
         if self.node.has_machine_version(DOUBTS_VERSION):
-            record.person, record.commands = self.principal.person, commands
+            record.person = self.principal.person
+            record.commands = commands
         return record
 
     def call_later(self, delay_s: float, then: Callable[[], None]) -> Callable[[], None]:

@@ -60,7 +60,8 @@ Schema = Mapping[str, Any]
 def unknown_field(shape: Any, path: tuple[str, ...], name: str) -> str:
     """Returns a sentence that suggests a fix for the unknown field `name` in the object at `path` of a body of type `shape`."""
     here = _schemas_at(shape, path)
-    names, nested = _names(here), _nested_fields(shape, here)
+    names = _names(here)
+    nested = _nested_fields(shape, here)
     meant = _SYNONYMS[name] if _SYNONYMS.get(name) in (*names, *nested) else name
     if meant in names:
         return f"Did you mean {meant!r}?"

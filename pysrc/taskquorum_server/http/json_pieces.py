@@ -123,7 +123,8 @@ class _Container(NamedTuple):
 @cache
 def _container(kind: Any, bracket: bytes, length_max: int | None = None) -> _Container | None:
     """Returns the list, dict or Struct alternative of `kind` whose JSON starts with `bracket`, or None if there is none."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is Annotated:
         bounds = [meta.max_length for meta in arguments[1:] if isinstance(meta, Meta) and meta.max_length is not None]
         return _container(arguments[0], bracket, min(bounds, default=length_max))

@@ -57,7 +57,8 @@ def decoder(schema: bytes, pointer: str = "") -> msgspec.json.Decoder[Any]:
 
 def check_size(schema: bytes, pointer: str) -> None:
     """Raises InvalidError if the schema names more than `MEMBERS_MAX` fields in `properties` and `required`."""
-    members, waiting = 0, [msgspec.json.decode(schema)]
+    members = 0
+    waiting = [msgspec.json.decode(schema)]
     while waiting:
         if isinstance(part := waiting.pop(), dict):
             properties = found if isinstance(found := part.get("properties"), dict) else {}
@@ -130,7 +131,8 @@ def _one(kind: str, schema: Mapping[str, Any], pointer: str) -> Any:
 
 
 def _object(schema: Mapping[str, Any], pointer: str) -> Any:
-    properties, required = schema.get("properties", {}), schema.get("required", [])
+    properties = schema.get("properties", {})
+    required = schema.get("required", [])
     if not isinstance(properties, Mapping):
         raise InvalidError("properties must be an object that maps field names to schemas", field=f"{pointer}/properties")
     if not isinstance(required, list) or not all(isinstance(name, str) for name in required):

@@ -135,7 +135,8 @@ async def request_node(
     `extra` holds additional header lines, and `media` is the subtype of the body's media type. Response header names are in lower
     case. Raises UnavailableError if the node does not respond within FORWARD_S.
     """
-    connection, is_kept = None if idle is None else idle.take(address), False
+    connection = None if idle is None else idle.take(address)
+    is_kept = False
     try:
         async with asyncio.timeout(FORWARD_S):
             connection = connection or await _connect(call, address)

@@ -144,7 +144,8 @@ def from_validation(error: msgspec.ValidationError, base: str = "", text: bytes 
     choices = field_hints.enum_values(shape, schema_path) if shape is not None and message.startswith("Invalid enum") else ()
     name = _field_name(where)
     if is_key or "..." in segments:
-        name, value = f"each {'key' if is_key else 'value'} in {name}", ""
+        name = f"each {'key' if is_key else 'value'} in {name}"
+        value = ""
     else:
         value = field_hints.value_at(text, segments)
     return InvalidError(field_hints.invalid_value(message, name, value, choices)[:400], field=where)

@@ -156,7 +156,8 @@ def parse(query: str, known: Mapping[str, Query]) -> dict[str, Any]:
         if not pair:
             continue
         name, _, raw = pair.partition("=")
-        name, value = decode(name, plus=True), decode(raw, plus=True)
+        name = decode(name, plus=True)
+        value = decode(raw, plus=True)
         parameter = known.get(name)
         if parameter is None:
             raise InvalidError(

@@ -100,7 +100,9 @@ def _nearest(router: Router, method: str, path: str) -> Route | None:
     templates, words = _index(router)
     segments = [one if one in words else next(iter(get_close_matches(one, words, 1, _SIMILARITY_MIN)), one) for one in segments]
     if method == "DELETE" and segments[0] == "tasks" and segments[-1] not in words:
-        method, segments = "POST", [*segments, "cancel"]  # A guessed URL must not lead to a deletion.
+        # A guessed URL must not lead to a deletion.
+        method = "POST"
+        segments = [*segments, "cancel"]
     distances = {
         route: _distance(segments, template, words) + (0.75 if route.method != method else 0)
         for route, template in templates.get(segments[0], ())

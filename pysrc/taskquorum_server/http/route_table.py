@@ -60,7 +60,8 @@ def document_routes(
     `list_all` is the permission for listing, if it differs from `read`.
     """
     tenant = (query.TENANT,) if kind.scoped else ()
-    name, one = path[1:-1], path + "/{id}"
+    name = path[1:-1]
+    one = path + "/{id}"
     return (
         route(
             f"put_{name}", "PUT", one, kind.put, f"Create or replace a {what}", "operator", {200: shown, 201: shown},

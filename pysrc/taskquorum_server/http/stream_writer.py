@@ -25,7 +25,9 @@ class StreamWriter:
     """The messages that one stream has yet to send. Call `flush` when the connection has drained, and `drop` when it is lost."""
 
     def __init__(self, stream: Stream, shared: SharedMessages, tenant: str | None) -> None:
-        self._stream, self._shared, self._tenant = stream, shared, tenant
+        self._stream = stream
+        self._shared = shared
+        self._tenant = tenant
         self._waiting: deque[bytes] = deque()
         self._offset = 0
         """Number of bytes of the first waiting message that have been sent."""
@@ -65,7 +67,9 @@ class StreamWriter:
 
     def _send_slice(self, messages: deque[bytes]) -> list[bytes]:
         """Sends the next slice of `messages`. Removes and returns the messages that are now completely sent."""
-        parts, sent, room = [], [], SLICE_BYTES
+        parts = []
+        sent = []
+        room = SLICE_BYTES
         while messages and room:
             parts.append(part := messages[0][self._offset : self._offset + room])
             room -= len(part)

@@ -126,7 +126,8 @@ class EventStream:
         self.is_caught_up = self._stream.writable
 
     def _send(self) -> None:
-        stream, writer = self._stream, self._writer
+        stream = self._stream
+        writer = self._writer
         self.is_caught_up = False
         self._scheduled = False
         if stream is None or writer is None or not stream.open:

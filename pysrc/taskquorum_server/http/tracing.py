@@ -124,7 +124,8 @@ class Tracing:
         """Adds each task's `traceparent` to a JSON array of assignments, and exports an `assign` span for each traced task."""
         tasks: _Tasks = msgspec.json.decode(assignments, type=list[dict[str, msgspec.Raw]])
         for task in tasks:
-            task_id, epoch = msgspec.json.decode(task["task_id"]), msgspec.json.decode(task["epoch"])
+            task_id = msgspec.json.decode(task["task_id"])
+            epoch = msgspec.json.decode(task["epoch"])
             _, row = native.task(uuid_bytes(task_id), False, True)
             stored = _task.decode(row) if row is not None else _Traced()
             if LABEL in stored.labels:

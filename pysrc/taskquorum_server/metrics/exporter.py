@@ -87,7 +87,8 @@ class _Latency:
 
     def buckets(self) -> list[tuple[int | None, int]]:
         """Returns the cumulative buckets as (upper bound or None for infinity, count)."""
-        total, out = 0, []
+        total = 0
+        out = []
         for bound, count in zip((*BOUNDS_US, None), self.counts, strict=True):
             total += count
             out.append((bound, total))
@@ -194,7 +195,8 @@ class Metrics(Collector):
 
     def stats(self) -> dict[str, Any]:
         """Returns the counters, percentiles, and rates since the previous call (or since startup), ready for JSON encoding."""
-        now, counters = time.monotonic(), self._counters()
+        now = time.monotonic()
+        counters = self._counters()
         before, last = self._last
         self._last = (now, counters)
         seconds = max(now - before, 1e-3)
@@ -316,7 +318,8 @@ def _caches(numbers: Mapping[str, float]) -> dict[str, dict[str, float | None]]:
     """Returns the hits, misses and hit rate of each cache."""
     found: dict[str, dict[str, float | None]] = {}
     for name in sorted(name.removesuffix(_HITS) for name in numbers if name.endswith(_HITS)):
-        hits, misses = numbers[name + _HITS], numbers[name + _MISSES]
+        hits = numbers[name + _HITS]
+        misses = numbers[name + _MISSES]
         found[name] = {"hits": hits, "misses": misses, "hit_rate": round(hits / (hits + misses), 4) if hits + misses else None}
     return found
 

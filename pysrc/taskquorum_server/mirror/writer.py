@@ -92,7 +92,8 @@ class Writer:
     """Writes to the mirror's tables through the session that holds the lock."""
 
     def __init__(self, session: Session, place: Place) -> None:
-        self._session, self._connection = session, session.connection
+        self._session = session
+        self._connection = session.connection
         self._transaction_lock = asyncio.Lock()
         self.place = place
         self.unlisted: dict[str, str | None] = {}
@@ -133,7 +134,8 @@ class Writer:
                 f"the database mirrors cluster {found['cluster_id']}, but the servers belong to cluster {cluster_id}. Give "
                 "the new cluster its own database, or its own schema with ?search_path=NAME in the DSN."
             )
-        self.place.log_index, self.place.revision = found["log_index"], found["revision"]
+        self.place.log_index = found["log_index"]
+        self.place.revision = found["revision"]
         tenants = await self._connection.fetch("SELECT tenant, listed, next_page FROM mirror_tenant ORDER BY tenant")
         self._tenants = {row["tenant"] for row in tenants}
         self.unlisted = {row["tenant"]: row["next_page"] for row in tenants if not row["listed"]}
@@ -201,7 +203,9 @@ class Writer:
             ("UPDATE mirror_tenant SET listed = false, next_page = NULL",),
             (_SET_REVISION, revision),
         )
-        self.place.revision, self._tenants, self.unlisted = revision, set(known), dict.fromkeys(known)
+        self.place.revision = revision
+        self._tenants = set(known)
+        self.unlisted = dict.fromkeys(known)
 
     async def put_page(self, tenant: str, items: Sequence[TaskRow], next_page: str | None) -> None:
         """Writes a page of a tenant's tasks. `next_page` is the cursor of the next page, or None after the last page."""

@@ -61,7 +61,9 @@ class Elections:
     def record_leader(self, known: bool) -> None:
         """Records whether a leader is currently known."""
         if known:
-            self._failed, self._since, self._grace_s = self.failed, None, 0.0
+            self._failed = self.failed
+            self._since = None
+            self._grace_s = 0.0
         elif self._since is None:
             self._since = self._now() + self._grace_s
 

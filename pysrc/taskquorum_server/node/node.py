@@ -273,7 +273,9 @@ class Node:
             added = sum(map(len, proposal.pieces))
             if group and (count + proposal.count > GROUP_COMMANDS_MAX or size + added > GROUP_BYTES_MAX):
                 self._propose_group(group, count)
-                group, count, size = [], 0, 0
+                group = []
+                count = 0
+                size = 0
             group.append(proposal)
             count += proposal.count
             size += added
@@ -400,13 +402,16 @@ class Node:
     def _on_leader(self, node_id: str | None, term: int, is_self: bool) -> None:
         if (node_id, term) != (self.leader, self.term):
             LOG.info("term %d: %s", term, "no leader" if node_id is None else f"{node_id} leads")
-        self.leader, self.term, self.is_leader = node_id, term, is_self
+        self.leader = node_id
+        self.term = term
+        self.is_leader = is_self
         self.elections.record_leader(node_id is not None)
         if is_self:
             self.on_elected()
         if node_id is not None:
             self._liveness.reset()
-            was_leaderless, self._leaderless_since = self._leaderless_since is not None, None
+            was_leaderless = self._leaderless_since is not None
+            self._leaderless_since = None
             if was_leaderless:
                 self.on_leader_known()
         elif self._leaderless_since is None:

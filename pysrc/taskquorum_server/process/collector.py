@@ -49,7 +49,8 @@ class ShortPauses:
     def _thaw_if_due(self) -> None:
         if time.monotonic() - self._counted_at < COUNT_INTERVAL_S:
             return
-        self._counted_at, has_doubled = time.monotonic(), gc.get_freeze_count() >= 2 * self._baseline_count
+        self._counted_at = time.monotonic()
+        has_doubled = gc.get_freeze_count() >= 2 * self._baseline_count
         if has_doubled and self._had_doubled:
             self._is_thawed = True
             gc.unfreeze()

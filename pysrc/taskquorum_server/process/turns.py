@@ -53,7 +53,8 @@ class Turns:
         The function must handle its own errors. An exception that escapes is only logged.
         """
         work = self.spare.pop() if self.spare else _Work(self)
-        work.function, work.owner = function, owner
+        work.function = function
+        work.owner = owner
         if self._ready:
             self.resume(work)
         else:
@@ -148,7 +149,8 @@ def continued(callback: Callable[..., object]) -> Callable[..., None]:
     """Wraps a callback so that it too runs in short turns, as part of the caller's request. Requires `is_active()`."""
     work = getcurrent()
     assert isinstance(work, _Work)
-    turns, owner = work.turns, work.owner
+    turns = work.turns
+    owner = work.owner
     return lambda *arguments: turns.start(partial(callback, *arguments), owner)
 
 

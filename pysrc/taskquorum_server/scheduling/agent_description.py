@@ -67,7 +67,8 @@ class AgentDescription:
         return at_once > 0 and self.tenant in (None, tenant)
 
     def _room_for(self, resource: str, amount: int) -> int:
-        total, device = self.resources.get(resource, 0), self.resources.get(f"{resource}/device", 0)
+        total = self.resources.get(resource, 0)
+        device = self.resources.get(f"{resource}/device", 0)
         if not 0 < device <= total:
             return total // amount
         # A small task shares one device, and a large task takes whole devices.

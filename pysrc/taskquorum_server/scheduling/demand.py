@@ -89,12 +89,16 @@ class DemandCounter:
         With `pool`, only the tasks on that pool's agents count as running. With `is_private`, the policy's predictions are not
         used, because they are learned from other tenants' tasks too. Raises UnfinishedError if the call must be repeated.
         """
-        fleet, t = view.fleet, view.tasks
+        fleet = view.fleet
+        t = view.tasks
         if self._fleet() is not fleet:
-            self._fleet, self._at_once = ref(fleet), {}
-            self._tenant_numbers, self._is_named = {}, np.zeros(1, np.bool_)
+            self._fleet = ref(fleet)
+            self._at_once = {}
+            self._tenant_numbers = {}
+            self._is_named = np.zeros(1, np.bool_)
         used = int(view.queue.cell[col.USED])
-        state, klass = t.state[:used], t.klass[:used]
+        state = t.state[:used]
+        klass = t.klass[:used]
         matches = (state != col.FREE) & (state != col.DEAD)
         if agent is not None and agent.tenant is not None:
             matches &= t.tenant[:used] == self._tenant_number(view, agent.tenant, matches)
@@ -141,7 +145,8 @@ class DemandCounter:
             sample[numbers[rows]] = rows
             for number in np.flatnonzero(sample >= 0).tolist():
                 if name := self._tenant_of(view.task_id(sample[number : number + 1])):
-                    self._tenant_numbers[name], self._is_named[number] = number, True
+                    self._tenant_numbers[name] = number
+                    self._is_named[number] = True
         return self._tenant_numbers.get(tenant, -1)
 
     def _tasks_at_once(self, fleet: Fleet, agent: AgentDescription, classes: col.I64) -> col.I32:
@@ -178,7 +183,9 @@ def _members(fleet: Fleet, pool: str, tenant: str | None) -> dict[int, str]:
 
 def _startable(view: View, rows: col.I64, now_us: int) -> col.I64:
     """Returns the largest selection of the waiting tasks in `rows` that their gangs and limits allow to start together."""
-    t, limits, gangs = view.tasks, view.shares.limits, view.queue.gangs
+    t = view.tasks
+    limits = view.shares.limits
+    gangs = view.queue.gangs
     if gangs.size.size > 1:
         rows = rows[(gangs.waiting >= gangs.size)[t.gang[rows]] | (t.gang[rows] == 0)]
     if limits.key.size > 1:
@@ -197,7 +204,9 @@ def _within(rows: col.I64, limit: col.I64, keys: col.I64, room: col.I64) -> col.
     is_limited = keys[limit] > 0
     if not is_limited.any():
         return rows
-    free, rows, limit = rows[~is_limited], rows[is_limited], limit[is_limited]
+    free = rows[~is_limited]
+    rows = rows[is_limited]
+    limit = limit[is_limited]
     span = rows.size + 1
     packed = (keys * span + np.clip(room, 0, rows.size))[limit]
     order = np.argsort(packed)
@@ -214,18 +223,22 @@ def _within(rows: col.I64, limit: col.I64, keys: col.I64, room: col.I64) -> col.
 
 def _predict(view: View, rows: col.I64, klass: col.I64, is_private: bool) -> tuple[float, col.I64]:
     """Returns the total run time of tasks in µs, as in `duration_of`, and the number of tasks per class without a prediction."""
-    t, shares, classes = view.tasks, view.shares, view.fleet.class_kind.size
+    t = view.tasks
+    shares = view.shares
+    classes = view.fleet.class_kind.size
     expected = t.expected[rows]
     total_us = float(np.maximum(expected, 0).sum(dtype=np.float64))
     is_open = expected <= 0
-    rows, klass = rows[is_open], klass[is_open]
+    rows = rows[is_open]
+    klass = klass[is_open]
     unpredicted = np.bincount(klass, minlength=classes)
     is_learned = ~view.predictor.without_samples(np.arange(classes)) & (unpredicted > 0)
     if is_private or not is_learned.any():
         return total_us, unpredicted
     durations = np.where(is_learned, shares.median[:classes], 0.0)[klass]
     if shares.times.slope.any():
-        size, usual = t.size[rows], shares.times.size[klass]
+        size = t.size[rows]
+        usual = shares.times.size[klass]
         by_size = np.clip(shares.times.slope[klass] * (size - usual), -k.SIZE_REACH, k.SIZE_REACH)
         durations *= np.exp(np.where((size > 0) & (usual > 0), by_size, 0))
     return total_us + float(durations.sum()), np.where(is_learned, 0, unpredicted)

@@ -125,10 +125,12 @@ class DirectAssignment:
         choice, so that the type's next task goes through the scheduler, which then sends a new list.
         """
         fleet = self._view.fleet
-        placeable, seen = fleet.agents.placeable, (fleet.class_count, int(fleet.agents.version[0]))
+        placeable = fleet.agents.placeable
+        seen = (fleet.class_count, int(fleet.agents.version[0]))
         if seen != self._seen or now_us >= self._review_at_us:
             self._unreviewed |= dict.fromkeys(self._announced)
-            self._seen, self._review_at_us = seen, now_us + RENEWAL_US
+            self._seen = seen
+            self._review_at_us = now_us + RENEWAL_US
         changes_by_type: dict[int, _Agents] = {}
         for kind, (agents, _) in self._announced.items():
             if (kept := tuple(named for named in agents if placeable[named[0]])) != agents:
@@ -173,7 +175,8 @@ class DirectAssignment:
         if classes.size != 1 or fleet.classes.demand[classes[0], 1:].any():
             return ()
         match, success = self._terms(int(classes[0]))
-        count, weights = fleet.agent_count, self._view.weights
+        count = fleet.agent_count
+        weights = self._view.weights
         score = weights[k.MATCH] * match + weights[k.SUCCESS] * success
         eligible = (match >= 0) & (fleet.agents.placeable[:count] != 0)
         if not eligible.any():
@@ -191,9 +194,12 @@ class DirectAssignment:
         The first is how well the agent matches the requirements, or −1 if it cannot run the tasks. The second is its estimated
         chance of success.
         """
-        view, fleet = self._view, self._view.fleet
+        view = self._view
+        fleet = self._view.fleet
         count = fleet.agent_count
-        scores, free, terms = np.zeros(count, np.int64), np.zeros(count, np.int64), np.zeros((count, k.TERMS), np.int64)
+        scores = np.zeros(count, np.int64)
+        free = np.zeros(count, np.int64)
+        terms = np.zeros((count, k.TERMS), np.int64)
         explain_kernels.weigh(
             fleet.classes, fleet.agents, fleet.match, view.queue.cell, view.weights, count, klass, scores, terms, free
         )
@@ -215,7 +221,8 @@ class DirectAssignment:
 
     def _is_unplaceable(self, waiting: NDArray[np.int64]) -> bool:
         """Returns whether none of the waiting tasks could run on any agent, even an idle one."""
-        view, fleet = self._view, self._view.fleet
+        view = self._view
+        fleet = self._view.fleet
         # The check below ignores the agents that a task excludes, so it gives no reliable answer for a task that excludes any.
         if (view.tasks.excluded[waiting] >= 0).any():
             return False

@@ -65,9 +65,11 @@ def tests_of(view: View, klass: int, excluded: frozenset[int] = frozenset()) -> 
     They are in display order, with permanent conditions (such as labels) first and temporary ones (such as free capacity) last.
     """
     fleet = view.fleet
-    a, m = fleet.agents, fleet.agent_count
+    a = fleet.agents
+    m = fleet.agent_count
     spec = fleet.class_spec(klass)
-    names, nothing = fleet.names, np.zeros(m, np.int64)
+    names = fleet.names
+    nothing = np.zeros(m, np.int64)
     takes = _bit(a.kinds, int(fleet.classes.kind[klass]))[:m]
     tests = [Test("status", None, "up", _declared(fleet, _status), a.placeable[:m] != 0)]
     if not names.is_refused(names.types, spec.task_type):
@@ -204,9 +206,12 @@ def explain(
 
 def _held_back(view: View, row: int, now_us: int) -> list[dict[str, Any]]:
     """Returns the reasons other than agents for which a queued task cannot start: concurrency limit, rate limit or gang."""
-    t, limits, gangs = view.tasks, view.shares.limits, view.queue.gangs
+    t = view.tasks
+    limits = view.shares.limits
+    gangs = view.queue.gangs
     reasons = []
-    limit, gang = int(t.limit[row]), int(t.gang[row])
+    limit = int(t.limit[row])
+    gang = int(t.gang[row])
     if limit:
         running = int(limits.running[limits.key[limit]])
         opens_us = limit_kernels.opens_at(limits, limit, now_us)
@@ -215,7 +220,8 @@ def _held_back(view: View, row: int, now_us: int) -> list[dict[str, Any]]:
         elif opens_us > now_us:
             wait = f"its rate limit allows it to start in {(opens_us - now_us) / 1e6:.1f} s"
             reasons.append({"constraint": "rate", "detail": wait})
-    size, ready = int(gangs.size[gang]), int(gangs.waiting[gang])
+    size = int(gangs.size[gang])
+    ready = int(gangs.waiting[gang])
     if gang and ready < size:
         reasons.append(
             {
@@ -260,8 +266,10 @@ def _full_key(most: int, running: int, kept: int, keepers: tuple[str, ...]) -> d
 
 def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bool_]) -> list[Test]:
     """Returns the conditions that the scheduler itself imposes for a while. `row` is −1 for a task that is not queued."""
-    fleet, t = view.fleet, view.tasks
-    records, holders = fleet.match.records, fleet.agents.reserved_for[: fleet.agent_count]
+    fleet = view.fleet
+    t = view.tasks
+    records = fleet.match.records
+    holders = fleet.agents.reserved_for[: fleet.agent_count]
     is_paused = np.zeros(fleet.agent_count, np.bool_)
     is_paused[records[(records[:, 0] == fleet.class_kind[klass]) & (records[:, 3] != 0), 1]] = True
     is_reserved = (row >= 0) & (holders >= 0) & (holders != row) & np.isin(t.state[holders], (col.QUEUED, col.STALLED))
@@ -283,7 +291,8 @@ def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) ->
         return spec is not None and spec.status != "left" and (tenant is None or spec.tenant in ("", tenant))
 
     listed = np.array([is_listed(fleet.agent_spec(agent)) for agent in range(m)], np.bool_)
-    scores, free = np.zeros(m, np.int64), np.zeros(m, np.int64)
+    scores = np.zeros(m, np.int64)
+    free = np.zeros(m, np.int64)
     terms = np.zeros((m, k.TERMS), np.int64)
     explain_kernels.weigh(fleet.classes, fleet.agents, fleet.match, view.queue.cell, view.weights, m, klass, scores, terms, free)
     tests = tests_of(view, klass, frozenset(view.excluded_agents(row) if row >= 0 else ()))
@@ -338,7 +347,8 @@ def _distances(tests: list[Test], agents: int) -> list[NDArray[np.float64]]:
 def _queue(policy: Policy, row: int, klass: int, now_us: int, feasible: bool) -> dict[str, Any]:
     """Returns a task's position in the queue and its predicted start time."""
     view = policy.view
-    t, fleet = view.tasks, view.fleet
+    t = view.tasks
+    fleet = view.fleet
     queue: dict[str, Any] = {"lane": LANES[group_kernels.lane_of(int(t.priority[row]))], "waiting": view.queued}
     ahead = others = 0
     if t.state[row] == col.QUEUED:

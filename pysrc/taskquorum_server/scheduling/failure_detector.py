@@ -39,7 +39,8 @@ class FailureDetector:
     def resize(self, agents: int) -> None:
         """Grows the arrays to hold `agents` agents."""
         self.last_heartbeat = grown(self.last_heartbeat, (agents,), _NEVER)
-        self._mean, self._deviation = grown(self._mean, (agents,), 0), grown(self._deviation, (agents,), 0)
+        self._mean = grown(self._mean, (agents,), 0)
+        self._deviation = grown(self._deviation, (agents,), 0)
 
     def reset(self, agent: int) -> None:
         """Clears the heartbeat history of an agent that has just registered. It is not suspected of failure until after its first

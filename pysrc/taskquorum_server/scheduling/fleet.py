@@ -52,8 +52,10 @@ class Fleet:
     """
 
     def __init__(self) -> None:
-        classes, agents = 16, 16
-        i64, u8 = np.int64, np.uint8
+        classes = 16
+        agents = 16
+        i64 = np.int64
+        u8 = np.uint8
         self.classes = no_classes(classes)
         self.agents = no_agents(agents)
         self.match = no_match(classes, agents)
@@ -148,7 +150,8 @@ class Fleet:
         """
         total: NDArray[np.int64] = (self.agents.total * (self.agents.placeable != 0)[:, None]).sum(axis=0)
         share = np.zeros(self.class_count)
-        demand, step = self.classes.demand[: self.class_count], max(1, _SHARE_CELLS // total.size)
+        demand = self.classes.demand[: self.class_count]
+        step = max(1, _SHARE_CELLS // total.size)
         for first in range(0, self.class_count, step):
             known = np.minimum(demand[first : first + step] / np.maximum(total, 1), 1.0)
             share[first : first + step] = np.where(total > 0, known, 0.0).max(axis=1, initial=0.0)
@@ -201,16 +204,19 @@ class Fleet:
     def _add_class(self, spec: ClassSpec) -> None:
         """Registers a new requirement class. `_write_class` fills in its requirements later, once they have array columns."""
         self._ensure_needs(len(spec.capabilities))
-        c, klass = self.classes, spec.klass
+        c = self.classes
+        klass = spec.klass
         if spec.task_type not in self._kinds:
             self._kinds[spec.task_type] = len(self.kind_names)
             self.kind_names.append(spec.task_type)
         self.class_kind[klass] = self._kinds[spec.task_type]
-        c.need_from[klass], c.need_count[klass] = self._needs, len(spec.capabilities)
+        c.need_from[klass] = self._needs
+        c.need_count[klass] = len(spec.capabilities)
         self._needs += len(spec.capabilities)
         c.match_row[klass] = -1
         c.seen[klass] = spec.seen
-        resources, labels = _sorted(spec.resources), _sorted(spec.labels)
+        resources = _sorted(spec.resources)
+        labels = _sorted(spec.labels)
         self._class_of[spec.task_type, spec.tenant, _sorted(spec.capabilities), resources, labels] = klass
         hard = _sorted((name, least, 0) for name, least, _ in spec.capabilities if least > 0)
         c.form[klass] = self._forms.setdefault((spec.task_type, spec.tenant, hard, resources, labels), len(self._forms) + 1)
@@ -222,7 +228,9 @@ class Fleet:
 
         A resource or label that has no array column yet is recorded as a requirement that no agent meets.
         """
-        c, names, klass = self.classes, self.names, spec.klass
+        c = self.classes
+        names = self.names
+        klass = spec.klass
         c.kind[klass] = names.types.at.get(spec.task_type, ANY_TYPE)
         needs = sorted((names.capabilities.at.get(name, NOBODY), least, weight) for name, least, weight in spec.capabilities)
         for at, need in enumerate(needs, int(c.need_from[klass])):
@@ -266,9 +274,14 @@ class Fleet:
 
     def _widen(self) -> None:
         """Widens the arrays so that they have a column for every tracked resource, capability, label and task type."""
-        names, a, c, m = self.names, self.agents, self.classes, self.match
-        levels, resources = (0, names.capabilities.width), (0, names.resources.width)
-        words, pairs = (0, -(-names.labels.width // 64)), (-(-names.capabilities.width // 2),)
+        names = self.names
+        a = self.agents
+        c = self.classes
+        m = self.match
+        levels = (0, names.capabilities.width)
+        resources = (0, names.resources.width)
+        words = (0, -(-names.labels.width // 64))
+        pairs = (-(-names.capabilities.width // 2),)
         self.agents = a._replace(
             capability=grown(a.capability, levels, -1), learned=grown(a.learned, levels, -1),
             outcomes=grown(a.outcomes, levels, 0), worth=grown(a.worth, levels, 0),
@@ -314,7 +327,8 @@ class Fleet:
         """Grows the arrays to `count` agents."""
         a = self.agents
         if count > a.epoch.size:
-            rows, one = (count, 0), (count,)
+            rows = (count, 0)
+            one = (count,)
             self.agents = a = a._replace(
                 capability=grown(a.capability, rows, -1), learned=grown(a.learned, rows, -1), outcomes=grown(a.outcomes, rows, 0),
                 worth=grown(a.worth, rows, 0), total=grown(a.total, rows, 0), leased=grown(a.leased, rows, 0),
@@ -336,7 +350,8 @@ class Fleet:
             self.scores.cell[SCORED_ASKED:SCORED_USED] = counted
             self.drain_until = grown(self.drain_until, one, 0)
             self.failure_detector.resize(count)
-            self._slowdown, self.reported = grown(self._slowdown, one, 0), grown(self.reported, rows, 0)
+            self._slowdown = grown(self._slowdown, one, 0)
+            self.reported = grown(self.reported, rows, 0)
             self.newest_load = grown(self.newest_load, one, 0)
             self.cordoned_until = grown(self.cordoned_until, one, 0)
             self.prefetch = grown(self.prefetch, one, 0)
@@ -384,14 +399,16 @@ class Fleet:
         for at, name in sorted((columns[name], name) for name in sizes if name in columns):
             count = int(self.agents.total[row, at]) // sizes[name] if sizes.get(name) else 0
             if 0 < count <= k.DEVICES_MAX - devices:
-                layout[at], first[at] = sizes[name], devices
+                layout[at] = sizes[name]
+                first[at] = devices
                 devices += count
         self._ensure_devices(devices)
         a = self.agents
         known = a.device_size[row] > 0
         if not np.array_equal(a.device_size[row][known], layout[known]):
             a.device_leased[row] = 0
-        a.device_size[row], a.device_from[row] = layout, first
+        a.device_size[row] = layout
+        a.device_from[row] = first
         a.changed[row] += 1
 
     def _ensure_devices(self, count: int) -> None:

@@ -20,7 +20,8 @@ def filled(kind: DTypeLike, fill: int, *shape: int) -> NDArray[Any]:
 
 def no_classes(classes: int) -> Classes:
     """Returns empty class arrays with room for `classes` rows."""
-    i64, u64 = np.int64, np.uint64
+    i64 = np.int64
+    u64 = np.uint64
     return Classes(
         need_from=zeros(i64, classes), need_count=zeros(i64, classes), need_dimension=zeros(i64, 64),
         need_min=zeros(i64, 64), need_weight=zeros(i64, 64), demand=zeros(i64, classes, 4),
@@ -31,7 +32,9 @@ def no_classes(classes: int) -> Classes:
 
 def no_agents(agents: int) -> Agents:
     """Returns empty agent arrays with room for `agents` rows."""
-    i64, u64, u8 = np.int64, np.uint64, np.uint8
+    i64 = np.int64
+    u64 = np.uint64
+    u8 = np.uint8
     return Agents(
         capability=filled(np.int32, -1, agents, 4), learned=filled(np.int32, -1, agents, 4), outcomes=np.zeros((agents, 4)),
         worth=np.zeros((agents, 4)), total=zeros(i64, agents, 4), leased=zeros(i64, agents, 4),
@@ -47,7 +50,8 @@ def no_agents(agents: int) -> Agents:
 
 def no_match(classes: int, agents: int) -> Match:
     """Returns an empty match cache with room for `classes` classes and `agents` agents."""
-    i64, u8 = np.int64, np.uint8
+    i64 = np.int64
+    u8 = np.uint8
     return Match(
         value=filled(np.int16, -1, k.MATCH_ROWS, agents), at=filled(i64, -1, k.MATCH_ROWS),
         success=zeros(np.int16, k.MATCH_ROWS, agents), records=zeros(i64, 0, 4),
@@ -60,7 +64,9 @@ def no_match(classes: int, agents: int) -> Match:
 
 def no_scores(agents: int) -> Scores:
     """Returns an empty score cache with room for `agents` agents."""
-    i64, i32, rows = np.int64, np.int32, k.SCORED_FORMS
+    i64 = np.int64
+    i32 = np.int32
+    rows = k.SCORED_FORMS
     blocks = -(-agents // BLOCK)
     return Scores(
         value=zeros(i32, rows, agents), form=filled(i64, -1, rows), klass=zeros(i64, rows), spread=zeros(i32, agents),

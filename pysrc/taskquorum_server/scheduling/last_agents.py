@@ -75,8 +75,12 @@ class LastAgents:
                 self._move(found, at, last)
 
     def _move(self, found: col.Slice, at: int, last: int) -> None:
-        view, fleet = self._view, self._view.fleet
-        t, c, a, m = view.tasks, fleet.classes, fleet.agents, fleet.match
+        view = self._view
+        fleet = self._view.fleet
+        t = view.tasks
+        c = fleet.classes
+        a = fleet.agents
+        m = fleet.match
         if last >= fleet.agent_count or not a.placeable[last]:
             return
         klasses = t.klass[found.task[at : at + 1]].astype(np.int64)
@@ -84,13 +88,16 @@ class LastAgents:
         slice_kernels.score_classes(c, a, m, view.queue.cell, view.weights, fleet.agent_count, klasses, cost)
         if cost[0, last] < 0:
             return
-        picks, old, terms = np.array([at], np.int64), np.empty(1, np.int64), found.terms[at].copy()
+        picks = np.array([at], np.int64)
+        old = np.empty(1, np.int64)
+        terms = found.terms[at].copy()
         slice_kernels.take_out(t, c, a, found.task, picks, 1, found.agent, old)
         # `put_back` only moves a task if that raises its score, so set the score of the current placement to 0.
         found.terms[at] = 0
         new = np.array([last], np.int64)
         if slice_kernels.put_back(t, c, a, m, view.weights, found.task, picks, 1, old, new, found.agent, found.terms):
-            found.other[at], found.other_terms[at] = old[0], terms
+            found.other[at] = old[0]
+            found.other_terms[at] = terms
             view.queue.cell[col.CAPACITY] += 1
         else:
             found.terms[at] = terms

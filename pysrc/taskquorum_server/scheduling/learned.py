@@ -34,7 +34,8 @@ def learned(agent_id: str) -> Callable[[Policy, int], dict[str, Any] | None]:
         for name in levels:
             if (at := fleet.names.capabilities.at.get(name)) is not None:
                 levels[name] = int(a.learned[row, at]) / k.SCALE
-        good, bad = int(a.succeeded[row]), int(a.failed[row])
+        good = int(a.succeeded[row])
+        bad = int(a.failed[row])
         return {
             "capabilities": levels,
             "success": round((1 + good) / (2 + good + bad), 4),

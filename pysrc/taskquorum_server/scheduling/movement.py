@@ -82,7 +82,8 @@ class _Reservation:
 
 def _are_open(limits: col.Limits, limit: I64, now_us: int) -> NDArray[np.bool_]:
     """Returns which of the limits in `limit` allow a start now."""
-    key, rate = limits.key[limit], limits.rate[limit]
+    key = limits.key[limit]
+    rate = limits.rate[limit]
     has_place: NDArray[np.bool_] = (key == 0) | (limits.running[key] < limits.most[limit])
     return has_place & ((rate == 0) | (limits.next_at[rate] <= now_us))
 
@@ -129,7 +130,8 @@ class Movement:
     def apply(self, batch: Batch, now_us: int) -> None:
         """Records the progress reports and durations in a batch. The view must have applied the batch first."""
         view = self._view
-        rows, agents = view.tasks.state.size, view.fleet.agents.epoch.size
+        rows = view.tasks.state.size
+        agents = view.fleet.agents.epoch.size
         if self._paces.at.size < rows:
             self._paces = Paces(*(grown(array, (rows,), 0) for array in self._paces))
         if self._slow.size < agents:
@@ -276,7 +278,10 @@ class Movement:
         Only idempotent tasks that are far overdue and far from done are copied. Call this after every call of `find_revocations`.
         """
         view = self._view
-        t, s, a, count = view.tasks, view.shares, view.fleet.agents, view.fleet.agent_count
+        t = view.tasks
+        s = view.shares
+        a = view.fleet.agents
+        count = view.fleet.agent_count
         self._cloned = {task: epoch for task, epoch in self._cloned.items() if self._runs(task, epoch)}
         budget = max(1, int(k.CLONED_SHARE * s.total[0])) - len(self._cloned)
         held = np.flatnonzero((t.state == col.HELD) & (t.flags & col.IDEMPOTENT != 0))
@@ -321,7 +326,9 @@ class Movement:
     def _agents_with_room(self, task: int, freed: I64 | None = None) -> NDArray[np.bool_]:
         """Returns which agents can take a task now, optionally counting `freed` (i64[agents, resources]) as free."""
         fleet = self._view.fleet
-        a, count, klass = fleet.agents, fleet.agent_count, int(self._view.tasks.klass[task])
+        a = fleet.agents
+        count = fleet.agent_count
+        klass = int(self._view.tasks.klass[task])
         row = match_kernels.match_row(fleet.classes, a, fleet.match, self._view.queue.cell, count, klass)
         free = (a.total - a.leased)[:count]
         if freed is not None:
@@ -337,7 +344,8 @@ class Movement:
         levels higher.
         """
         view = self._view
-        t, s = view.tasks, view.shares
+        t = view.tasks
+        s = view.shares
         waits = (t.state == col.QUEUED) & (t.priority >= 5) & (t.gang == 0) & (now_us - t.ready >= k.MOVE_BEAT_US)
         waiting = np.flatnonzero(waits)
         if waiting.size == 0:
@@ -349,7 +357,8 @@ class Movement:
         # Preempt the attempts that cost least to lose first: those in the lowest service class, and then those that have run the
         # shortest.
         order = np.lexsort((ran_us, -lane))
-        victims, victim_lanes = held[order][may_preempt[order]], lane[order][may_preempt[order]]
+        victims = held[order][may_preempt[order]]
+        victim_lanes = lane[order][may_preempt[order]]
         critical = s.accounts.critical.copy()
         limits = s.limits._replace(running=s.limits.running.copy(), next_at=s.limits.next_at.copy())
         reserved = [row for task_id in self._reservations if (row := view.row_of(task_id)) >= 0]
@@ -357,12 +366,15 @@ class Movement:
             _count_start(limits, int(t.limit[row]), now_us)
         waiting = waiting[~np.isin(waiting, reserved)]
         waiting = waiting[np.lexsort((t.ready[waiting], -t.priority[waiting]))]
-        waiting, preempted = waiting[_are_open(limits, t.limit[waiting], now_us)], 0
+        waiting = waiting[_are_open(limits, t.limit[waiting], now_us)]
+        preempted = 0
         for _ in range(PREEMPT_SEARCHES):
             if waiting.size == 0 or victims.size == 0 or preempted == k.PREEMPT_MAX:
                 return
-            row, waiting = int(waiting[0]), waiting[1:]
-            own, klass = int(_LANE_OF[t.priority[row] + 10]), int(t.klass[row])
+            row = int(waiting[0])
+            waiting = waiting[1:]
+            own = int(_LANE_OF[t.priority[row] + 10])
+            klass = int(t.klass[row])
             partition = s.accounts.partition[klass]
             capped = own == col.CRITICAL and critical[partition] >= k.CRITICAL_SLOTS * s.accounts.slots[partition]
             victim = None if capped else self._find_victim(row, victims[victim_lanes >= own + k.PREEMPT_LANES])
@@ -381,8 +393,11 @@ class Movement:
         """Returns the first of `victims` whose preemption makes room for a task, or None. A task that has room needs none."""
         if victims.size == 0 or self._agents_with_room(row).any():
             return None
-        t, fleet = self._view.tasks, self._view.fleet
-        a, demand, agents = fleet.agents, fleet.classes.demand, t.agent[victims]
+        t = self._view.tasks
+        fleet = self._view.fleet
+        a = fleet.agents
+        demand = fleet.classes.demand
+        agents = t.agent[victims]
         is_eligible = self._agents_with_room(row, a.leased[: fleet.agent_count])[agents]
         makes_room = (a.total[agents] - a.leased[agents] + demand[t.klass[victims]] >= demand[t.klass[row]]).all(axis=1)
         found = victims[is_eligible & makes_room]
@@ -392,7 +407,8 @@ class Movement:
         """Yields the rows of attempts that will not finish before their node's drain deadline and could run elsewhere."""
         view = self._view
         until = view.fleet.drain_until[view.tasks.agent[held]]
-        held, until = held[until > 0], until[until > 0]
+        held = held[until > 0]
+        until = until[until > 0]
         if held.size == 0:
             return
         remaining_us, _, _ = self._remaining(held, now_us)
@@ -404,7 +420,9 @@ class Movement:
     def _rebalance(self, held: I64, now_us: int) -> Iterable[int]:
         """Yields the rows of attempts on slowed agents that would finish sooner on a free agent, despite the cost of moving."""
         view = self._view
-        t, a, count = view.tasks, view.fleet.agents, view.fleet.agent_count
+        t = view.tasks
+        a = view.fleet.agents
+        count = view.fleet.agent_count
         slow = self._slow[:count]
         # The utilisation of each agent is the fraction of its slots in use, divided by its current relative speed.
         used = (a.leased[:count, 0] / np.maximum(a.total[:count, 0], 1) / slow)[a.placeable[:count] != 0]
@@ -420,7 +438,8 @@ class Movement:
         remaining_us, rest_us, repeated_us = self._remaining(held, now_us)
         speed = self._speed(count)
         for at in np.argsort(-remaining_us, kind="stable").tolist():
-            row, klass = int(held[at]), int(t.klass[held[at]])
+            row = int(held[at])
+            klass = int(t.klass[held[at]])
             fits = self._agents_with_room(row) & (slow > k.SLOWED)
             if not fits.any():
                 continue
@@ -442,12 +461,14 @@ class Movement:
         They are the remaining time on its current agent, the remaining time at that agent's usual speed, and the work that a move
         would repeat.
         """
-        t, p = self._view.tasks, self._paces
+        t = self._view.tasks
+        p = self._paces
         slow = self._slow[t.agent[rows]]
         known = (p.at[rows] >= t.since[rows]) & (p.usual[rows] > 0)
         usual = np.where(known, p.usual[rows], 1.0)
         pace = np.where(known, np.maximum(p.pace[rows], usual * k.SLOW_LEAST), 1.0)
-        left, done = (k.SCALE - p.done[rows]).astype(np.float64), (p.done[rows] - p.saved[rows]).astype(np.float64)
+        left = (k.SCALE - p.done[rows]).astype(np.float64)
+        done = (p.done[rows] - p.saved[rows]).astype(np.float64)
         # Without progress reports, use the predicted finish time. Assume that an overdue attempt still needs a fixed fraction of
         # the time that it has already run.
         ran_us = (now_us - t.since[rows]).astype(np.float64)

@@ -60,7 +60,9 @@ class Table(Generic[Name]):
         self.waiting: dict[Name, list[int]] = {}
         """Maps each name that has no array column yet to the requirement classes that need it."""
         self.has_refused = False
-        self._bits, self._least, self._most = (class_bits, agent_bits), least, most
+        self._bits = (class_bits, agent_bits)
+        self._least = least
+        self._most = most
         self._limit = most
         self._owners: dict[Name, str] = {}
         self._owned: Counter[str] = Counter()

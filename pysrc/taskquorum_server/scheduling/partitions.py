@@ -23,7 +23,8 @@ REVIEW_US: Final = 10_000_000
 
 
 def no_accounts(classes: int) -> col.Accounts:
-    i64, parties = np.int64, col.LANES + 1
+    i64 = np.int64
+    parties = col.LANES + 1
     return col.Accounts(
         used=np.zeros((1, parties)), last=np.zeros((1, parties)), competed=filled(i64, -2, 1, parties), turn=zeros(i64, 1),
         slots=zeros(i64, 1), critical=zeros(i64, 1), waiting=zeros(i64, parties), partition=zeros(i64, classes),
@@ -69,13 +70,15 @@ class Partitions:
         examples[form_of[in_use]] = in_use
         forms = np.flatnonzero(examples >= 0)
         was_known = np.pad(self._is_known, (0, form_of.size - self._is_known.size))
-        self._is_known, self._has_too_many_forms = examples[form_of] >= 0, forms.size > FORMS_MAX
+        self._is_known = examples[form_of] >= 0
+        self._has_too_many_forms = forms.size > FORMS_MAX
         found = [] if self._has_too_many_forms else self._connected(examples[forms])
         if len(found) < 2 and f.turn.size == 1:
             return f  # The cluster has never been divided, so its own accounts suffice.
         f = grown_accounts(f, rows=min(len(found), PARTITIONS_MAX) + 1)
         before = f.partition[: form_of.size].copy()
-        row_of_form, sources = np.zeros(examples.size, np.int64), np.full(f.turn.size, -1)
+        row_of_form = np.zeros(examples.size, np.int64)
+        sources = np.full(f.turn.size, -1)
         f.slots[1:] = 0
         for number, (members, slots) in enumerate(found, 1):
             row = min(number, PARTITIONS_MAX)
@@ -101,7 +104,8 @@ class Partitions:
         able = able[live]
         members_by_agents: dict[int, list[int]] = {}
         for position, bits in enumerate(np.packbits(able, axis=0).T):
-            agents, members = int.from_bytes(bits.tobytes()), [position]
+            agents = int.from_bytes(bits.tobytes())
+            members = [position]
             for others in [others for others in members_by_agents if others & agents]:
                 agents |= others
                 members += members_by_agents.pop(others)

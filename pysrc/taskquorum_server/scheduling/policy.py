@@ -77,9 +77,12 @@ class Policy:
 
         `reserved` lists the agents that the previous pass has reserved.
         """
-        groups, i64 = self.view.groups.root.size, np.int64
-        tasks, agents = k.DECISION_TASKS, self.view.fleet.agents
-        rows, partitions = agents.epoch.size, self.view.shares.accounts.turn.size
+        groups = self.view.groups.root.size
+        i64 = np.int64
+        tasks = k.DECISION_TASKS
+        agents = self.view.fleet.agents
+        rows = agents.epoch.size
+        partitions = self.view.shares.accounts.turn.size
         reservations = col.Reservations(
             agents=np.pad(reserved, (0, rows - reserved.size)), at=np.zeros(rows, i64), extra=np.zeros_like(agents.total),
             wanted_by=np.zeros(rows, i64), searches=np.zeros(partitions, i64), closed=np.zeros(rows + 1, i64),
@@ -109,7 +112,9 @@ class Policy:
         self._resize_slice()
 
     def _resize_slice(self) -> None:
-        view, room, agents = self.view, self._slice, self.view.fleet.agents
+        view = self.view
+        room = self._slice
+        agents = self.view.fleet.agents
         partitions = view.shares.accounts.turn.size
         if (
             room.values.size != view.groups.root.size
@@ -145,7 +150,8 @@ class Policy:
         if view.queued == 0:
             view.end_reservations()
             return None
-        found, count = self._slice, self._place(now_us)
+        found = self._slice
+        count = self._place(now_us)
         if requeued is not None:
             self._prefetcher.dequeue(*requeued)
             self._resize_slice()
@@ -163,12 +169,15 @@ class Policy:
 
         Only this last batch is optimised, because the tasks in earlier batches did not compete for agents.
         """
-        agents, terms = found.agent[first:end], found.terms[first:end]
-        alone, alone_terms = agents.copy(), terms.copy()
+        agents = found.agent[first:end]
+        terms = found.terms[first:end]
+        alone = agents.copy()
+        alone_terms = terms.copy()
         if optimize_slice(self.view, found.task[first:end], agents, terms):
             # If the optimiser moved a task, report the agent originally chosen for it as the second-best agent.
             changed = first + np.flatnonzero(alone != agents)
-            found.other[changed], found.other_terms[changed] = alone[changed - first], alone_terms[changed - first]
+            found.other[changed] = alone[changed - first]
+            found.other_terms[changed] = alone_terms[changed - first]
 
     def _place(self, now_us: int) -> int:
         """Runs the placement kernel and returns the number of tasks placed.
@@ -177,8 +186,10 @@ class Policy:
         away, for as long as it gets further into the queue. Waiting would lose that progress, because any change in capacity
         makes the kernel start from the front again.
         """
-        view, flow_sizes = self.view, self._slice.flows[:, 3]
-        cell, passed_before = view.queue.cell, -1
+        view = self.view
+        flow_sizes = self._slice.flows[:, 3]
+        cell = view.queue.cell
+        passed_before = -1
         while True:
             flow_sizes[:] = 0
             count = self._place_once(now_us)
@@ -192,7 +203,8 @@ class Policy:
 
     def _place_once(self, now_us: int) -> int:
         view = self.view
-        fleet, found = view.fleet, self._slice
+        fleet = view.fleet
+        found = self._slice
         found.other[:] = -1
         with self._unmatched.skipped():
             return int(decide_kernels.decide(
@@ -219,7 +231,9 @@ class Policy:
         with self._prefetcher.tentatively_freed(ending):
             count = self._place(now_us)
         found = self._slice
-        rows, agents, terms = found.task[:count].copy(), found.agent[:count].copy(), found.terms[:count].copy()
+        rows = found.task[:count].copy()
+        agents = found.agent[:count].copy()
+        terms = found.terms[:count].copy()
         kept = self._prefetcher.assign(rows, agents, now_us)
         return self._decisions(rows[kept], agents[kept], terms[kept]) if kept.any() else None
 
@@ -237,7 +251,8 @@ class Policy:
 
     def warm_up(self) -> None:
         """Calls the kernels that placing a simple task does not use, so that they are compiled in advance (see `warmup.warm`)."""
-        view, none = self.view, np.zeros(0, np.int64)
+        view = self.view
+        none = np.zeros(0, np.int64)
         group_kernels.reorder(view.tasks, view.queue, view.groups, none, none)
         self._prefetcher.warm_up()
         if self._movement is not None:
@@ -272,7 +287,8 @@ class Policy:
         """Returns how many milliseconds the policy can wait for a batch before its next timed action is due."""
         cell = self.view.queue.cell
         movement_at = self._movement.next_check_us if self._movement is not None and self.view.held else 0
-        opens_at, late_at = self.view.fleet.next_uncordon_us(now_us), self._deadlines.next_check_us
+        opens_at = self.view.fleet.next_uncordon_us(now_us)
+        late_at = self._deadlines.next_check_us
         times = (int(cell[col.WAKE_AT]), int(cell[col.SLACK_AT]), movement_at, opens_at, late_at)
         if self.direct.is_reviewing:
             return 1

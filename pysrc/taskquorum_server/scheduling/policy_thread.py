@@ -96,7 +96,8 @@ class PolicyThread:
         finally:
             collector.start()  # `cli/serve.py` disabled the garbage collector to speed up imports.
         self._loaded = True
-        stats, queries = Stats(), PolicyQueryQueue(self._loop, self._native.policy_wake)
+        stats = Stats()
+        queries = PolicyQueryQueue(self._loop, self._native.policy_wake)
         self._metrics.policy = stats.counters
         self._queries.queue = queries
         kernels = KernelLoader(self._native.policy_wake, on_demand=self._small)

@@ -46,10 +46,12 @@ class Prefetch:
         `warmup.warm`).
         """
         view = self._view
-        fleet, none = view.fleet, np.zeros(0, np.int64)
+        fleet = view.fleet
+        none = np.zeros(0, np.int64)
         prefetch_kernels.learn(self._ended, self._rates, none, none)
         row = int(np.flatnonzero(view.tasks.state == col.QUEUED)[0])
-        lent, terms = np.full(fleet.agent_count, -1), np.zeros((1, k.TERMS), np.int16)
+        lent = np.full(fleet.agent_count, -1)
+        terms = np.zeros((1, k.TERMS), np.int16)
         prefetch_kernels.lend_elsewhere(
             view.tasks, view.queue, fleet.classes, fleet.agents, fleet.match, fleet.agent_count, row, 0, lent, terms
         )
@@ -61,13 +63,15 @@ class Prefetch:
         if batch.reset:
             self._prefetched[:] = -1
             self._has_prefetched = self._has_candidates = False
-            self._ended, self._rates = np.zeros((1, k.AHEAD_BINS)), np.zeros((1, k.AHEAD_BINS))
+            self._ended = np.zeros((1, k.AHEAD_BINS))
+            self._rates = np.zeros((1, k.AHEAD_BINS))
         self._has_candidates = self._has_candidates or has_flags(batch, col.IDEMPOTENT | col.AHEAD)
         if not np.count_nonzero(view.fleet.prefetch):
             return
         if self._prefetched.size < agents:
             self._prefetched = grown(self._prefetched, (agents,), -1)
-            self._chances, self._ending = np.zeros(self._prefetched.size), np.zeros(self._prefetched.size, np.int64)
+            self._chances = np.zeros(self._prefetched.size)
+            self._ending = np.zeros(self._prefetched.size, np.int64)
         self._learn()
         if not has_flags(batch, col.AHEAD):
             return
@@ -128,7 +132,8 @@ class Prefetch:
         It returns no more tasks than are waiting, and None if nothing may be prefetched now.
         """
         view = self._view
-        cell, fleet = view.queue.cell, view.fleet
+        cell = view.queue.cell
+        fleet = view.fleet
         if not self._has_candidates or (view.queued == 0 and not self._has_prefetched):
             return None
         if not fleet.prefetch.any() or cell[col.RESERVED_COUNT] > 0 or view.queue.gangs.waiting.any():
@@ -160,7 +165,8 @@ class Prefetch:
         holding = np.flatnonzero(self._prefetched[:count] >= 0)
         if holding.size == 0:
             return None
-        worst, best = int(holding[np.argmin(self._chances[holding])]), int(view.tasks.agent[ending[0]])
+        worst = int(holding[np.argmin(self._chances[holding])])
+        best = int(view.tasks.agent[ending[0]])
         if self._chances[best] < k.AHEAD_BETTER * self._chances[worst]:
             return None
         row = int(self._prefetched[worst])
@@ -175,7 +181,8 @@ class Prefetch:
         Placements made in the block do not count against rate limits.
         """
         view = self._view
-        cell, limits = view.queue.cell, view.shares.limits
+        cell = view.queue.cell
+        limits = view.shares.limits
         next_at = limits.next_at.copy()
         prefetch_kernels.vacate(view.tasks, view.fleet.classes, view.fleet.agents, ending, -1)
         cell[col.CAPACITY] += 1
@@ -192,7 +199,8 @@ class Prefetch:
         Returns a mask of the tasks that were prefetched.
         """
         view = self._view
-        fleet, cell = view.fleet, view.queue.cell
+        fleet = view.fleet
+        cell = view.queue.cell
         accepted = np.zeros(rows.size, np.uint8)
         # Prefetch nothing if an agent is reserved for a waiting task, because that task needs the slots that are about to become
         # free.

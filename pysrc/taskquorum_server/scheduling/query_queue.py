@@ -107,7 +107,8 @@ class PolicyQueryQueue:
         """
         for _ in range(self.waiting if count is None else count):
             query = self._waiting.popleft()
-            answer, problem = None, None
+            answer = None
+            problem = None
             try:
                 if policy is None:
                     raise UnavailableError(

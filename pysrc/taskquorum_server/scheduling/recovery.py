@@ -57,7 +57,8 @@ class Recovery:
 
     def on_failure(self, tenants: Collection[str], now_s: float) -> float:
         """Records a failure of the policy while it had tasks of `tenants`, and returns the pause before the restart."""
-        is_first, self._failed_at_s = now_s - self._failed_at_s > CALM_S, now_s
+        is_first = now_s - self._failed_at_s > CALM_S
+        self._failed_at_s = now_s
         trial, self._on_trial, self._deciding_since_s = self._on_trial, None, None
         if trial is not None:
             self._blame(trial, now_s)
@@ -86,10 +87,12 @@ class Recovery:
             self._deciding_since_s = now_s
         if now_s - self._deciding_since_s < TRIAL_S:
             return False
-        self._on_trial, self._unexplained = None, 0
+        self._on_trial = None
+        self._unexplained = 0
         group = min(self._outside, key=lambda group: group.due_s, default=None)
         if group is None or group.due_s > now_s:
             return False
         self._outside.remove(group)
-        self._on_trial, self._deciding_since_s = group, None
+        self._on_trial = group
+        self._deciding_since_s = None
         return True

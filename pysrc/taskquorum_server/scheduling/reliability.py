@@ -67,7 +67,8 @@ class Reliability:
         self._due_us = self._due_us or 0
         if len(record.streak) >= self._streak_limits.get(task_type, STREAK_MIN) and now_us >= record.paused_until_us:
             record.pause_us = min(max(PAUSE_FIRST_US, 2 * record.pause_us), PAUSE_MAX_US)
-            record.paused_until_us, self._due_us = now_us + record.pause_us, 0
+            record.paused_until_us = now_us + record.pause_us
+            self._due_us = 0
 
     def _add_success(self, task_type: int, record: _Record) -> None:
         record.success_rate += (1 - record.success_rate) * OUTCOME_WEIGHT

@@ -175,8 +175,12 @@ def run_policy(
             _propose_prefetches(policy, node, term, now_us, busy, stats)
         _report_late_deadlines(policy, node, term, now_us, busy)
         predictor = policy.view.predictor
-        stats.judged, stats.covered, stats.error = predictor.judged, predictor.covered, predictor.error
-        stats.queued, stats.pending, stats.held = policy.view.queued, policy.view.pending, policy.view.held
+        stats.judged = predictor.judged
+        stats.covered = predictor.covered
+        stats.error = predictor.error
+        stats.queued = policy.view.queued
+        stats.pending = policy.view.pending
+        stats.held = policy.view.held
         stats.caches = policy.view.caches
 
 

@@ -25,7 +25,8 @@ def optimize_slice(view: View, rows: I64, agents: I64, terms: I16) -> int:
 
     Returns the gain in basis points times SCALE. `agents` (i64[n]) and `terms` (i16[n, TERMS]) are updated in place.
     """
-    fleet, cell = view.fleet, view.queue.cell
+    fleet = view.fleet
+    cell = view.queue.cell
     if rows.size < 2 or fleet.agent_count < 2:
         return 0
     picks = np.empty(rows.size, np.int64)
@@ -49,8 +50,12 @@ def by_sizes(view: View, rows: I64, picks: I64, count: int, agents: I64, terms: 
 
     Only the tasks' current agents and their best-scoring agents are considered.
     """
-    t, c, a, m = view.tasks, view.fleet.classes, view.fleet.agents, view.fleet.match
-    kind, old = np.empty(count, np.int64), np.empty(count, np.int64)
+    t = view.tasks
+    c = view.fleet.classes
+    a = view.fleet.agents
+    m = view.fleet.match
+    kind = np.empty(count, np.int64)
+    old = np.empty(count, np.int64)
     klasses = slice_kernels.classes_of(t, rows, picks, count, kind)
     slice_kernels.take_out(t, c, a, rows, picks, count, agents, old)
     cost = np.empty((klasses.size, view.fleet.agent_count), np.int64)

@@ -45,7 +45,9 @@ def with_new_limits(limits: Limits, batch: Batch, now_us: int) -> Limits:
     it starts another, so that a leader change cannot violate the rate limit.
     """
     for spec in limit_specs(batch):
-        limit_rows, key_rows, rate_rows = (spec.limit + 1,), (spec.key + 1,), (spec.rate + 1,)
+        limit_rows = (spec.limit + 1,)
+        key_rows = (spec.key + 1,)
+        rate_rows = (spec.rate + 1,)
         limits = Limits(
             key=grown(limits.key, limit_rows, 0), most=grown(limits.most, limit_rows, 0), rate=grown(limits.rate, limit_rows, 0),
             interval=grown(limits.interval, limit_rows, 0), running=grown(limits.running, key_rows, 0),

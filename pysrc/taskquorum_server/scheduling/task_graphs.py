@@ -203,7 +203,8 @@ class TaskGraphs:
         A prediction has changed if a class's duration, including transfer time, differs by more than the fraction RANK_MOVED from
         the one last used. At most RANKED_AT_ONCE graphs are ranked per call, and later calls handle the rest.
         """
-        known, length = self._ranked_at.size, median + transfer
+        known = self._ranked_at.size
+        length = median + transfer
         if known < length.size:
             self._ranked_at = np.append(self._ranked_at, length[known:])
         classes = np.flatnonzero(np.abs(length - self._ranked_at) > k.RANK_MOVED * self._ranked_at).tolist()

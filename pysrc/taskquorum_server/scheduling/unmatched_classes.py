@@ -34,7 +34,8 @@ class UnmatchedClasses:
 
     def find(self) -> bool:
         """Checks the queued classes that have not been checked yet, and returns whether any of them matches no agent."""
-        view, fleet = self._view, self._view.fleet
+        view = self._view
+        fleet = self._view.fleet
         verdicts = self._verdicts = grown(self._verdicts, (fleet.class_count,), _UNKNOWN)
         queued = np.unique(view.groups.klass[view.groups.active[: view.queue.cell[col.ACTIVE_COUNT]]])
         new = queued[verdicts[queued] == _UNKNOWN]
@@ -53,7 +54,8 @@ class UnmatchedClasses:
         if self._verdicts.size == 0:
             yield
             return
-        groups, cell = self._view.groups, self._view.queue.cell
+        groups = self._view.groups
+        cell = self._view.queue.cell
         self._verdicts = grown(self._verdicts, (self._view.fleet.class_count,), _UNKNOWN)
         active = groups.active[: cell[col.ACTIVE_COUNT]].copy()
         is_skipped = self._verdicts[groups.klass[active]] == _UNMATCHED
@@ -65,7 +67,9 @@ class UnmatchedClasses:
             self._activate(active[is_skipped])
 
     def _activate(self, rows: col.I64) -> None:
-        groups, cell = self._view.groups, self._view.queue.cell
+        groups = self._view.groups
+        cell = self._view.queue.cell
         places = np.arange(rows.size) + cell[col.ACTIVE_COUNT]
-        groups.active[places], groups.active_at[rows] = rows, places
+        groups.active[places] = rows
+        groups.active_at[rows] = places
         cell[col.ACTIVE_COUNT] += rows.size

@@ -95,7 +95,8 @@ class View:
 
         The learned durations are discarded too, because classes and agents are renumbered.
         """
-        rows, classes = 256, 16
+        rows = 256
+        classes = 16
         i64 = np.int64
         self.tasks = Tasks(**{name: filled(kind, fill, rows) for name, (kind, fill) in _TASK_COLUMNS.items()})
         self.queue = Queue(
@@ -150,7 +151,8 @@ class View:
     @property
     def caches(self) -> dict[str, tuple[int, int]]:
         """The numbers of lookups and misses in the match, score and prediction caches since the last reset."""
-        queue, scores = self.queue.cell, self.fleet.scores.cell
+        queue = self.queue.cell
+        scores = self.fleet.scores.cell
         return {
             "match": (int(queue[col.MATCH_ASKED]), int(queue[col.MATCH_MADE])),
             "score": (int(scores[col.SCORED_ASKED]), int(scores[col.SCORED_MADE])),
@@ -217,7 +219,8 @@ class View:
     def _update_partitions(self, op: col.I8, klass: col.I64, now_us: int) -> None:
         if self.fleet.form_count < 2:
             return
-        arriving, s = klass[(op == col.OP_READY) | (op == col.OP_TAKEN)], self.shares
+        arriving = klass[(op == col.OP_READY) | (op == col.OP_TAKEN)]
+        s = self.shares
         if self._partitions.is_outdated(arriving, self.have_matches_changed, now_us):
             state = self.tasks.state[: self.queue.cell[col.USED]]
             unqueued = self.tasks.klass[np.flatnonzero((state == col.STALLED) | (state == col.GATHERED))]
@@ -246,7 +249,9 @@ class View:
 
     def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
         """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
-        klass, agent, run_us = deltas.klass[ended], deltas.agent[ended].astype(np.int64), deltas.run_us[ended].astype(np.int64)
+        klass = deltas.klass[ended]
+        agent = deltas.agent[ended].astype(np.int64)
+        run_us = deltas.run_us[ended].astype(np.int64)
         expected = deltas.expected[ended]
         self.has_failures = 0 in deltas.success[ended].tobytes()
         self.ended.append((klass, agent, run_us))
@@ -296,7 +301,8 @@ class View:
 
         Otherwise the usage would become negative when those tasks finish and release the resource.
         """
-        fleet, t = self.fleet, self.tasks
+        fleet = self.fleet
+        t = self.tasks
         added, fleet.demand_added = fleet.demand_added, []
         if added:
             leasing = np.flatnonzero(np.isin(t.state, (col.PENDING, col.HELD)))
@@ -310,7 +316,8 @@ class View:
 
         The arrays can hold only a limited number of distinct names (see `name_columns`).
         """
-        fleet, t = self.fleet, self.tasks
+        fleet = self.fleet
+        t = self.tasks
         if not fleet.names.has_refused:
             return False
         live = np.unique(t.klass[(t.state != col.FREE) & (t.state != col.DEAD)])
@@ -369,7 +376,8 @@ class View:
         """Returns how many µs each task's input size adds to the median duration of its class (see `duration_of`)."""
         if not size.any():
             return np.zeros(size.size, np.int64)
-        median, times = self.shares.median[klass], self.shares.times
+        median = self.shares.median[klass]
+        times = self.shares.times
         by_size = times.slope[klass] * (size - times.size[klass])
         by_size = np.where((size > 0) & (times.size[klass] > 0), np.clip(by_size, -k.SIZE_REACH, k.SIZE_REACH), 0)
         longer: col.I64 = (median * np.expm1(by_size)).astype(np.int64)
@@ -421,7 +429,8 @@ class View:
     # ---- tasks ----------------------------------------------------------------------------------------------------
 
     def ensure_tasks(self, more: int) -> None:
-        t, q = self.tasks, self.queue
+        t = self.tasks
+        q = self.queue
         if q.cell[col.DEAD_COUNT] > q.cell[col.QUEUED_COUNT] + 1024:
             queue_kernels.rebuild(t, q, self.groups)
         # Each of the `more` task changes that are about to be applied needs at most one additional row.
@@ -474,7 +483,8 @@ class View:
 
     def _compact_pool(self, more: int) -> None:
         """Rebuilds the array of excluded agents without the lists of finished tasks, leaving room for `more` entries."""
-        t, old = self.tasks, self.queue.pool
+        t = self.tasks
+        old = self.queue.pool
         live = np.flatnonzero((t.excluded >= 0) & (t.state != col.FREE) & (t.state != col.DEAD))
         kept: list[int] = []
         starts: list[int] = []

@@ -159,7 +159,8 @@ def call_all_kernels() -> None:
     policy.apply(_SliceBatch(), 0)
     decisions = policy.decide(0)
     assert decisions is not None and len(decisions) == 3, "kernel warm-up should place three tasks; please report this bug"
-    agents, picks = np.frombuffer(decisions.agents, np.uint32).astype(np.int64), np.arange(3)
+    agents = np.frombuffer(decisions.agents, np.uint32).astype(np.int64)
+    picks = np.arange(3)
     by_sizes(policy.view, decisions.rows, picks, 3, agents, np.zeros((3, k.TERMS), np.int16))
     policy.view.predictor.forecast(0, 0)
     policy = Policy()

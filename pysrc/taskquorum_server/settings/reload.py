@@ -66,7 +66,9 @@ def refreshers(
     callbacks: list[Callable[[], None]] = []
     if certificate is not None:
         callbacks += [certificate.refresh, ends.refresh]
-    ca, cert, key = config.tls_ca, config.tls_cert, config.tls_key
+    ca = config.tls_ca
+    cert = config.tls_cert
+    key = config.tls_key
     if ca is not None and cert is not None and key is not None:
         callbacks.append(FileWatcher((ca, cert, key), lambda: native.reload_tls(str(ca), str(cert), str(key))).refresh)
     tokens = config.admin_token_file

@@ -37,8 +37,11 @@ class SecretUrlFilter(logging.Filter):
         if self._secrets and record.name.startswith(_LIBRARIES):
             text = record.getMessage()
             if record.exc_info:  # The traceback would repeat the URL in each chained exception.
-                text, record.exc_info, record.exc_text = f"{text}: {record.exc_info[1]!r}", None, None
+                text = f"{text}: {record.exc_info[1]!r}"
+                record.exc_info = None
+                record.exc_text = None
             for secret in self._secrets:
                 text = text.replace(secret, "***")
-            record.msg, record.args = text, ()
+            record.msg = text
+            record.args = ()
         return True

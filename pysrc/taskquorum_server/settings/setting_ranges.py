@@ -54,7 +54,8 @@ def unit_of(name: str) -> str:
 
 def problem(table: str, name: str, value: object) -> str | None:
     """Returns an error message if the value of a numeric setting is invalid, and None otherwise."""
-    bounds, unit = RANGES[table].get(name), unit_of(name)
+    bounds = RANGES[table].get(name)
+    unit = unit_of(name)
     if bounds is SHARE:
         return _share_problem(name, value)
     if bounds is None and not unit:

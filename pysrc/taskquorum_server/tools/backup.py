@@ -86,9 +86,11 @@ async def _fetch(link: Link, draft: Path) -> None:
         except ProblemError as error:
             if not may_repeat(error, safe=True):
                 raise
-            failed, refusals = error, refusals + 1
+            failed = error
+            refusals = refusals + 1
         except (aiohttp.ClientError, TimeoutError) as error:
-            failed, refusals = error, refusals + 1
+            failed = error
+            refusals = refusals + 1
         link.next_server(server)
     raise ServerUnreachableError(
         f"could not get a backup from {', '.join(link.servers)} ({failed}). Check the address and that the cluster is running"
@@ -119,7 +121,8 @@ async def _stream(link: Link, server: str, draft: Path) -> None:
 async def _unreadable_blob(link: Link, draft: Path) -> str | None:
     """Reads the blobs that were in transit when a backup was interrupted, and describes the first one that is unreadable."""
     for blob in await asyncio.to_thread(_blobs_at_end_of, draft):
-        digest, reason = hashlib.sha256(), "its content is damaged"
+        digest = hashlib.sha256()
+        reason = "its content is damaged"
         try:
             async for piece in link.read_bytes(f"/blobs/{blob['sha256']}", {"tenant": blob["tenant"]}, 0):
                 digest.update(piece)

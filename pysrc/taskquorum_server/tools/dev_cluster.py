@@ -203,7 +203,8 @@ class Fleet:
         await self._poll(name, "readyz", timeout_s)
 
     async def _poll(self, name: str, endpoint: str, timeout_s: float) -> None:
-        child, deadline = self.nodes[name], time.monotonic() + timeout_s
+        child = self.nodes[name]
+        deadline = time.monotonic() + timeout_s
         timeout = aiohttp.ClientTimeout(total=2.0)
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while True:

@@ -52,18 +52,21 @@ class Emitter:
 
     def __init__(self, state: _Attempt, send: Callable[..., None], assignment: Mapping[str, Any]) -> None:
         """`assignment` is that of the attempt in which the task function was called."""
-        self._state, self._send = state, send
+        self._state = state
+        self._send = send
         self._is_rerun = int(assignment.get("attempt") or 1) > 1
         # Without steps or a checkpoint the function starts from the beginning, and its output replaces that of earlier attempts.
         self._starts_over = self._is_rerun and not assignment.get("has_steps") and assignment.get("checkpoint") is None
         self._waits: dict[DurableCall, Event] = {}
 
     def emit(self, item: str | Event) -> None:
-        state, step = self._state, self._state.step
+        state = self._state
+        step = self._state.step
         if step is None or step.id is None:
             self._emit_outside_steps(item)
         elif item:
-            begins, step.has_emitted = not step.has_emitted, True
+            begins = not step.has_emitted
+            step.has_emitted = True
             self._send(state.key, item, self._label(step), begins)
         elif self._is_rerun and not step.has_emitted:
             self._send(state.key, _DISCARD, self._label(step))

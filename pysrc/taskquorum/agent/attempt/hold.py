@@ -40,7 +40,9 @@ class Hold:
         """Switches to the attempt that `assignment` describes."""
         self.key: Key = (assignment["task_id"], assignment["epoch"])
         self.tenant = str(assignment.get("tenant") or DEFAULT_TENANT)
-        self._progress, self._is_clone, self._must_report_start = progress, "clone_of" in assignment, "after" in assignment
+        self._progress = progress
+        self._is_clone = "clone_of" in assignment
+        self._must_report_start = "after" in assignment
 
     def lost_error(self) -> LeaseLost:
         return LeaseLost(
@@ -84,7 +86,8 @@ class Hold:
         if self.confirm_start is not None:
             if (confirmed := self.confirm_start(self.key)) is not None:
                 await confirmed
-            self.confirm_start, self._must_report_start = None, False
+            self.confirm_start = None
+            self._must_report_start = False
             self.check_held()
         while self.lease.state(self.key, lease_clock()) is LeaseState.SUSPENDED:
             await asyncio.sleep(LEASE_POLL_S)

@@ -112,7 +112,8 @@ class _AttemptHold(Hold):
         return True
 
     async def acquire(self) -> None:
-        state, locks = self._state, self._locks
+        state = self._state
+        locks = self._locks
         reservation = locks.reserved.pop((self.name, self.shared), None)
         self._block.enter_context(state.needs_replay())
         try:
@@ -249,7 +250,9 @@ class _AttemptHold(Hold):
         The lock is released once the replay is over and `at_least_s` seconds have passed, unless the function has acquired it
         again.
         """
-        state, reserved, name = self._state, self._locks.reserved, (self.name, self.shared)
+        state = self._state
+        reserved = self._locks.reserved
+        name = (self.name, self.shared)
         loop = asyncio.get_running_loop()
         reserved[name] = reservation
 

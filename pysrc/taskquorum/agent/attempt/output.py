@@ -170,7 +170,8 @@ class _Output(Emitted):
     def settle(self, bytes_max: int) -> None:
         if self.tokens:
             self.add(b"".join(self.tokens), self.step, False, bytes_max)
-            self.tokens, self.token_bytes = [], 0
+            self.tokens = []
+            self.token_bytes = 0
 
 
 class OutputSender:
@@ -197,7 +198,8 @@ class OutputSender:
         """
         self._share = OUTPUT_BYTES_MAX
         self._sending: asyncio.Task[None] | None = None
-        self._has_due, self._has_urgent = asyncio.Event(), asyncio.Event()
+        self._has_due = asyncio.Event()
+        self._has_urgent = asyncio.Event()
         self._is_refused = self._has_warned = False
         self._request_bytes = REQUEST_BYTES
         self._omitted_until: dict[str, float] = {}
@@ -214,7 +216,8 @@ class OutputSender:
         if not (item or begins) or not self._is_running(key):
             return
         with self._lock:
-            is_first, output = key not in self._outputs, self._outputs.get(key) or self._open(key)
+            is_first = key not in self._outputs
+            output = self._outputs.get(key) or self._open(key)
             if output.flushed is not None:
                 return
             is_urgent = begins or is_first
@@ -268,7 +271,8 @@ class OutputSender:
         try:
             if not self._is_refused:
                 with self._lock:
-                    output.flushed, output.is_whole = self._loop.create_future(), is_whole
+                    output.flushed = self._loop.create_future()
+                    output.is_whole = is_whole
                     output.settle(self._share)
                 self._mark_due(output)
                 await asyncio.wait_for(output.flushed, FLUSH_S)
@@ -328,7 +332,9 @@ class OutputSender:
 
     async def _send_all(self) -> None:
         """Sends output for as long as any attempt has some."""
-        probe_at, batch_at, failures = self._loop.time() + PROBE_S, 0.0, 0
+        probe_at = self._loop.time() + PROBE_S
+        batch_at = 0.0
+        failures = 0
         while self._outputs:
             if self._loop.time() >= probe_at:
                 probe_at = self._loop.time() + PROBE_S / 4
@@ -450,8 +456,10 @@ class OutputSender:
 def _next_write(output: _Output, bytes_max: int) -> tuple[dict[str, Any], int]:
     """Returns the write that continues where the leader's copy ends, and its approximate size in bytes."""
     tail = output.tail
-    offset, first_event = max(output.acknowledged, tail.start), max(output.acknowledged_events, tail.events.start)
-    events, size = list[Event](), 0
+    offset = max(output.acknowledged, tail.start)
+    first_event = max(output.acknowledged_events, tail.events.start)
+    events = list[Event]()
+    size = 0
     for event in islice(tail.events.since(first_event), WRITE_EVENTS_MAX):
         if events and size + event.size > bytes_max:
             break

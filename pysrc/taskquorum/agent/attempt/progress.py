@@ -156,9 +156,11 @@ class Progress:
             _, report = self._open()
             self.has_saved = checkpoint is not None
             if checkpoint is not None:
-                report.checkpoint, report.reads = checkpoint, reads
+                report.checkpoint = checkpoint
+                report.reads = reads
             report.waiting.append(saved)
-            first, self.urgent = not self.urgent, True
+            first = not self.urgent
+            self.urgent = True
         if first:
             self._notify()
         return saved

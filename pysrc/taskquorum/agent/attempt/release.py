@@ -41,7 +41,8 @@ async def _release_later(replay: Replay) -> None:
 
 def release_frames(errors: Iterable[BaseException | None]) -> None:
     """Removes the tracebacks of exceptions and their causes, which hold the variables of the function."""
-    left, seen = list(errors), set[int]()
+    left = list(errors)
+    seen = set[int]()
     while left:
         if (error := left.pop()) is not None and id(error) not in seen:
             seen.add(id(error))

@@ -137,7 +137,8 @@ class AgentRequests:
     async def _try_to_spend(self, state: AttemptState, key: Key, cost: dict[str, int]) -> bool:
         """Reserves the cost, only once even if the request is retried. Returns False if its own model calls hold the budget."""
         body = {"agent_id": self.agent_id, "epoch": key[1], "cost": cost}
-        path, headers = f"/tasks/{key[0]}/spend", {"Idempotency-Key": uuid7()}
+        path = f"/tasks/{key[0]}/spend"
+        headers = {"Idempotency-Key": uuid7()}
         reservations = state.ensure_replay().execution.reservations if state.replay is not None else None
         was_held = reservations is not None and reservations.has_elastic_holder
         try:

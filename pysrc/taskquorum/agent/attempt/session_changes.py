@@ -50,7 +50,8 @@ class SessionChanges:
         """Returns the changes as the API's `SessionUpdate`. If they exceed `inline_bytes_max`, the largest values move into
         blobs.
         """
-        values, moved = [self.state or b"", *self.appended], []
+        values = [self.state or b"", *self.appended]
+        moved = []
         size = sum(map(len, values))
         for at in sorted(range(len(values)), key=lambda at: -len(values[at])):
             if size > inline_bytes_max and len(values[at]) >= MOVED_BYTES_MIN:

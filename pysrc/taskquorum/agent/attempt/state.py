@@ -114,7 +114,8 @@ class AttemptState:
     """The lowest level of the `logging` records that are copied to the task's log, or None to copy none."""
     forgotten_at: bytes | None = None
     """With `checks_replay`, the checkpoint that this run has last saved with `forget_steps`."""
-    version, version_wait_s = "", 0.0
+    version = ""
+    version_wait_s = 0.0
     is_kept = has_expanded = False
     replay: Replay | None = None
     root: asyncio.Task[Any] | None = None
@@ -160,8 +161,10 @@ class AttemptState:
         requests: AttemptRequests | None,
         strict_replay: bool,
     ) -> None:
-        self.strict_replay, self._requests = strict_replay, requests
-        self.hold, self.checkpoints = Hold(lease), Checkpoints()
+        self.strict_replay = strict_replay
+        self._requests = requests
+        self.hold = Hold(lease)
+        self.checkpoints = Checkpoints()
         self.branches = Branches(str(assignment.get("task_type")))
         self.old_answers: Sequence[Mapping[str, Any]] = assignment.get("answers") or ()
         """Answers to questions that an earlier release stored outside the journal."""
@@ -174,7 +177,8 @@ class AttemptState:
         self.progress = Progress(wake)
         """Collects the attempt's progress, log lines and checkpoints until they are sent."""
         self.hold.take(assignment, self.progress)
-        self.key, self.tenant = self.hold.key, self.hold.tenant
+        self.key = self.hold.key
+        self.tenant = self.hold.tenant
         self.trace: str | None = assignment.get("traceparent")
         self.is_cancel_pending = bool(assignment.get("cancel_requested"))
         """True if the task was cancelled but the function has not been interrupted yet. That waits until the replay has finished.
@@ -346,7 +350,8 @@ class AttemptState:
     def evict(self) -> None:
         """Unwinds a function that was kept in memory. The next attempt replays it from the start."""
         if self.is_kept and self.replay is not None:
-            self.is_kept, self.keep = False, None
+            self.is_kept = False
+            self.keep = None
             self.replay.end(Suspended({"await": {}}))
 
     # ---- checkpoints and cost -------------------------------------------------------------------
@@ -362,7 +367,8 @@ class AttemptState:
         self.checkpoints.note_saved(checkpoint)
         self.old_answers = ()
         self.key_reads.clear()
-        self.progress.has_saved, self.forgotten_at = False, checkpoint if self.checks_replay else None
+        self.progress.has_saved = False
+        self.forgotten_at = checkpoint if self.checks_replay else None
 
     def add_cost(self, amounts: Mapping[str, int], *, is_observed: bool = False) -> None:
         """Adds a cost that the function has reported, or that the SDK has observed in a provider's response."""
@@ -439,7 +445,8 @@ class AttemptState:
         """Interrupts an async function at its next `await`, and a plain one at its next durable call."""
         if self.is_cancelled:
             return
-        self.is_cancel_pending, self.is_cancelled = False, True
+        self.is_cancel_pending = False
+        self.is_cancelled = True
         self._note_stop()
         if self.root is not None and (self.keeps_partial_work or not self.watches_cancel):
             self.root.cancel()

@@ -30,10 +30,13 @@ class StepSender:
     """Runs on the agent's event loop."""
 
     def __init__(self, link: Link, agent_id: str) -> None:
-        self._posts, self._loop, self._context = DirectPosts(link), asyncio.get_running_loop(), Context()
+        self._posts = DirectPosts(link)
+        self._loop = asyncio.get_running_loop()
+        self._context = Context()
         self._path = f"/agents/{segment(agent_id)}/steps"
         self._queue: deque[RecordSource] = deque()
-        self._in_flight, self._resting_until = 0, 0.0
+        self._in_flight = 0
+        self._resting_until = 0.0
 
     def add(self, source: RecordSource) -> None:
         """Queues a journal that has records to send.
@@ -53,7 +56,8 @@ class StepSender:
         bytes_max = 0 if self._loop.time() < self._resting_until or not self._posts.is_possible else BATCH_BYTES
         while queue and (self._in_flight < IN_FLIGHT_MAX or not bytes_max):
             bodies: list[bytes] = []
-            sources, size = [], 0
+            sources = []
+            size = 0
             while queue and size < BATCH_BYTES and len(bodies) < BATCH_ITEMS_MAX:
                 if (body := (source := queue.popleft()).take_records()) is None:
                     continue
@@ -64,10 +68,12 @@ class StepSender:
                     bodies.append(body)
                     size += len(body)
             if len(sources) == 1:
-                path, body = f"/tasks/{sources[0].task_id}/steps", bodies[0]
+                path = f"/tasks/{sources[0].task_id}/steps"
+                body = bodies[0]
             elif sources:
                 items = [b'{"task_id":"%b",%b' % (one.task_id.encode(), bodies[at][1:]) for at, one in enumerate(sources)]
-                path, body = self._path, b'{"items":[%b]}' % b",".join(items)
+                path = self._path
+                body = b'{"items":[%b]}' % b",".join(items)
             else:
                 return
             self._in_flight += 1

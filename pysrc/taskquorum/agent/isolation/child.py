@@ -156,7 +156,8 @@ class _Child:
         self._requests.has_free_slot = lambda: has_free_slot
         context = Context(assignment, inputs, self._lease, self._wake, self._requests, self._strict_replay)
         self._apply_settings(context)
-        key, context._state.times_out_at = context._state.key, assignment["times_out_at"]
+        key = context._state.key
+        context._state.times_out_at = assignment["times_out_at"]
         assignment = {name: value for name, value in assignment.items() if name not in ("inputs", "run_ms")}
         attempt = Attempt(key, assignment, context, OutboxItem(key, context._state.progress), self._loop.time())
         self._attempt = attempt
@@ -190,7 +191,8 @@ class _Child:
     def stop(self, stop: str) -> None:
         from taskquorum.agent.runner.outcome import Stop
 
-        attempt, why = self._attempt, Stop(stop)
+        attempt = self._attempt
+        why = Stop(stop)
         if attempt is None:
             return
         if why is not Stop.CANCEL:
@@ -218,7 +220,8 @@ class _Child:
             "log": report.log,
             "dropped": report.dropped,
         }
-        saves, fields["reads"] = report.checkpoint is not None, report.reads or {}
+        saves = report.checkpoint is not None
+        fields["reads"] = report.reads or {}
         if report.waiting:
             self._reports[report.sequence] = report
         self._send({"report": report.sequence, "saves": saves, "waits": bool(report.waiting), **fields}, report.checkpoint or b"")
@@ -233,7 +236,8 @@ class _Child:
     def _on_end(self, attempt: Attempt, ended: Ended) -> None:
         self._send_report()
         self._output.end()
-        state, self._attempt = attempt.context._state, None
+        state = attempt.context._state
+        self._attempt = None
         accounts: dict[str, Any] = {"status": "completed"}
         state.account(accounts)
         fields = {"cost": accounts.get("cost", {}), "reads": accounts.get("read_revisions", {}), "trace": ended.trace}

@@ -41,7 +41,10 @@ class ChildOutput:
         with self._lock:
             self._key = None
         self._send_kept()
-        self._emitted, self._sent, self._sent_events, self._announced = Emitted(), 0, 0, set()
+        self._emitted = Emitted()
+        self._sent = 0
+        self._sent_events = 0
+        self._announced = set()
 
     def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
         encoded = utf8(item) if isinstance(item, str) else item
@@ -60,8 +63,11 @@ class ChildOutput:
 
     def _send_kept(self) -> None:
         with self._lock:
-            tail, items = self._emitted.tail, list[Piece | Event]()
-            offset, lost_events, self._sent_events = tail.start, tail.events.start - self._sent_events, tail.events.end
+            tail = self._emitted.tail
+            items = list[Piece | Event]()
+            offset = tail.start
+            lost_events = tail.events.start - self._sent_events
+            self._sent_events = tail.events.end
             for event in tail.events.since(0):
                 if event.offset > offset:
                     items += tail.pieces(offset, event.offset - offset)

@@ -233,7 +233,8 @@ class ChildProcess:
         self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
-            inputs, has_free_slot = dict(attempt.context.inputs), attempt.context._state.requests.has_free_slot()
+            inputs = dict(attempt.context.inputs)
+            has_free_slot = attempt.context._state.requests.has_free_slot()
             assignment["times_out_at"] = attempt.context._state.times_out_at
             self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
             if attempt.stop is not None:
@@ -267,7 +268,8 @@ class ChildProcess:
                 attempt.key, item, message["output_dropped"], message.get("step", ""), message.get("begins", False)
             )
         elif "ended" in message:
-            state.costs.own, state.hold.reads = dict(message["cost"]), dict(message["reads"])
+            state.costs.own = dict(message["cost"])
+            state.hold.reads = dict(message["reads"])
             if message["checkpoint_is_saved"]:
                 state.checkpoints.saved = None
             result = value if message["ended"].get("status") == "completed" else None

@@ -364,12 +364,17 @@ class DurableCall:
         """Drops the references through which a finished call holds its arguments and its outcome."""
         self.waiter = self.owner = self.task = self.context = self.raised = None
         self.work = self.input = self.counts = self.place = self.earlier = None
-        self.request, self.left_out, self.values, self.opaque, self.watched = _EMPTY, (), (), (), _EMPTY
+        self.request = _EMPTY
+        self.left_out = ()
+        self.values = ()
+        self.opaque = ()
+        self.watched = _EMPTY
 
     def cut_off_outer_steps(self) -> None:
         outer = self.outer
         while outer is not None:
-            outer.is_cut_off, outer = True, outer.outer
+            outer.is_cut_off = True
+            outer = outer.outer
 
     def cost_before_start(self) -> dict[str, int]:
         """Returns a cost of zero for each estimated unit if the step's function has not started, and otherwise an empty dict.
@@ -392,7 +397,9 @@ class Waiter:
     __slots__ = ("calls", "future", "left", "outcomes")
 
     def __init__(self, calls: list[DurableCall], future: asyncio.Future[None]) -> None:
-        self.calls, self.future, self.left = calls, future, len(calls)
+        self.calls = calls
+        self.future = future
+        self.left = len(calls)
         self.outcomes: dict[DurableCall, Outcome] = {}
 
 
@@ -475,11 +482,15 @@ class Positions:
             elif call.checkpoint != self._checkpoint:
                 self._checkpoint = call.checkpoint
                 counts.offsets.clear()
-            last, alike, own = counts.last, (group, call.fingerprint), (group, call.branch)
+            last = counts.last
+            alike = (group, call.fingerprint)
+            own = (group, call.branch)
             inputs = [one for one in call.inputs.items() if one[0] != BRANCH] if BRANCH in call.inputs else call.inputs.items()
-            same, twins = (group, call.fingerprint, tuple(inputs)), None
+            same = (group, call.fingerprint, tuple(inputs))
+            twins = None
             if (twin := last.get(alike)) is not None:
-                twins, call.twins = None if call.kind == "sleep" else _relation(call, twin, last.get(same)), twin.twins + 1
+                twins = None if call.kind == "sleep" else _relation(call, twin, last.get(same))
+                call.twins = twin.twins + 1
             if call.kind == "effect":
                 # With `key=` and without `match=`, an earlier call with the same key is the same effect, even if its inputs
                 # differ.
@@ -487,12 +498,12 @@ class Positions:
                 earlier = filter(None, (last.get(same), twin, last.get(own) if may_differ else None))
                 call.predecessors = tuple(one for one in earlier if may_differ or not _has_other_inputs(call, one))
             last[alike] = last[own] = last[same] = call
-            call.position, call.offset, call.turn = (
-                counts.positions.get(group, 0),
-                counts.offsets.get(group, 0),
-                counts.turns.get(own, 0),
-            )
-            counts.positions[group], counts.offsets[group], counts.turns[own] = call.position + 1, call.offset + 1, call.turn + 1
+            call.position = counts.positions.get(group, 0)
+            call.offset = counts.offsets.get(group, 0)
+            call.turn = counts.turns.get(own, 0)
+            counts.positions[group] = call.position + 1
+            counts.offsets[group] = call.offset + 1
+            counts.turns[own] = call.turn + 1
         return twins
 
 

@@ -41,7 +41,11 @@ class Cancellations:
     def __init__(
         self, ledger: Ledger, state: Function, warnings: WarningSink, engine: _Engine, pace: Pace, changes: InputChanges
     ) -> None:
-        self._ledger, self._state, self._engine, self._pace, self._changes = ledger, state, engine, pace, changes
+        self._ledger = ledger
+        self._state = state
+        self._engine = engine
+        self._pace = pace
+        self._changes = changes
         self._warnings = warnings
         self.unwinding: dict[DurableCall, None] = {}
         """The cancelled steps whose functions are still cleaning up."""
@@ -69,7 +73,8 @@ class Cancellations:
         ledger = self._ledger
         is_recorded = ledger.life is Life.ACTIVE and not self._state.is_interrupted
         calls = [call for call in waiter.calls if call.stage is not Stage.OVER] or waiter.calls[-1:]
-        after, timing = ledger.delivered, self._engine.timing(calls[0])
+        after = ledger.delivered
+        timing = self._engine.timing(calls[0])
         if is_recorded and (unmatched := [call for call in calls if call.id is None]):
             self._engine.match_loosely(unmatched, lambda entry: True)
         for call in calls:
@@ -91,7 +96,9 @@ class Cancellations:
         """Waits until a cancelled step has cleaned up. Returns whether it caught the cancellation and produced an outcome."""
         ledger = self._ledger
         assert call.task is not None
-        call.is_unwinding, self.unwinding[call], ledger.moved_at = True, None, ledger.loop.time()
+        call.is_unwinding = True
+        self.unwinding[call] = None
+        ledger.moved_at = ledger.loop.time()
         try:
             while not call.task.done():
                 call.task.cancel()
@@ -108,7 +115,8 @@ class Cancellations:
         return bool(self.unwinding) and any(call.is_inside(step) for step in self.unwinding)
 
     def _mark_cancelled(self, call: DurableCall, after: int, timing: Notes) -> None:
-        ledger, timing = self._ledger, timing.copy()
+        ledger = self._ledger
+        timing = timing.copy()
         if has_timed_out := timing.pop("after_timeout", False):
             timing["timed_out"] = call.extra_notes["timed_out"] = True
         if call.kind == "sleep" and (call.is_time_limit or not (timing["woken"] or has_timed_out)):

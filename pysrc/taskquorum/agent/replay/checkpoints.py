@@ -34,7 +34,8 @@ class Checkpoints:
         return assigned
 
     def note_saved(self, checkpoint: bytes) -> None:
-        self.saved, self._digest = checkpoint, None
+        self.saved = checkpoint
+        self._digest = None
 
     def digest(self) -> str | None:
         """Returns the digest of the current checkpoint, or None if the function has neither read nor saved one."""
@@ -55,6 +56,7 @@ class Checkpoints:
     def _digest_of(self, checkpoint: Any) -> str:
         """Returns the stable digest of a checkpoint, unless an earlier release has recorded steps under its fingerprint."""
         inputs = Inputs(checkpoint)
-        fingerprint, stable = inputs.fingerprint, inputs.stable
+        fingerprint = inputs.fingerprint
+        stable = inputs.stable
         is_recorded = self.ledger is not None and self.ledger.matcher.has_checkpoint(fingerprint)
         return fingerprint if stable is None or is_recorded else stable.digest

@@ -31,7 +31,8 @@ class Costs:
         Returns True if the charge may be too low, because a report was taken as a duplicate of an observed cost with a different
         amount.
         """
-        sign, is_doubtful = 1 if is_observed else -1, False
+        sign = 1 if is_observed else -1
+        is_doubtful = False
         with self._lock:
             cost, unreported = (self.own, self._unreported) if step is None else (step.cost, step.unreported)
             for unit, amount in amounts.items():

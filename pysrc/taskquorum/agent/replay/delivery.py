@@ -55,7 +55,11 @@ class Delivery:
 
     def __init__(self, ledger: Ledger, state: Function, warnings: WarningSink, engine: _Engine, pace: Pace, waits: Waits) -> None:
         self.unmatched: dict[DurableCall, None] = {}
-        self._ledger, self._state, self._engine, self._pace, self._waits = ledger, state, engine, pace, waits
+        self._ledger = ledger
+        self._state = state
+        self._engine = engine
+        self._pace = pace
+        self._waits = waits
         self._warnings = warnings
         self.queue: list[tuple[int, Event, int, int, Entry]] = []
         self._unmatched_by_group: defaultdict[Group, dict[DurableCall, None]] = defaultdict(dict)
@@ -67,7 +71,11 @@ class Delivery:
         self._previews: dict[int, Callable[[], None]] = {}
 
     def release(self) -> None:
-        self.queue, self._skipped, self._overdue, self._queued, self._previews = [], set(), set(), set(), {}
+        self.queue = []
+        self._skipped = set()
+        self._overdue = set()
+        self._queued = set()
+        self._previews = {}
 
     def expect(self, entry: Entry) -> None:
         """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
@@ -122,7 +130,8 @@ class Delivery:
         Returns 0 if the function has something to react to, the number of seconds for which outcomes are held back, or None if
         the queue is empty.
         """
-        ledger, self._ledger.is_holding = self._ledger, False
+        ledger = self._ledger
+        self._ledger.is_holding = False
         while self.queue and ledger.ending is None:
             order, event, _, serial, entry = self.queue[0]
             if event is Event.PREVIEW:
@@ -165,7 +174,8 @@ class Delivery:
             self._state.deliver_cancel()
             return 0
         calls = self._unmatched_by_group.get(entry.group, {})
-        is_expected, branch = ledger.matcher.is_expected(entry), entry.notes.get("branch", "")
+        is_expected = ledger.matcher.is_expected(entry)
+        branch = entry.notes.get("branch", "")
         # Keep the record for the coroutine that originally made the call, as long as that coroutine may still make it again.
         is_reserved = bool(calls) and is_expected and self._pace.has_branch(branch)
         first_choice = (

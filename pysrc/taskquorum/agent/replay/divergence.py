@@ -17,12 +17,15 @@ class Divergence:
     """Turns changed and skipped calls into warnings, or fails the task through `refuse(code, message)`."""
 
     def __init__(self, ledger: Ledger, warnings: WarningSink, refuse: Callable[[str, str], None]) -> None:
-        self._ledger, self._warnings, self._refuse = ledger, warnings, refuse
+        self._ledger = ledger
+        self._warnings = warnings
+        self._refuse = refuse
         self.mismatch: Mismatch | None = None
 
     def check_match(self, call: DurableCall, match: Match, *, has_same_kind: bool) -> None:
         """Warns or fails if a replayed call differs from the journal record that it has just been matched to."""
-        entry, matcher = match.entry, self._ledger.matcher
+        entry = match.entry
+        matcher = self._ledger.matcher
         report = functools.partial(self._report, entry, call)
         if match.doubt and call.has_match and call.kind == "effect":
             report(
@@ -86,7 +89,8 @@ class Divergence:
 
     def _report(self, entry: Entry, call: DurableCall | None, how: Callable[[str, str], None], code: str, message: str) -> None:
         """Fails or warns through `how`. Notes which step caused the failure or the first warning, for the dashboard."""
-        was_ending, given = self._ledger.ending is not None, call.input if call else None
+        was_ending = self._ledger.ending is not None
+        given = call.input if call else None
         how(code, message)
         if not was_ending and (self.mismatch is None or self._ledger.ending is not None):
             self.mismatch = Mismatch(code, message, entry, given)

@@ -72,7 +72,8 @@ def identity(call: DurableCall) -> list[str]:
     because that key is the call's id, which changes when the model repeats the call. The second is equal for calls with the same
     name, `key=` and inputs, even in different `ctx.scope` blocks.
     """
-    keys, branches = [call.own_key], [call.branch]
+    keys = [call.own_key]
+    branches = [call.branch]
     outer = call.outer
     while outer is not None:
         keys += [outer.own_key] if outer.own_key and not outer.is_tool else []
@@ -92,7 +93,9 @@ class Doubts:
         """`restarted` is the assignment's `effects_in_doubt`: the effects of work that the cluster has discarded and now runs
         again.
         """
-        self._history, self._matcher, self._restarted = history, matcher, restarted
+        self._history = history
+        self._matcher = matcher
+        self._restarted = restarted
         self.repeats = RepeatedEffects(history, matcher)
         self._kept = KeptEffects(history, matcher)
         self._records: dict[str, Entry] = {}
@@ -223,14 +226,16 @@ class Doubts:
 
         Returns -1 if no retry has been checked.
         """
-        entries, followers = self._history.entries, self._followers.get(ended.mark, {}).items()
+        entries = self._history.entries
+        followers = self._followers.get(ended.mark, {}).items()
         decided = (likeness for id_, likeness in followers if id_ is None or (id_ in entries and entries[id_].status != "open"))
         return max(decided, default=-1)
 
     def _is_unknown(self, ended: _Ended) -> bool:
         if ended.id is None:
             return True
-        entry, call = self._history.entries[ended.id], self._matcher.claims.get(ended.id)
+        entry = self._history.entries[ended.id]
+        call = self._matcher.claims.get(ended.id)
         if entry.status in ("open", "completed"):
             return entry.status == "completed" and entry.cancelled_after is not None
         failure = entry.notes.get("failure") or (call.extra_notes.get("failure") if call else None)

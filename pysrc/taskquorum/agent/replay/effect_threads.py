@@ -52,7 +52,8 @@ def observe(loop: asyncio.AbstractEventLoop) -> None:
             call = call.outer
         if call is None or not isinstance(executor, ThreadPoolExecutor | None):
             return submit(executor, func, *arguments)
-        block, task_id = contextlib.ExitStack(), cast(Any, call.state).key[0]
+        block = contextlib.ExitStack()
+        task_id = cast(Any, call.state).key[0]
         future = submit(executor, block.enter_context(tracking(task_id, call, functools.partial(func, *arguments))))
         future.add_done_callback(lambda _: block.close())
         return future

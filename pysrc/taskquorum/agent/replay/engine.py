@@ -1,11 +1,21 @@
-"""The replay engine, which matches a task function's durable calls with its journal. It runs on the agent's event loop.
+"""The replay engine. It runs one task function against its journal, on the agent's event loop, by five rules:
 
-A call either matches a recorded entry or starts new work. Outcomes are delivered one at a time, and after each one `Pace` waits
-until the function is idle. New work starts only when no recorded outcome is left to deliver. If a new step is the task's only
-pending work, nothing can race with it, so it starts and returns its result without waiting for `Pace`.
+1. A call takes the record that has its name, its key and its inputs. If there is none, it takes the record at its position, and
+   the task gets a warning, or fails in strict replay (matching.py).
 
-Once the engine has decided to stop an attempt, nothing new starts, and the attempt ends as decided even if the function catches
-the exception.
+2. Outcomes are delivered one at a time, in journal order (delivery.py). After each one, the engine waits until all coroutines of
+   the function are idle (pace.py). Calls from threads have no order, and get their outcomes at once.
+
+3. New work starts only when no recorded outcome is left to deliver. Its outcome is stored before the function gets it. A step
+   that is the task's only pending work cannot race with anything, so it does not wait for the function to be idle.
+
+4. An effect is recorded as begun before its function is called. If it may have happened, it is called again only after `verify`
+   or a person has said that it has not (doubts.py).
+
+5. To end an attempt, the engine raises an exception in every pending call, and starts nothing new. The attempt ends as decided
+   even if the function catches that exception.
+
+The journals of earlier releases need exceptions to these rules, which are in the folder `legacy`.
 """
 
 from __future__ import annotations
@@ -43,6 +53,7 @@ from taskquorum.agent.replay.host import Holding, Host
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Ledger, Life, Phase
+from taskquorum.agent.replay.legacy import order
 from taskquorum.agent.replay.legacy.answers import LegacyAnswers
 from taskquorum.agent.replay.matching import Match, Matcher
 from taskquorum.agent.replay.pace import Pace
@@ -81,9 +92,13 @@ class Replay:
     """Set while the function runs a block whose unfinished work it will store, such as a chat turn's reply."""
 
     def __init__(self, state: Host, hold: Holding, costs: Costs, checkpoints: Checkpoints) -> None:
-        self.state, self.loop = state, state.requests.loop
-        self._hold, self._costs, self.checkpoints = hold, costs, checkpoints
-        self.journal, self.warnings = self._open_journal(), self._open_warnings()
+        self.state = state
+        self.loop = state.requests.loop
+        self._hold = hold
+        self._costs = costs
+        self.checkpoints = checkpoints
+        self.journal = self._open_journal()
+        self.warnings = self._open_warnings()
         self.journal.on_error = self._on_journal_error
         self.ledger = Ledger(self.loop, self.journal, has_steps=bool(state.assignment.get("has_steps")))
         self.call_dropped_after_error = ""
@@ -104,7 +119,8 @@ class Replay:
         self._follows_error = False
         self._lossy_errors: list[str] = []
         self.begin()
-        state.branches.on_run, checkpoints.ledger = self.pace.on_branch_run, self.ledger
+        state.branches.on_run = self.pace.on_branch_run
+        checkpoints.ledger = self.ledger
 
     def _open_journal(self) -> Journal:
         return Journal(self.state.requests, self._hold, self._on_entries, self.restart)
@@ -123,7 +139,8 @@ class Replay:
 
     def begin(self) -> None:
         """Resets the replay to start from the entries that are now in `history`."""
-        ledger, state = self.ledger, self.state
+        ledger = self.ledger
+        state = self.state
         ledger.begin(Matcher(self.history, lambda: self.checkpoints.resumed_from, state.branches.origins, self.pace.has_branch))
         self.waits = Waits(ledger, state, self.warnings, self, self.pace, self.execution)
         self.delivery = Delivery(ledger, state, self.warnings, self, self.pace, self.waits)
@@ -157,7 +174,9 @@ class Replay:
         self.ledger.release()
         self.delivery.release()
         self.waits.release()
-        self._doubts, self._last_called, self.logs = None, [], {}
+        self._doubts = None
+        self._last_called = []
+        self.logs = {}
 
     @property
     def history(self) -> History:
@@ -183,14 +202,13 @@ class Replay:
 
     async def _load(self) -> None:
         await self.journal.load()
-        history, self.written_by = self.history, self.history.version
+        history = self.history
+        self.written_by = self.history.version
         self._hold.reads.update(history.reads)
         self.begin()
         self.ledger.on_loaded()
         self.ledger.began_at = self.ledger.moved_at = self.loop.time()
-        if "ordered_after" not in history.notes and any(
-            one.is_legacy and not one.has_outcome for one in history.entries.values()
-        ):
+        if order.needs_start(history):
             self.journal.note(ordered_after=history.last_number)
 
     @property
@@ -208,23 +226,14 @@ class Replay:
     def register(self, calls: list[DurableCall]) -> Waiter:
         """Registers calls that the function has started to wait for, and matches them with their records."""
         ledger = self.ledger
-        if ledger.dropped_call and sys.exc_info()[0] is None:
-            self.refuse("not_awaited", ledger.dropped_call)
-        if ledger.life is Life.ACTIVE and (self._lossy_errors or ledger.recorded_until or calls[0].outer is not None):
-            self.warn_about_lossy_errors()
-            if (owner := next(filter(ledger.matcher.was_given_away, calls), None)) and self.require_equal_inputs(owner):
-                self.restart()
-        if ledger.life is not Life.ACTIVE:
-            calls[0].cut_off_outer_steps()
-            raise ledger.interruption()
-        # Reject calls that a revoked attempt makes from its `finally` blocks. If the agent is wrong about the revocation, the
-        # cluster would accept their records, and the journal would hold calls that a replay does not make.
-        if self._hold.lost_reason:
-            self._hold.check_held()
-        waiter, now_ms = Waiter(calls, EngineFuture(loop=self.loop)), self.wall_ms()
+        self._check_may_call(calls)
+        waiter = Waiter(calls, EngineFuture(loop=self.loop))
+        now_ms = self.wall_ms()
         ledger.moved_at = self.loop.time()
         for call in calls:
-            call.waiter, call.called_after, call.follows_error = waiter, ledger.delivered, self._follows_error
+            call.waiter = waiter
+            call.called_after = ledger.delivered
+            call.follows_error = self._follows_error
             call.sequence = ledger.sequence = ledger.sequence + 1
             if call.is_resumed:
                 call.called_after = max(call.called_after, ledger.matcher.checkpoint_order)
@@ -232,7 +241,8 @@ class Replay:
                 # A retry from a skipped step must also undo this call.
                 call.called_after = max(call.called_after, ledger.skipped_until)
             notes = call.extra_notes
-            notes["data_version"], notes["start_ms"] = self.journal.history.data_version, now_ms
+            notes["data_version"] = self.journal.history.data_version
+            notes["start_ms"] = now_ms
             notes |= self.timing(call)
             ledger.pending[call] = None
             ledger.calls.append(call)
@@ -242,12 +252,16 @@ class Replay:
                 call.outer.inner.add(call)
             if (match := ledger.matcher.at_own_place(call)) is not None:
                 self._claim(call, match)
-        if call.id is None and not ledger.matcher.unclaimed and not ledger.running and self._is_alone(call):
+        has_nothing_to_replay = call.id is None and not ledger.matcher.unclaimed
+        if has_nothing_to_replay and not ledger.running and self._is_alone(call):
             self.pace.keep_running()
             self._start(call)
             return waiter
         for call in calls:
-            if call.id is None and not (self.state.old_answers and self.legacy_answers.answer(call)) and call.is_ordered:
+            if call.id is not None:
+                continue
+            has_old_answer = bool(self.state.old_answers) and self.legacy_answers.answer(call)
+            if call.is_ordered and not has_old_answer:
                 self.delivery.add_unmatched(call)
         if unordered := [call for call in calls if call.id is None and not call.is_ordered]:
             self.match_loosely(unordered, lambda entry: True)
@@ -257,19 +271,34 @@ class Replay:
         self.wake()
         return waiter
 
+    def _check_may_call(self, calls: list[DurableCall]) -> None:
+        """Raises the exception that ends the attempt, if it is ending or if these calls show that it must."""
+        ledger = self.ledger
+        if ledger.dropped_call and sys.exception() is None:
+            self.refuse("not_awaited", ledger.dropped_call)
+        may_have_used_records = self._lossy_errors or ledger.recorded_until or calls[0].outer is not None
+        if ledger.life is Life.ACTIVE and may_have_used_records:
+            self.warn_about_lossy_errors()
+            rightful_owner = next(filter(ledger.matcher.was_given_away, calls), None)
+            if rightful_owner is not None and self.require_equal_inputs(rightful_owner):
+                self.restart()
+        if ledger.life is not Life.ACTIVE:
+            calls[0].cut_off_outer_steps()
+            raise ledger.interruption()
+        # Reject calls that a revoked attempt makes from its `finally` blocks. If the agent is wrong about the revocation, the
+        # cluster would accept their records, and the journal would hold calls that a replay does not make.
+        if self._hold.lost_reason:
+            self._hold.check_held()
+
     def _is_alone(self, call: DurableCall) -> bool:
         """Returns True if the call is a top-level step, the replay is over, and no other call or coroutine is pending."""
-        ledger, state = self.ledger, self.state
-        return (
-            len(ledger.pending) == 1
-            and call.is_ordered
-            and call.work is not None
-            and call.outer is None
-            and ledger.phase is Phase.LIVE
-            and ledger.life is Life.ACTIVE
-            and not (state.branches.spawned or state.is_cancel_pending or state.is_kept or self.is_local)
-            and not (self._holds or self._barriers or self.delivery.queue or self.cancellations.unwinding)
-        )
+        ledger = self.ledger
+        state = self.state
+        is_plain_step = call.is_ordered and call.work is not None and call.outer is None
+        is_live = ledger.phase is Phase.LIVE and ledger.life is Life.ACTIVE and not (state.is_kept or self.is_local)
+        has_rival = len(ledger.pending) != 1 or state.branches.spawned or state.is_cancel_pending
+        must_wait = self._holds or self._barriers or self.delivery.queue or self.cancellations.unwinding
+        return is_plain_step and is_live and not has_rival and not must_wait
 
     def require_equal_inputs(self, call: DurableCall) -> bool:
         """Notes that calls with this name may take only records whose digests are equal. Returns whether the note is new."""
@@ -316,7 +345,8 @@ class Replay:
 
         Returns whether any call was matched.
         """
-        found, left = False, []
+        found = False
+        left = []
         for call in calls:
             if (match := self.ledger.matcher.by_inputs(call, allowed)) is None:
                 left.append(call)
@@ -326,7 +356,8 @@ class Replay:
                 return True
             found = True
         for call in left:
-            if (not self.state.strict_replay or "gist" in call.extra_notes) and self.ledger.matcher.misplaced(call):
+            may_match_by_position = not self.state.strict_replay or "gist" in call.extra_notes
+            if may_match_by_position and self.ledger.matcher.misplaced(call):
                 # An earlier call was wrongly given this call's record. Restart the function, and match calls with this name only
                 # by their inputs. The restart is safe, because no new work has started yet.
                 self.journal.note(exact=[*self.history.notes.get("exact", ()), list(call.group)][-EXACT_NAMES_MAX:])
@@ -347,8 +378,10 @@ class Replay:
             self.doubts.on_claimed(call, entry)
         if "start_ms" in entry.notes and not entry.is_reopened:
             call.extra_notes["start_ms"] = entry.notes["start_ms"]
-        if not entry.is_legacy and (entry.has_outcome or entry.status != "open" or entry.id in self.ledger.matcher.enclosing):
-            call.fingerprint = entry.notes.get("fingerprint") if not (match.doubt or match.is_by_gist) else call.fingerprint
+        has_begun = entry.status != "open" or entry.id in self.ledger.matcher.enclosing
+        is_certain = not match.doubt and not match.is_by_gist
+        if has_begun and is_certain and not entry.is_legacy:
+            call.fingerprint = entry.notes.get("fingerprint")
         self.divergence.check_match(call, match, has_same_kind=self.waits.fits(call, entry))
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
@@ -365,7 +398,7 @@ class Replay:
         """Advances a call according to the current state of its entry."""
         if call.stage is Stage.OVER or self.ledger.ending is not None or entry.cancelled_after is not None:
             return
-        if entry.has_outcome or self.waits.is_old_and_over(entry):
+        if entry.has_outcome or order.is_sleep_over(entry, self.journal.cluster_us()):
             self.waits.discard(call)
             if call.is_ordered and self.history.is_ordered(entry) and not self.cancellations.is_inside_unwinding(call):
                 self.delivery.offer(entry)
@@ -426,7 +459,8 @@ class Replay:
 
     def deliver(self, call: DurableCall, entry: Entry) -> bool:
         """Delivers the entry's outcome to the call. Returns whether this wakes the caller."""
-        ledger, notes = self.ledger, call.extra_notes if call.task else entry.notes
+        ledger = self.ledger
+        notes = call.extra_notes if call.task else entry.notes
         if not call.task:
             if "patch" in notes:
                 self.watching.restore(call, entry, self.history)
@@ -452,7 +486,8 @@ class Replay:
 
     def _complete_error(self, outcome: Outcome, entry: Entry) -> None:
         """Adds the details of a large error to the outcome, and prepares a warning if parts of the error were not stored."""
-        call, lost = outcome.call, entry.notes.get("lost")
+        call = outcome.call
+        lost = entry.notes.get("lost")
         if "error_key" in entry.notes and call.raised is None:
             outcome.result = self.history.details.get(entry.notes["error_key"])
             lost = lost or (CUT if outcome.result is None else None)
@@ -490,7 +525,9 @@ class Replay:
         return waiter.left == 0
 
     def retire(self, call: DurableCall) -> None:
-        call.stage, call.values, self.ledger.moved_at = Stage.OVER, (), self.loop.time()
+        call.stage = Stage.OVER
+        call.values = ()
+        self.ledger.moved_at = self.loop.time()
         self.pace.activity += 1
         self.ledger.pending.pop(call, None)
         # Skip these removals for a step that has started, because it has already left all three queues.
@@ -547,9 +584,8 @@ class Replay:
         if self._holds:
             return None
         if self.cancellations.unwinding:
-            for call in [
-                one for one in (*self.delivery.unmatched, *self._startable) if self.cancellations.is_inside_unwinding(one)
-            ]:
+            unstarted = (*self.delivery.unmatched, *self._startable)
+            for call in list(filter(self.cancellations.is_inside_unwinding, unstarted)):
                 self._start(call)
             if any(step.inner for step in self.cancellations.unwinding):
                 return self.waits.suspend_if_idle(now)
@@ -570,8 +606,9 @@ class Replay:
             return None
         if self.delivery.unmatched or self._startable:
             new = sorted((*self.delivery.unmatched, *self._startable), key=_SEQUENCE)
-            for call in () if self.ledger.phase is not Phase.REPLAYING else new:
-                self.ledger.matcher.note_superseded(call)
+            if self.ledger.phase is Phase.REPLAYING:
+                for call in new:
+                    self.ledger.matcher.note_superseded(call)
             self.catch_up(new[0])
             for call in new:
                 self._start(call)
@@ -694,11 +731,9 @@ class Replay:
         if not self.ledger.running and not self.ledger.pending:
             return
         for call in list(self.ledger.running):
-            if (
-                call.task is not None
-                and (call.work and call.work.is_block) == (call.activity is Activity.EXECUTING)
-                and not call.inner
-            ):
+            # A block that has begun waits for the task function, and any other step waits unless its function is running.
+            is_only_waiting = call.work is not None and call.work.is_block == (call.activity is Activity.EXECUTING)
+            if is_only_waiting and call.task is not None and not call.inner:
                 self.execution.stop_waiting(call)
         waits_for_steps = bool(self.ledger.running) and not isinstance(self.ledger.ending, LeaseLost)
         for call in list(self.ledger.pending):

@@ -85,12 +85,19 @@ class Execution:
         watching: Watching,
         recording: Recording,
     ) -> None:
-        self._ledger, self._state, self._engine, self._changes, self._watching = ledger, state, engine, changes, watching
-        self._hold, self._warnings, self._costs = ledger.journal.hold, warnings, costs
+        self._ledger = ledger
+        self._state = state
+        self._engine = engine
+        self._changes = changes
+        self._watching = watching
+        self._hold = ledger.journal.hold
+        self._warnings = warnings
+        self._costs = costs
         self._permits: dict[int, asyncio.Semaphore] = {}
         self._reservations: Reservations | None = None
         self.short_waits = ShortWaits()
-        self._recording, self._context = recording, contextvars.Context()
+        self._recording = recording
+        self._context = contextvars.Context()
 
     @property
     def reservations(self) -> Reservations:
@@ -158,7 +165,8 @@ class Execution:
             self._on_ended(call.task)
 
     async def _run_until_recorded(self, call: DurableCall, work: Work) -> None:
-        ledger, history = self._ledger, self._ledger.journal.history
+        ledger = self._ledger
+        history = self._ledger.journal.history
         entries = history.entries
         if len(entries) >= STEPS_MAX and call.id not in entries:
             way_out = "Save a checkpoint with forget_steps=True, or move part of the work to a child task."
@@ -184,8 +192,12 @@ class Execution:
             # A timer or I/O triggered this step, so a replay might not reach it at the same moment. Record its start now, so that
             # a replay takes the same path even if the agent dies during the step.
             await ledger.journal.write(self._ledger.record_of(call, "open"))
-        is_in_doubt, round_, failed, refused = call.doubt is not None, 0, 0, 0
-        is_cleanup, runs = self._state.is_cancelled, self._changes.before_run(call)
+        is_in_doubt = call.doubt is not None
+        round_ = 0
+        failed = 0
+        refused = 0
+        is_cleanup = self._state.is_cancelled
+        runs = self._changes.before_run(call)
         if call.watched:
             self._watching.begin(call)
         while True:
@@ -199,14 +211,16 @@ class Execution:
                     value = await (self._call_with_room(call, work, round_) if needs_room else self._call(call, work))
                 else:
                     self._note_recovery(call, work)
-                result, call.returned = values.encode_result(value), value
+                result = values.encode_result(value)
+                call.returned = value
             except (LeaseLost, Cancelled):
                 self._abandon(call, work, round_)
                 raise
             except Exception as error:  # noqa: BLE001 — it is the step's outcome.
                 if call.is_cut_off:
                     return self._abandon(call, work, round_)
-                lasting, is_unknown = failures.lasting(error), call.kind == "effect" and unknown_outcomes.is_unknown(error)
+                lasting = failures.lasting(error)
+                is_unknown = call.kind == "effect" and unknown_outcomes.is_unknown(error)
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
@@ -219,11 +233,14 @@ class Execution:
                     self._abandon(call, work, round_)
                     if ledger.ending is not None:
                         return None
-                    work.estimate.has_grown, round_ = False, round_ + 1
+                    work.estimate.has_grown = False
+                    round_ = round_ + 1
                     continue
                 if pause_ms is not None:
                     self._abandon(call, work, round_, pause_ms)
-                    round_, refused, is_in_doubt = round_ + 1, refused + 1, is_unknown
+                    round_ = round_ + 1
+                    refused = refused + 1
+                    is_in_doubt = is_unknown
                     may_wait = may_repeat and refused <= provider_errors.RATE_LIMITED_MAX
                     if may_wait and self.short_waits.take(call, error, pause_ms):
                         await self._prepare_repetition(call, 0)
@@ -235,7 +252,9 @@ class Execution:
                     return self._abandon(call, work, round_)
                 if has_tries_left and may_repeat and work.retry is not None:
                     self._abandon(call, work, round_)
-                    round_, refused, is_in_doubt = round_ + 1, 0, call.kind == "effect"
+                    round_ = round_ + 1
+                    refused = 0
+                    is_in_doubt = call.kind == "effect"
                     await self._prepare_repetition(call, work.retry.pause_s(failed))
                     continue
                 call.raised = error
@@ -287,11 +306,14 @@ class Execution:
         self._changes.after_run(call, runs, ledger.delivered)
 
     async def _call_with_room(self, call: DurableCall, work: Work, round_: int) -> Any:
-        depth, outer = 0, call.outer
+        depth = 0
+        outer = call.outer
         while outer is not None:
-            depth, outer = depth + bool(outer.work and (outer.work.quota or outer.work.estimate is not None)), outer.outer
+            depth = depth + bool(outer.work and (outer.work.quota or outer.work.estimate is not None))
+            outer = outer.outer
         depth = min(depth, len(PERMITS) - 1)
-        call.activity, held_since = Activity.HELD_BACK, self._ledger.loop.time()
+        call.activity = Activity.HELD_BACK
+        held_since = self._ledger.loop.time()
         async with self._permits.setdefault(depth, asyncio.Semaphore(PERMITS[depth])), contextlib.AsyncExitStack() as loan:
             with self._state.emitter.waiting(call, "quota", work.quota) if work.quota else contextlib.nullcontext():
                 await self._take_room(call, work, round_, loan)
@@ -299,7 +321,9 @@ class Execution:
             return await self._call(call, work)
 
     async def _take_room(self, call: DurableCall, work: Work, round_: int, loan: contextlib.AsyncExitStack) -> None:
-        ledger, estimate, outer = self._ledger, work.estimate or {}, call.outer
+        ledger = self._ledger
+        estimate = work.estimate or {}
+        outer = call.outer
         is_elastic = isinstance(estimate, ElasticEstimate)
         while outer is not None and outer.kind != "effect" and not (is_elastic and outer.work and outer.work.estimate):
             outer = outer.outer
@@ -359,8 +383,10 @@ class Execution:
     async def _resolve_doubt(self, call: DurableCall, verify: Callable[[], Awaitable[Any]] | None) -> Any:
         """Uses `verify` or asks a person to find out whether the effect happened. Returns its result, or `NOT_DONE`."""
         ledger = self._ledger
-        task_id, call.is_in_doubt = self._state.key[0], True
-        doubt, call.doubt = call.doubt or "lost", None
+        task_id = self._state.key[0]
+        call.is_in_doubt = True
+        doubt = call.doubt or "lost"
+        call.doubt = None
         may_be_running = call.name in ledger.history.notes.get("running_effects", ()) or await effect_threads.outlast(
             task_id, call
         )
@@ -409,7 +435,9 @@ class Execution:
     def _abandon(self, call: DurableCall, work: Work, round_: int, pause_ms: int = 0) -> None:
         """Charges the cost of one execution of a step's function without recording an outcome."""
         cost = call.cost_before_start() | call.cost
-        call.cost, call.unreported, call.has_started = {}, {}, False
+        call.cost = {}
+        call.unreported = {}
+        call.has_started = False
         self.reservations.release(call)
         if work.quota is None and work.estimate is None:
             self._costs.add_unrecorded(cost)
@@ -436,7 +464,8 @@ class Execution:
                 if (has_ended_run and entry.order > last_called_after) or entry.cancelled_after is not None:
                     await ledger.journal.write({**entry.id.to_wire(), "status": "reopen"})
             call.counts = CallCounts()
-        call.activity, held_since = Activity.HELD_BACK, ledger.loop.time()
+        call.activity = Activity.HELD_BACK
+        held_since = ledger.loop.time()
         with self._state.emitter.waiting(call, "retry"):
             await self._state.pause(pause_s)
         self._end_holding_back(call, held_since)

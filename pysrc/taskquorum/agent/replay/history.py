@@ -97,7 +97,9 @@ class Entry:
     def describe(self, wire: Mapping[str, Any]) -> None:
         """Copies the fields that describe the call from a row, or from a record that the cluster has accepted."""
         if "kind" in wire:
-            self.kind, self.called_after, self.notes = wire["kind"], wire.get("called_after", 0), wire.get("notes") or Notes()
+            self.kind = wire["kind"]
+            self.called_after = wire.get("called_after", 0)
+            self.notes = wire.get("notes") or Notes()
             self.parent = StepId.from_wire(wire["parent"]) if wire.get("parent") else None
 
 
@@ -187,23 +189,31 @@ class History:
             if is_detail_row(item):
                 self.add_details(item["key"], encode(item.get("result"), "step"))
             if is_input_row(item):
-                self.input_rows[item["key"]], self.last_number = item["notes"].get("bytes", 0), item["number"]
+                self.input_rows[item["key"]] = item["notes"].get("bytes", 0)
+                self.last_number = item["number"]
                 continue
             entry = self.entry(StepId.from_wire(item))
             entry.describe(item)
-            entry.number, entry.status, entry.epoch = item["number"], item["status"], item["epoch"]
+            entry.number = item["number"]
+            entry.status = item["status"]
+            entry.epoch = item["epoch"]
             entry.order = item.get("order") or 0
-            entry.cancelled_after, entry.is_reopened = item.get("cancelled_after"), item.get("reopened", False)
+            entry.cancelled_after = item.get("cancelled_after")
+            entry.is_reopened = item.get("reopened", False)
             entry.is_rewound = item.get("rewound", False)
             entry.error = item.get("error") if entry.status == "failed" else None
-            entry.child_id, entry.until_cluster_us = item.get("child_id"), item.get("until_cluster_us", 0)
+            entry.child_id = item.get("child_id")
+            entry.until_cluster_us = item.get("until_cluster_us", 0)
             entry.arrived_cluster_us = item.get("arrived_cluster_us", 0)
             self.set_result(entry, encode(item.get("result"), "step"))
             self.last_number = entry.number
             changed.append(entry)
         self.last_number = page["next_after"] or page.get("last_number") or self.last_number
-        self.generation, self.submit_revision, self.calls_ended = page["generation"], page["submit_revision"], page["calls_ended"]
-        self.data_version, self.version = page.get("data_version", 0), page.get("version")
+        self.generation = page["generation"]
+        self.submit_revision = page["submit_revision"]
+        self.calls_ended = page["calls_ended"]
+        self.data_version = page.get("data_version", 0)
+        self.version = page.get("version")
         self.written_revisions = page.get("written_revisions", {})
         given = page.get("replacement")
         # A replacement stays in the task's queue of signals, but applies only until the steps are rewound or forgotten again.
@@ -215,7 +225,8 @@ class History:
             result = encode(given["result"], "step")
             self.replacement = Replacement(StepId.from_wire(given), given["fingerprint"], given["position"], result)
         if "max_attempts" in page:
-            self.attempts_max, self.attempts_left = page["max_attempts"], page["max_attempts"] - page["failures"] - 1
+            self.attempts_max = page["max_attempts"]
+            self.attempts_left = page["max_attempts"] - page["failures"] - 1
         return changed
 
 

@@ -102,18 +102,23 @@ class Journal:
         """False if a node of an older release has rejected the field `ceiling`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
         """Receives the errors of requests that no caller waits for."""
-        self.hold, self._requests, self._on_change, self._restart = hold, requests, on_change, restart
+        self.hold = hold
+        self._requests = requests
+        self._on_change = on_change
+        self._restart = restart
         self._loop = requests.loop
         self._unsent: deque[Write] = deque()
         self._extras: dict[str, Any] = {}
         self._wants_page = False
-        self.task_id, self.is_busy = hold.key[0], False
+        self.task_id = hold.key[0]
+        self.is_busy = False
         self._idle: asyncio.Future[None] | None = None
         self._taken: Batch | None = None
         self._last_abandoned: asyncio.Future[None] | None = None
         self._sequence = self._stored_sequence = 0
         self._reads_sent: set[str] = set()
-        self._cluster_us, self._heard_at = 0, self._loop.time()
+        self._cluster_us = 0
+        self._heard_at = self._loop.time()
 
     def cluster_us(self) -> int:
         """Estimates the cluster's time in microseconds. The estimate is never ahead of the real cluster time."""
@@ -170,7 +175,8 @@ class Journal:
 
     def refresh(self) -> None:
         """Schedules a read of the journal, to pick up results of child tasks and answers to questions."""
-        self._wants_page, self.announced = True, 0
+        self._wants_page = True
+        self.announced = 0
         self._send_soon()
 
     async def flush(self) -> None:
@@ -239,14 +245,17 @@ class Journal:
             if len(checkpoint) > PAYLOAD_BYTES_MAX:
                 stored = await persist(self.hold, lambda: offload(self.blobs, checkpoint, "checkpoint"))
             kept = {"notes": notes} if notes and self._requests.machine_version >= CONSTRAINTS_VERSION else {}
-            send, fields = partial(self._post, "/forget"), {"checkpoint": orjson.Fragment(stored), **kept}
+            send = partial(self._post, "/forget")
+            fields = {"checkpoint": orjson.Fragment(stored), **kept}
             await persist(self.hold, lambda: send_fitted(send, fields, lambda: self.blobs))
         except ProblemError as error:
             if kept and error.code == "unknown_field":  # An isolated process does not know the cluster's version.
                 await self.forget(checkpoint, {})
                 return self.note(**notes)
             raise for_function(error) from error
-        self.history, self._reads_sent, self.is_tenant_full = History(), set(), False
+        self.history = History()
+        self._reads_sent = set()
+        self.is_tenant_full = False
         self._older_server = self._older_server and OlderServer()
         await self._read(is_first=True)
         if notes and not self.history.notes and self._older_server is None:
@@ -256,7 +265,8 @@ class Journal:
 
     def _send_soon(self) -> None:
         if not self.is_busy:
-            self.is_busy, sender = True, self._requests.steps
+            self.is_busy = True
+            sender = self._requests.steps
             if sender is not None and self._unsent and "task" not in self._unsent[0].wire and self._older_server is None:
                 sender.add(self)
             else:
@@ -323,7 +333,8 @@ class Journal:
 
     def _next_batch(self) -> Batch:
         writes: list[Write] = []
-        unsent, size = self._unsent, 0
+        unsent = self._unsent
+        size = 0
         are_children = bool(unsent) and "task" in unsent[0].wire
         while unsent and len(writes) < BATCH_ITEMS_MAX:
             size += len(unsent[0].encoded)
@@ -334,7 +345,8 @@ class Journal:
         return Batch(writes, are_children, extras)
 
     async def _send_batch(self, batch: Batch) -> None:
-        writes, are_children = batch.writes, batch.are_children
+        writes = batch.writes
+        are_children = batch.are_children
         try:
             if batch.body is None:
                 await self._prepare()
@@ -414,13 +426,15 @@ class Journal:
         if self.hold.reads:
             batch.reads = {key: one for key, one in self.hold.reads.copy().items() if key not in self._reads_sent}
             fields |= {"read_revisions": batch.reads} if batch.reads else {}
-        name, items = b"calls" if batch.are_children else b"steps", b",".join(map(_ENCODED, batch.writes))
+        name = b"calls" if batch.are_children else b"steps"
+        items = b",".join(map(_ENCODED, batch.writes))
         batch.body = b'%b,"%b":[%b]}' % (orjson.dumps(fields)[:-1], name, items)
         return batch.body
 
     def _accept(self, batch: Batch, response: Mapping[str, Any]) -> list[Entry] | None:
         """Adds the accepted records to `history`. Returns the changed entries, or None if the rows must be loaded instead."""
-        history, rows = self.history, 0
+        history = self.history
+        rows = 0
         self.is_tenant_full = response.get("held_back") == "tenant_bytes"
         if response["replayed"]:
             return None
@@ -466,14 +480,19 @@ class Journal:
 
     def _apply(self, write: Write, number: int, cluster_us: int) -> Entry:
         """Applies an accepted record to the local history, producing the same row as the cluster did."""
-        wire, history = write.wire, self.history
+        wire = write.wire
+        history = self.history
         entry = history.entry(StepId(wire["name"], wire["key"], wire["n"]))
         if self._older_server is None:
             entry.describe(wire)
-        entry.number, entry.status, entry.epoch = number, wire["status"], self.hold.key[1]
+        entry.number = number
+        entry.status = wire["status"]
+        entry.epoch = self.hold.key[1]
         entry.is_rewound = False
         if entry.has_outcome:
-            entry.order, entry.error, entry.is_reopened = number, wire.get("error"), False
+            entry.order = number
+            entry.error = wire.get("error")
+            entry.is_reopened = False
             history.set_result(entry, write.result or b"null")
             if wire.get("advances"):
                 history.attempts_left = None
@@ -488,7 +507,8 @@ class Journal:
 
     async def _read(self, *, is_first: bool = False) -> list[Entry] | None:
         """Reads the rows that are newer than `history`. Returns None if `history` is no longer valid."""
-        self._wants_page, changed = False, []
+        self._wants_page = False
+        changed = []
         while True:
             page = await self._request("GET", "", None, {"after": str(self.history.last_number)})
             if not self.history.continues(page):
@@ -530,7 +550,8 @@ class Journal:
 
     def _note_time(self, response: Mapping[str, Any]) -> None:
         if response["cluster_us"] >= self._cluster_us:
-            self._cluster_us, self._heard_at = response["cluster_us"], self._loop.time()
+            self._cluster_us = response["cluster_us"]
+            self._heard_at = self._loop.time()
 
 
 def _encode_record(wire: Mapping[str, Any], result: bytes | None) -> bytes:

@@ -37,12 +37,14 @@ class Ledger:
     """The calls of one run of a task function, and how far the run has got."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, journal: Journal, *, has_steps: bool) -> None:
-        self.loop, self.journal = loop, journal
+        self.loop = loop
+        self.journal = journal
         self.cancel_before: StepId | None = None
         """The recorded call that the function makes only after the task's cancellation, if the replay must repeat that."""
         self.ending: BaseException | None = None
         """The reason why the attempt is stopping, or None while it continues."""
-        self.phase, self.life = Phase.LOADING if has_steps else Phase.LIVE, Life.ACTIVE
+        self.phase = Phase.LOADING if has_steps else Phase.LIVE
+        self.life = Life.ACTIVE
         self.pending: dict[DurableCall, None] = {}
         self.running: dict[DurableCall, None] = {}
         """The steps and effects that have started and are not recorded yet."""
@@ -56,7 +58,8 @@ class Ledger:
 
     def begin(self, matcher: Matcher) -> None:
         """Starts from the entries that are now in `history`."""
-        self.matcher, self.positions = matcher, Positions()
+        self.matcher = matcher
+        self.positions = Positions()
         self.late: set[Entry] = set()
         """The outcomes that have arrived after a timer was due."""
         self.is_holding = False
@@ -84,7 +87,8 @@ class Ledger:
     def release(self) -> None:
         self._release_calls()
         self.matcher.release(self.history)
-        self.positions, self.late = Positions(), set()
+        self.positions = Positions()
+        self.late = set()
         self.go_live()
 
     def _release_calls(self) -> None:

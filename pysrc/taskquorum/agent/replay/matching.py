@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from taskquorum.agent.replay.call import THREAD, DurableCall
 from taskquorum.agent.replay.history import Entry, Group, History, StepId
+from taskquorum.agent.replay.legacy import matching as legacy
 from taskquorum.agent.step_inputs.digests import ANY, BRANCH, differing, shown
 from taskquorum.agent.step_inputs.fingerprint import Stable
 
@@ -34,7 +35,8 @@ class Matcher:
         """`checkpoint` returns the digest of the checkpoint from which the function has resumed, or None. `origins` holds the
         `Lineage.origin` of every branch that has started, and `is_live` returns whether the branch with a name is running.
         """
-        self._origins, self._is_live = origins, is_live
+        self._origins = origins
+        self._is_live = is_live
         self.has_old_branches = False
         """True if branch names come from a release in which `asyncio.wait_for` on Python 3.11 started a branch."""
         self._by_stable: dict[tuple[Group, str], dict[str, Stable]] = {}
@@ -46,7 +48,8 @@ class Matcher:
         self.unclaimed: dict[StepId, Entry] = {}
         self.enclosing: set[StepId | None] = set()
         """The ids of the steps that contain nested entries."""
-        self._history, self._resumed_from = history, checkpoint
+        self._history = history
+        self._resumed_from = checkpoint
         self._index: defaultdict[tuple[Any, ...], list[Entry]] = defaultdict(list)
         self._branches: defaultdict[Group, set[str]] = defaultdict(set)
         self._checkpoints: defaultdict[tuple[Any, ...], set[str | None]] = defaultdict(set)
@@ -66,7 +69,10 @@ class Matcher:
 
     def release(self, history: History) -> None:
         """Forgets all entries and calls, and continues with an empty `history`."""
-        self._history, self.claims, self.unclaimed, self._spoken_for = history, {}, {}, set()
+        self._history = history
+        self.claims = {}
+        self.unclaimed = {}
+        self._spoken_for = set()
         self._index.clear()
 
     def add(self, entry: Entry) -> None:
@@ -74,8 +80,11 @@ class Matcher:
         if entry.is_legacy:
             return
         self.enclosing.add(entry.parent)
-        group, notes = entry.group, entry.notes
-        branch, fingerprint, checkpoint = notes.get("branch", ""), notes.get("fingerprint"), notes.get("checkpoint")
+        group = entry.group
+        notes = entry.notes
+        branch = notes.get("branch", "")
+        fingerprint = notes.get("fingerprint")
+        checkpoint = notes.get("checkpoint")
         for key in (
             ("turn", group, branch, notes.get("turn", 0)),
             ("position", group, notes.get("position", 0)),
@@ -93,7 +102,7 @@ class Matcher:
         if "gist" in notes:
             self._by_gist[group, notes["gist"]].add(fingerprint)
         self._branches[group].add(branch)
-        self.has_old_branches |= branch not in ("", THREAD) and "inline" not in notes
+        self.has_old_branches |= legacy.has_old_branch(entry)
         self._checkpoints[group,].add(checkpoint)
         self._checkpoints[group, fingerprint].add(checkpoint)
         self._first_call_after[checkpoint] = min(entry.called_after, self._first_call_after.get(checkpoint, entry.called_after))
@@ -113,39 +122,30 @@ class Matcher:
         self._branches[call.group].add(call.branch)
         if not self.unclaimed and call.outer is None:
             return None
-        old = self.unclaimed.get(StepId(call.name, call.key, call.position))
-        if old is not None and old.is_legacy:
+        if (old := legacy.at_position(call, self.unclaimed)) is not None:
             return Match(old)
-        own, may_move = self._own(call), self._goes_by_digests(call)
-        if (entry := next((one for one in own if not (may_move and differing(call.inputs, one.notes))), None)) is not None:
-            return self._equal(call, entry)
+        own = self._own(call)
+        may_move = self._goes_by_digests(call)
+        for entry in own:
+            if not may_move or not differing(call.inputs, entry.notes):
+                return self._equal(call, entry)
         # A record with other digests is taken later, when the other branches have had the chance to claim it.
-        self._spoken_for.update(own[:1], [_key_of(call)] if may_move else ())
+        self._spoken_for.update(own[:1])
+        if may_move:
+            self._spoken_for.add(_key_of(call))
         return None
 
     def _own(self, call: DurableCall) -> list[Entry]:
         by_turn = self._free(call, "turn", call.group, call.branch, call.turn)
-        by_position = self._free(call, "position", call.group, call.position) if self.has_old_branches else []
-        candidates = [*(one for one in by_position if one not in by_turn and self._is_in_journal_order(one, call)), *by_turn]
+        candidates = by_turn
+        if self.has_old_branches and ("woken", call.group, call.fingerprint) not in self._index:
+            others = (entry for entry in self._free(call, "position", call.group, call.position) if entry not in by_turn)
+            candidates = [entry for entry in others if legacy.fits_despite_branch(entry, call, self._is_live)] + by_turn
         if call.is_resumed:
             by_offset = [one for one in self._free(call, "offset", call.group, call.checkpoint, call.offset) if _in(one, call)]
             earlier = [one for one in by_turn if self.is_before_checkpoint(one)]
             candidates = [*by_offset, *earlier] if call.kind == "sleep" else [*earlier, *by_offset]
         return [entry for entry in candidates if self._has_inputs(entry, call)]
-
-    def _is_in_journal_order(self, entry: Entry, call: DurableCall) -> bool:
-        """Returns whether a record from an earlier release belongs to the call, although their branches or turns differ.
-
-        In such records, the branch of a call inside `asyncio.wait_for` depends on the Python version.
-        """
-        if (
-            call.is_timed
-            or call.is_resumed
-            or "unordered" in entry.notes
-            or ("woken", call.group, call.fingerprint) in self._index
-        ):
-            return False
-        return entry.called_after == call.called_after and (_in(entry, call) or not self._is_live(entry.notes.get("branch", "")))
 
     def by_inputs(self, call: DurableCall, allowed: Callable[[Entry], bool]) -> Match | None:
         """Returns a record with the call's inputs at a different position, for example after a deploy has reordered a list."""
@@ -163,7 +163,8 @@ class Matcher:
             return None
         entry = next((one for one in found if _in(one, call)), found[0])
         twins = self._index["fingerprint", call.group, call.fingerprint]
-        if call.kind == "question" and not exact and not _in(entry, call) and len({one.notes.get("branch") for one in twins}) > 1:
+        is_foreign_question = call.kind == "question" and not exact and not _in(entry, call)
+        if is_foreign_question and len({one.notes.get("branch") for one in twins}) > 1:
             if entry.notes.get("position", 0) != call.position:
                 return None
             return Match(
@@ -177,15 +178,11 @@ class Matcher:
         """Returns the record at the call's position even if its inputs differ, because they may differ only in a timestamp or
         UUID.
         """
-        if (
-            call.fingerprint is not None
-            and call.kind != "sleep"
-            and self._free(call, "fingerprint", call.group, call.fingerprint)
-        ):
+        has_inputs = call.fingerprint is not None and call.kind != "sleep"
+        if has_inputs and self._free(call, "fingerprint", call.group, call.fingerprint):
             return None
-        if list(call.group) in self._history.notes.get("exact", ()) or (
-            BRANCH in call.inputs and self._free(call, *_key_of(call))
-        ):
+        has_record_of_branch = BRANCH in call.inputs and self._free(call, *_key_of(call))
+        if has_record_of_branch or self._ignores_position(call):
             return None
         for entry in self._at_place(call):
             if allowed(entry) and not self._is_stale(entry) and (match := self._changed(call, entry)) is not None:
@@ -197,7 +194,7 @@ class Matcher:
 
         That happens when a new version of the code inserts a call.
         """
-        if call.fingerprint is None or call.kind == "sleep" or list(call.group) in self._history.notes.get("exact", ()):
+        if call.fingerprint is None or call.kind == "sleep" or self._ignores_position(call):
             return False
         for entry in self._index.get(("fingerprint", call.group, call.fingerprint), ()):
             claimant = self.claims.get(entry.id)
@@ -214,6 +211,9 @@ class Matcher:
         has_no_order = call.is_timed or BRANCH in call.inputs or ("timed", call.group, call.fingerprint) in self._index
         return bool(call.inputs) and (has_no_order or call.kind == "effect" or self._needs_equal_inputs(call))
 
+    def _ignores_position(self, call: DurableCall) -> bool:
+        return list(call.group) in self._history.notes.get("exact", ())
+
     def _needs_equal_inputs(self, call: DurableCall) -> bool:
         return call.name in self._history.notes.get("equal_inputs", ())
 
@@ -225,12 +225,14 @@ class Matcher:
 
     def difference(self, call: DurableCall, entry: Entry) -> str:
         """Describes how a call differs from a record with its fingerprint. Returns an empty string if no warning is needed."""
-        twins, function = self._index.get(("fingerprint", call.group, call.fingerprint), ()), call.work and call.work.function
+        twins = self._index.get(("fingerprint", call.group, call.fingerprint), ())
+        function = call.work and call.work.function
         names = differing(call.inputs, entry.notes)
         # A coroutine's arguments matter only if a sibling has made the same call.
         if names := [name for name in names if name != BRANCH or any(not _in(one, call) and one is not entry for one in twins)]:
             return f"{shown(names, function)} is different now"
-        has_other_data, before = self._has_other_data(entry), entry.notes.get("traits", {})
+        has_other_data = self._has_other_data(entry)
+        before = entry.notes.get("traits", {})
         if has_other_data and (partial := call.traits.get("partial") or before.get("partial")):
             return f"the task's data has changed and {shown([partial], function)} cannot be compared"
         changed = {name for name, mark in call.traits.items() if before.get(name, mark) != mark}
@@ -266,12 +268,8 @@ class Matcher:
 
     def _is_skipped(self, entry: Entry, call: DurableCall) -> bool:
         """Returns whether the entry belongs to another call, or to a loop iteration that the resumed function has skipped."""
-        if (
-            BRANCH in call.inputs
-            and entry.origin != call.inputs[BRANCH]
-            and entry.origin in self._origins
-            and not self.is_last_chance
-        ):
+        is_of_sibling = BRANCH in call.inputs and entry.origin != call.inputs[BRANCH] and entry.origin in self._origins
+        if is_of_sibling and not self.is_last_chance:
             return True  # The record belongs to a sibling that has started in another order.
         is_exact = self._needs_equal_inputs(call) or (call.kind == "step" and self._has_other_data(entry))
         if self._spoken_for and not is_exact:
@@ -300,9 +298,10 @@ class Matcher:
         return recorded == call.fingerprint or call.fingerprint is None or (recorded is None and not call.has_match)
 
     def _at_place(self, call: DurableCall) -> Iterator[Entry]:
-        if call.branch == THREAD and not call.is_keyed and len(self._index.get(("position", call.group, 1), ())) > 0:
+        is_repeated = bool(self._index.get(("position", call.group, 1)))
+        if is_repeated and call.branch == THREAD and not call.is_keyed:
             return  # Do not match by position, because calls from several threads get their positions in arbitrary order.
-        is_shared = len(self._branches[call.group]) > 1 and len(self._index.get(("position", call.group, 1), ())) > 0
+        is_shared = is_repeated and len(self._branches[call.group]) > 1
         by_turn = self._free(call, "turn", call.group, call.branch, call.turn)
         if call.is_resumed:
             by_offset = self._free(call, "offset", call.group, call.checkpoint, call.offset)
@@ -363,7 +362,8 @@ class Matcher:
     # ---- claims ---------------------------------------------------------------------------------
 
     def claim(self, call: DurableCall, entry: Entry) -> None:
-        call.id, self.claims[entry.id] = entry.id, call
+        call.id = entry.id
+        self.claims[entry.id] = call
         self.unclaimed.pop(entry.id, None)
         if entry.status != "open" and entry.notes.get("fingerprint") == call.fingerprint and differing(call.inputs, entry.notes):
             self._taken_despite[_by_inputs(entry.group, call.fingerprint, entry.notes["inputs"])] = entry.has_outcome
@@ -418,7 +418,7 @@ class Matcher:
 
     def note_superseded(self, call: DurableCall) -> None:
         """If the call's `match=` value has changed, stops expecting the replay to repeat its old record or any later record."""
-        if call.has_match or list(call.group) in self._history.notes.get("exact", ()):
+        if call.has_match or self._ignores_position(call):
             for entry in self._index.get(("turn", call.group, call.branch, call.turn), ()):
                 if entry.id in self.unclaimed and not self._has_inputs(entry, call):
                     earlier = self._superseded_from
@@ -493,7 +493,8 @@ def _is_same_effect(entry: Entry, call: DurableCall) -> bool:
 def _other_arguments(call: DurableCall, entry: Entry) -> str:
     names = [name for name in differing(call.inputs, {"inputs": entry.notes.get("inputs")}) if name != BRANCH]
     unknown = [name for name, digest in call.inputs.items() if digest == ANY]
-    function, which = call.work and call.work.function, ""
+    function = call.work and call.work.function
+    which = ""
     if names or unknown:
         which = f": {shown(names, function)}" if names else f": probably {shown(unknown, function)}"
     return (

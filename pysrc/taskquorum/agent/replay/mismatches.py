@@ -48,7 +48,8 @@ class Mismatch(NamedTuple):
 
     async def note_large_input(self, journal: Journal, requests: Requests) -> None:
         """Fetches a large recorded input and adds its differences to the note. A replay keeps only small inputs in memory."""
-        key, after = self.entry.notes.get("input_key"), 0
+        key = self.entry.notes.get("input_key")
+        after = 0
         with contextlib.suppress(Exception):  # The task's outcome must not depend on the note.
             while self.input is not None and key in journal.history.input_rows and after is not None:
                 page = await requests.request("GET", f"/tasks/{journal.hold.key[0]}/steps", None, {"after": str(after)})

@@ -34,7 +34,10 @@ class Pace:
         """
         self.has_expired = False
         """True if `expire_timeout` has fired an asyncio timeout early, and no call's outcome has been delivered since."""
-        self._ledger, self._state, self._advance, self._end = ledger, state, advance, end
+        self._ledger = ledger
+        self._state = state
+        self._advance = advance
+        self._end = end
         self.is_settling = False
         self._quiet = self._turns = self._seen = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -66,7 +69,9 @@ class Pace:
         ledger = self._ledger
         self.activity += 1
         if not self.is_settling and ledger.life is Life.ACTIVE:
-            self.is_settling, self._quiet, self._turns = True, 0, 0
+            self.is_settling = True
+            self._quiet = 0
+            self._turns = 0
             ledger.loop.call_soon(self._turn, context=self._context)
 
     def wake_after_resuming(self, future: asyncio.Future[None]) -> bool:
@@ -87,7 +92,8 @@ class Pace:
 
     def _turn(self) -> None:
         ledger = self._ledger
-        self._quiet, self._seen = self._quiet + 1 if self._seen == self.activity else 0, self.activity
+        self._quiet = self._quiet + 1 if self._seen == self.activity else 0
+        self._seen = self.activity
         self._turns += 1
         if self._quiet < QUIET_TURNS and self._turns < TURNS_MAX and not self._is_plainly_quiet():
             ledger.loop.call_soon(self._turn, context=self._context)

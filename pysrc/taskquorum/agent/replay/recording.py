@@ -48,7 +48,10 @@ class Recording:
     """Records the steps of one run of a task function."""
 
     def __init__(self, ledger: Ledger, state: Host, warnings: WarningSink, wall_ms: Callable[[], int]) -> None:
-        self._ledger, self._state, self._warnings, self._wall_ms = ledger, state, warnings, wall_ms
+        self._ledger = ledger
+        self._state = state
+        self._warnings = warnings
+        self._wall_ms = wall_ms
         self._has_reached_all = False
 
     async def record(
@@ -132,8 +135,10 @@ class Recording:
 
     def note_input(self, call: DurableCall, given: recorded_inputs.RecordedInput) -> None:
         """Puts a small input into the step's notes, or else reserves the extra row that `_write_input` writes."""
-        history, size = self._ledger.history, len(given.text)
-        call.extra_notes["input_cut"], call.input = given.is_cut, None
+        history = self._ledger.history
+        size = len(given.text)
+        call.extra_notes["input_cut"] = given.is_cut
+        call.input = None
         if size <= recorded_inputs.INLINE_BYTES_MAX and size + len(orjson.dumps(call.notes())) <= NOTES_BYTES_MAX:
             call.extra_notes["input"] = orjson.loads(given.text)
             return
@@ -145,13 +150,15 @@ class Recording:
             return
         call.extra_notes["input_key"] = key
         if key not in history.input_rows:
-            history.input_rows[key], call.input = size, given
+            history.input_rows[key] = size
+            call.input = given
 
     def _write_input(self, call: DurableCall) -> None:
         """Queues the extra row with a step's input, which is then sent in the same request as the step's own record."""
         if call.input is None or call.id is None or not self._ledger.journal.stores_notes:
             return
-        text, call.input = call.input.text, None
+        text = call.input.text
+        call.input = None
         wire = _extra_row(call, "input", call.extra_notes["input_key"], len(text))
         # Ignore a failed write, because the task does not depend on the row.
         self._ledger.journal.write(wire, text).add_done_callback(lambda done: done.exception())
@@ -192,7 +199,8 @@ class Recording:
 
     def write_details(self, call: DurableCall, name: str, row: bytes) -> str:
         """Queues an extra row ahead of the step's own record, and returns its key. A replay copes with a missing row."""
-        journal, key = self._ledger.journal, blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
+        journal = self._ledger.journal
+        key = blake2b(repr(call.id).encode() + row, digest_size=16).hexdigest()
         if key not in journal.history.details:
             journal.write(_extra_row(call, name, key, len(row)), row).add_done_callback(lambda done: done.exception())
         return key

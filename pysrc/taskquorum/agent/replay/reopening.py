@@ -33,13 +33,15 @@ class Reopening:
         """True if a step whose error led to the exception will run again, so that the next attempt may have a different outcome.
         """
 
-        self._ledger, self._despite_cleanup = ledger, despite_cleanup
+        self._ledger = ledger
+        self._despite_cleanup = despite_cleanup
         self._recorded = ledger.history.entries
         outcomes = [one for one in ledger.outcomes if one.call.id in self._recorded and not self._is_finished_inside(one.call)]
         errors = [one for one in outcomes if not one.is_cancellation and self.entry_of(one.call).error is not None]
         raised = {id(one.exception) for one in errors}
         escaped = list(_chain(error, stop_at=raised))
-        self._related, self._escaped = {id(one) for one in _chain(error, stop_at=set())}, {id(one) for one in escaped}
+        self._related = {id(one) for one in _chain(error, stop_at=set())}
+        self._escaped = {id(one) for one in escaped}
         self._is_own_failure = self._escaped.isdisjoint(raised)
         self.causes = [one for one in errors if id(one.exception) in self._related]
         """The step errors that led to the exception. An error comes before the error of the step around it."""
@@ -90,14 +92,16 @@ class Reopening:
         finished.
         """
         for identity, call in self._ledger.matcher.claims.items():
-            entry, was_seen = self._recorded.get(identity), call.waiter is not None and call in call.waiter.outcomes
+            entry = self._recorded.get(identity)
+            was_seen = call.waiter is not None and call in call.waiter.outcomes
             has_error = entry is not None and entry.error is not None and entry.cancelled_after is None
             if has_error and not was_seen and not self._is_finished_inside(call):
                 self.entries[self.entry_of(call)] = None
 
     def _decide_error(self, outcome: Outcome) -> bool:
         """Decides whether to remove one recorded error so that its step runs again, and returns True if so."""
-        call, is_related = outcome.call, id(outcome.exception) in self._related
+        call = outcome.call
+        is_related = id(outcome.exception) in self._related
         is_followed_earlier = max(self._unreached_after, self._interrupted_after) >= outcome.order
         is_followed = is_followed_earlier or next(self._later(outcome), None) is not None
         responses = self._responses(outcome) if is_related else []
@@ -179,7 +183,8 @@ def is_lasting(entry: Entry) -> bool:
 
 def _chain(error: BaseException, stop_at: set[int]) -> Iterator[BaseException]:
     """Yields the exception, the members of its groups, and their causes. Causes of the exceptions in `stop_at` are skipped."""
-    seen, todo = set(), [error]
+    seen = set()
+    todo = [error]
     while todo:
         if id(one := todo.pop()) in seen:
             continue

@@ -35,7 +35,8 @@ class Reservations:
     """Tracks which steps hold a part of the budget, so that a step can wait for them without suspending the task."""
 
     def __init__(self, journal: Journal, check_held: Callable[[], None]) -> None:
-        self._journal, self._check_held = journal, check_held
+        self._journal = journal
+        self._check_held = check_held
         self._holders: dict[DurableCall, Mapping[str, int]] = {}
         """The steps that hold a reservation or are requesting one."""
         self._waiting: dict[DurableCall, Mapping[str, int]] = {}
@@ -62,7 +63,9 @@ class Reservations:
         If an enclosing step holds capacity in the same quota, one nested step at a time can borrow that capacity.
         """
         assert call.id is not None
-        lender, polls_left, is_queued = call.outer, POLLS_MAX * polls, False
+        lender = call.outer
+        polls_left = POLLS_MAX * polls
+        is_queued = False
         while lender is not None and not (work.quota and lender.work and lender.work.quota == work.quota):
             lender = lender.outer
         body = {**call.id.to_wire(), "round": round_} | ({} if work.quota is None else {"quota": work.quota})
@@ -74,7 +77,8 @@ class Reservations:
                 await self._journal.flush_abandoned()
                 self._check_held()
                 if lender is not None and not lender.lends_place:
-                    lender.lends_place, body["borrows"] = True, True
+                    lender.lends_place = True
+                    body["borrows"] = True
                     loan.callback(setattr, lender, "lends_place", False)
                     lender = None
                 working = self._working(call)
@@ -121,12 +125,14 @@ class Reservations:
             return None
         self._holders[call] = both
         if isinstance(work.estimate, ElasticEstimate):
-            work.estimate.reserved, work.estimate.is_share = both, True
+            work.estimate.reserved = both
+            work.estimate.is_share = True
         return response
 
     @contextlib.asynccontextmanager
     async def _awaiting_room(self, call: DurableCall, estimate: Mapping[str, int]) -> AsyncIterator[None]:
-        self._waiting[call], known = estimate, 0
+        self._waiting[call] = estimate
+        known = 0
         try:
             for _ in range(GATHERS_MAX if self._least_share(estimate) and _is_in_branch(call) else 0):
                 if known < (known := len(self._waiting)):
@@ -150,7 +156,8 @@ class Reservations:
         `siblings` counts the other steps that accept an equal share of the budget. `spared` is the total amount needed by the
         steps that do not.
         """
-        siblings, spared = 0, Counter[str]()
+        siblings = 0
+        spared = Counter[str]()
         for one, amounts in (self._holders | self._waiting).items():
             if one is not call and one.work and self._least_share(one.work.estimate) and not _may_wait_for_steps(one):
                 siblings += 1
@@ -173,7 +180,8 @@ class Reservations:
             self._holders[call] = estimate
         response = await self._journal.begin(fields, wait_ms)
         if isinstance(estimate, ElasticEstimate):
-            estimate.reserved, estimate.is_share = response.get("reserved"), response.get("is_share", False)
+            estimate.reserved = response.get("reserved")
+            estimate.is_share = response.get("is_share", False)
             self._holders[call] = estimate.reserved or estimate
         return response
 

@@ -59,7 +59,11 @@ class Waits:
     def __init__(
         self, ledger: Ledger, state: Host, warnings: WarningSink, engine: _Engine, pace: Pace, execution: Execution
     ) -> None:
-        self._ledger, self._state, self._engine, self._pace, self._execution = ledger, state, engine, pace, execution
+        self._ledger = ledger
+        self._state = state
+        self._engine = engine
+        self._pace = pace
+        self._execution = execution
         self._warnings = warnings
         self._sleeps: dict[DurableCall, None] = {}
         self._others: dict[DurableCall, None] = {}
@@ -70,7 +74,9 @@ class Waits:
         self._has_looked_ahead = False
 
     def release(self) -> None:
-        self._asked, self._answers, self._received = set(), {}, None
+        self._asked = set()
+        self._answers = {}
+        self._received = None
 
     def observe(self, entry: Entry) -> None:
         """Keeps track of the journal's questions, whether or not the function has reached them."""
@@ -112,10 +118,6 @@ class Waits:
         if entry.status == "begun":
             return call.kind == "effect"
         return entry.status not in _STATUS.values() or entry.status == _STATUS.get(call.kind)
-
-    def is_old_and_over(self, entry: Entry) -> bool:
-        """Returns whether the entry is an expired sleep from an earlier release, which did not record when sleeps finished."""
-        return entry.is_legacy and entry.status == "sleeping" and entry.until_cluster_us <= self._ledger.journal.cluster_us()
 
     # ---- starting -------------------------------------------------------------------------------
 
@@ -161,7 +163,8 @@ class Waits:
 
     def suspend_if_idle(self, now: float) -> float | None:
         """Called when nothing can be delivered or started. Suspends the task, or returns the seconds until the next check."""
-        ledger, journal = self._ledger, self._ledger.journal
+        ledger = self._ledger
+        journal = self._ledger.journal
         if not self._sleeps and not self._others:
             return None
         left_s = self._end_due_sleeps()
@@ -187,7 +190,8 @@ class Waits:
 
     def _end_due_sleeps(self) -> float | None:
         """Records the completion of the sleeps that are due. Returns the seconds until the next sleep is due."""
-        ledger, cluster_us = self._ledger, self._ledger.journal.cluster_us()
+        ledger = self._ledger
+        cluster_us = self._ledger.journal.cluster_us()
         for call in sorted(self._sleeps, key=self._until_us):
             if (left_us := self._until_us(call) - cluster_us) > 0:
                 return left_us / 1e6
@@ -214,7 +218,8 @@ class Waits:
 
     def put_timers_first(self, outcomes: set[Entry]) -> None:
         """Records the end of the earliest timer, and moves the outcomes that have arrived since behind it."""
-        ledger, sleep = self._ledger, min(self._sleeps, key=self._until_us)
+        ledger = self._ledger
+        sleep = min(self._sleeps, key=self._until_us)
         self._engine.catch_up()
         if ledger.ending is None:
             del self._sleeps[sleep]
@@ -287,7 +292,8 @@ class Waits:
     def _suspend(self) -> None:
         if not self._state.may_suspend:
             return
-        ledger, blocked = self._ledger, [one for _, one in self._pace.blocked_branches()]
+        ledger = self._ledger
+        blocked = [one for _, one in self._pace.blocked_branches()]
         name = next(call for call in (*self._others, *self._sleeps) if not call.is_time_limit).title
         limit_s = min((one.expires_at - ledger.loop.time() for one in blocked if one.expires_at is not None), default=None)
         ends_us = [self._until_us(call) for call in self._sleeps]

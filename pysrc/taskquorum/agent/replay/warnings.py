@@ -44,8 +44,10 @@ class Warnings:
     _messages: frozenset[str] = frozenset()
 
     def __init__(self, attach: Report, refuse: Report, *, is_strict: bool, fails_on_cautions: bool) -> None:
-        self._attach, self._refuse = attach, refuse
-        self._is_strict, self._fails_on_cautions = is_strict, fails_on_cautions
+        self._attach = attach
+        self._refuse = refuse
+        self._is_strict = is_strict
+        self._fails_on_cautions = fails_on_cautions
         self._lock = threading.Lock()
 
     def warn(self, code: str, message: str) -> None:

@@ -108,7 +108,8 @@ class Watching:
                 text = orjson.dumps([patch, others, group.is_parallel])
                 if len(orjson.dumps(changes | {name: text.decode()})) > PATCH_BYTES_MAX:
                     raise PatchError(f"it is larger than {PATCH_BYTES_MAX >> 10} KiB")
-                changes[name], group.last_writer = text.decode(), call.id
+                changes[name] = text.decode()
+                group.last_writer = call.id
             except Exception as error:  # noqa: BLE001 — the user's objects can raise anything, which must not lose the result.
                 reason = f"{call.title} has changed {name!r}, and a replay cannot repeat that change, because {_reason(error)}"
                 reporter(self._warnings, name)("step_changes_input", f"{reason}. {_REMEDY}")

@@ -31,7 +31,8 @@ def show_warnings() -> None:
 
 def announce(message: str) -> None:
     """Logs a message at INFO level, and makes sure that it reaches stderr unless the program has configured logging itself."""
-    notices, agent = logging.getLogger("taskquorum.say"), logging.getLogger("taskquorum.agent")
+    notices = logging.getLogger("taskquorum.say")
+    agent = logging.getLogger("taskquorum.agent")
     if notices.handlers:  # The command line has set up this logger, which is shown even without --verbose.
         notices.info("%s", message)
         return

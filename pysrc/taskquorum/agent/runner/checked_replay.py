@@ -49,7 +49,8 @@ class CheckedReplay(Replay):
         """True if the function has stopped at a call whose record `forget_steps` may have deleted."""
         self.cautions: list[Found] = []
         self._claiming: tuple[Entry | None, str | None] = (None, None)
-        state.replay, state.in_memory_s = self, 0
+        state.replay = self
+        state.in_memory_s = 0
 
     def _open_warnings(self) -> WarningSink:
         return self
@@ -125,7 +126,8 @@ class CheckedReplay(Replay):
         """Returns the first record that the function no longer repeats. Call it after the function has stopped."""
         if self.found is not None:
             return self.found
-        matcher, new = self.ledger.matcher, [call for call in self.held if call.id is None]
+        matcher = self.ledger.matcher
+        new = [call for call in self.held if call.id is None]
         for call in new:
             if (entry := self._with_other_inputs(call)) is not None:
                 return Found(

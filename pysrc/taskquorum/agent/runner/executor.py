@@ -95,7 +95,8 @@ class Executor:
     def start(self, attempt: Attempt) -> None:
         """Starts the task function for an attempt."""
         assignment = attempt.assignment
-        confirms_start, inputs = assignment.get("confirm_start"), assignment.get("inputs")
+        confirms_start = assignment.get("confirm_start")
+        inputs = assignment.get("inputs")
         self.working.add(attempt.key)
         self._limit_time(attempt)
         large = _links(inputs) if inputs else None
@@ -205,7 +206,8 @@ class Executor:
         self._begin(attempt)
 
     async def _load_values(self, attempt: Attempt) -> None:
-        state, checkpoint = attempt.context._state, attempt.assignment.get("checkpoint")
+        state = attempt.context._state
+        checkpoint = attempt.assignment.get("checkpoint")
         try:
             given = [attempt.assignment.get("task_data"), dict(attempt.context.inputs)]
             data, attempt.context.inputs = await persist(state.hold, lambda: load(state.blobs, given))
@@ -238,7 +240,8 @@ class Executor:
             run.task = attempt.task
 
     async def _invoke(self, run: FunctionRun, function: Callable[[Context, Any], Any], is_coroutine: bool) -> None:
-        context, data = run.attempt.context, run.attempt.assignment.get("task_data")
+        context = run.attempt.context
+        data = run.attempt.assignment.get("task_data")
         call = invoke_and_check if context._state.checks_replay else invoke
         calls: set[object] = set()
         unfinished_calls.set(calls)
@@ -280,7 +283,8 @@ class Executor:
         """Resumes a function that was kept in memory, as part of the task's next attempt."""
         self.working.add(attempt.key)
         self._limit_time(attempt)
-        run.attempt, attempt.task = attempt, run.task
+        run.attempt = attempt
+        attempt.task = run.task
 
     async def _isolated(self, attempt: Attempt) -> None:
         try:

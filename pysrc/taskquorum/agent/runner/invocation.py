@@ -241,7 +241,8 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
 
     This can also fail or restart the attempt for a different reason than `error`.
     """
-    history, journal = replay.history, replay.journal
+    history = replay.history
+    journal = replay.journal
     shown = ended_by(error).wire.get("error")
     if shown is None or not journal.stores_notes or not history.entries:
         return
@@ -314,7 +315,8 @@ def _raised_by(decided: reopening.Reopening, epoch: int) -> dict[str, Any] | Non
     if not decided.causes:
         return None
     outcome = decided.causes[-1]
-    entry, error = decided.entry_of(outcome.call), outcome.error or {}
+    entry = decided.entry_of(outcome.call)
+    error = outcome.error or {}
     brief = {"code": error["code"], "message": error.get("message", "")[:200]}
     note = {**entry.id.to_wire(), "epoch": epoch, "order": outcome.order, "error": brief}
     if inner := next((one.call for one in decided.causes if one.call.is_inside(outcome.call)), None):

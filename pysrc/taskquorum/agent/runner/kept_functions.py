@@ -71,7 +71,8 @@ class KeptFunctions:
 
         Inspecting the function's frames is deferred until now, because most waits finish earlier.
         """
-        state, task_id = run.attempt.context._state, run.attempt.key[0]
+        state = run.attempt.context._state
+        task_id = run.attempt.key[0]
         if state.root is None or any(branch.is_in_block for branch in state.branches.live):
             self._evict(task_id)
         else:

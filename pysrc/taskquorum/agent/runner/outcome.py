@@ -104,7 +104,8 @@ def apply_retry(ended: Ended, error: BaseException, retry: Retry) -> None:
         is_selected = isinstance(error, retry.on) and (retry.when is None or retry.when(error))
         shown["retryable"] = bool(is_selected and (retry.is_repeatable is None or retry.is_repeatable()))
     except Exception as broken:  # noqa: BLE001 — these functions are the user's code.
-        shown["retryable"], ended.trace = False, traceback_of(broken)
+        shown["retryable"] = False
+        ended.trace = traceback_of(broken)
 
 
 def _ended_by(error: BaseException, stop: Stop | None) -> Ended:

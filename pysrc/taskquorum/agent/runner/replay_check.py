@@ -39,7 +39,8 @@ _REMEDY: Final = "Base the function only on the task's data and on the results o
 
 async def invoke_and_check(context: Context, function: Callable[..., Any], data: Any, is_coroutine: bool | None = None) -> Any:
     """Works like `invoke`, and then replays the function if it has recorded anything."""
-    state, began_at = context._state, context._state.requests.loop.time()
+    state = context._state
+    began_at = context._state.requests.loop.time()
     fresh_data, inputs, checkpoint = copy.deepcopy((data, context.inputs, state.assignment.get("checkpoint")))
     result = await invoke(context, function, data, is_coroutine)
     if state.replay is None or not state.replay.history.entries or not state.replay.journal.stores_notes or state.is_interrupted:
@@ -90,9 +91,14 @@ class _Check:
 
     def __init__(self, state: AttemptState, inputs: Mapping[str, Any], checkpoint: Any) -> None:
         real = state.requests
-        self.loop, self.agent_id, self.machine_version = real.loop, real.agent_id, real.machine_version
+        self.loop = real.loop
+        self.agent_id = real.agent_id
+        self.machine_version = real.machine_version
         self.has_stream = False
-        self.request, self.read, self.blobs, self.start = real.request, real.read, real.blobs, real.start
+        self.request = real.request
+        self.read = real.read
+        self.blobs = real.blobs
+        self.start = real.start
         assignment = {**state.assignment, "has_steps": True, "checkpoint": checkpoint}
         self._context = Context(
             assignment, inputs, state.hold.lease, self._drop_report, cast("AgentRequests", self), strict_replay=True
@@ -115,7 +121,10 @@ class _Check:
         return [*self._engine.cautions, found._replace(code=CODE, message=f"a test replay found a difference: {found.message}")]
 
     async def _difference(self, function: Callable[..., Any], data: Any, expected: Any) -> Found | None:
-        engine, result, error, before = self._engine, None, None, _digest(expected)
+        engine = self._engine
+        result = None
+        error = None
+        before = _digest(expected)
         try:
             result = await invoke(self._context, function, data)
         except BaseException as raised:  # noqa: BLE001 — the real run has succeeded, so any error is only a difference.

@@ -48,7 +48,9 @@ def capture() -> None:
     """Patches `logging` to copy log records into the task's log, for attempts that have a `log_level`. Other code is not
     affected.
     """
-    is_enabled_for, handle, task_log = logging.Logger.isEnabledFor, logging.Logger.handle, _TaskLog()
+    is_enabled_for = logging.Logger.isEnabledFor
+    handle = logging.Logger.handle
+    task_log = _TaskLog()
     task_log.setFormatter(logging.Formatter("%(name)s: %(message)s"))
 
     def is_enabled_or_captured(self: logging.Logger, level: int) -> bool:

@@ -71,14 +71,20 @@ class Turn:
     __slots__ = ("_branches", "_context", "_goes_on", "_loop", "quiet")
 
     def __init__(self, branches: Branches, loop: asyncio.AbstractEventLoop) -> None:
-        self._branches, self._loop, self._context, self._goes_on, self.quiet = branches, loop, Context(), True, 0
+        self._branches = branches
+        self._loop = loop
+        self._context = Context()
+        self._goes_on = True
+        self.quiet = 0
         loop.call_soon(self._enter, context=self._context)
 
     def close(self) -> None:
         self._loop.call_soon(self._leave, context=self._context)
 
     def _enter(self) -> None:
-        self._branches.turn, self._goes_on, self.quiet = self, self.quiet < QUIET_TURNS, self.quiet + 1
+        self._branches.turn = self
+        self._goes_on = self.quiet < QUIET_TURNS
+        self.quiet = self.quiet + 1
         if self._goes_on:
             self._loop.call_soon(self._enter, context=self._context)
 
@@ -151,7 +157,9 @@ class Branch(Coroutine[Any, Any, Any]):
 
     def __init__(self, inner: Any, branches: Branches, *, is_spawned: bool = False) -> None:
         """`is_spawned` is true if the task function started the coroutine as a separate asyncio task."""
-        self._inner, self._branches, self._traps_exit = inner, branches, is_spawned
+        self._inner = inner
+        self._branches = branches
+        self._traps_exit = is_spawned
         self.step = self.home = running_step.get()
         """`step` is the step that the branch is currently in. `home` is the step in which the branch was started."""
         self.awaits: Any = None
@@ -184,7 +192,8 @@ class Branch(Coroutine[Any, Any, Any]):
         return parent.lineage if self._is_inline else parent.lineage.child(self._inner)
 
     def _note_wake_up(self) -> None:
-        branches, lineage = self._branches, self.lineage
+        branches = self._branches
+        lineage = self.lineage
         branches.runs += self.home is None
         if branches.turn is not None:
             branches.turn.quiet = 0
@@ -205,7 +214,8 @@ class Branch(Coroutine[Any, Any, Any]):
         if branches.on_run is not None:
             branches.on_run(self)
         if self._interruption is not None:
-            thrown, self._interruption = thrown or (self._interruption,), None
+            thrown = thrown or (self._interruption,)
+            self._interruption = None
         afterwards = branches.around_timed_run(self) if branches.around_timed_run and branches.turn is None else None
         resumed_at = monotonic()
         try:
@@ -215,7 +225,9 @@ class Branch(Coroutine[Any, Any, Any]):
             if self._traps_exit and isinstance(error, Suspended) and (task := asyncio.current_task()) is not None:
                 # Retrieve the exception, so that asyncio does not log it as never retrieved.
                 task.add_done_callback(asyncio.Task.exception)
-            task, thrown = None, ()  # Both hold the exception, whose traceback holds this frame.
+            # Both hold the exception, whose traceback holds this frame.
+            task = None
+            thrown = ()
             if self._traps_exit and isinstance(error, SystemExit | KeyboardInterrupt):
                 # asyncio would propagate these exceptions to the event loop, which would stop the agent.
                 call = f"sys.exit({error})" if isinstance(error, SystemExit) else "KeyboardInterrupt"

@@ -128,7 +128,8 @@ def _start_in_pool(work: Callable[[], None]) -> None:
 
 def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]], None] = _start_in_pool) -> asyncio.Future[T]:
     """Calls a plain function in another thread, with the caller's context variables."""
-    loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+    loop = asyncio.get_running_loop()
+    context = contextvars.copy_context()
     done: asyncio.Future[T] = EngineFuture(loop=loop)
     unsettled = [done]  # An error's traceback includes `work`, which must not keep referring to the future that holds the error.
 
@@ -208,7 +209,8 @@ class OtherLoopCaller(Caller):
         self._loop = loop
 
     async def run(self, function: Callable[[], Any], *, is_coroutine: bool, may_abandon: bool = False) -> Any:
-        context, work = contextvars.copy_context(), super().run(function, is_coroutine=is_coroutine)
+        context = contextvars.copy_context()
+        work = super().run(function, is_coroutine=is_coroutine)
 
         async def in_context() -> Any:
             return await spawn(self._loop, work, context)
@@ -238,7 +240,8 @@ class Reply(Generic[T]):
             blocks: Whether a plain (non-async) caller waits for the response in this constructor, which then raises any error.
             on_error: Called with an error just before that error is raised in the caller.
         """
-        self._response, self._on_error = response, on_error
+        self._response = response
+        self._on_error = on_error
         self._take = take
         if blocks and running_loop() is None:
             self.wait()

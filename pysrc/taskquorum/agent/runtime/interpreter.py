@@ -85,7 +85,8 @@ def held_semaphores(coroutine: Any) -> set[Any]:
 
 def refers_to(coroutine: Any, target: object, is_excluded: Callable[[Any], object]) -> bool:
     """Returns whether a short search from a suspended coroutine's variables and `with` blocks finds an object."""
-    found, seen = [link for link, frame in _chain(coroutine) if frame.f_globals.get("__package__") != "asyncio"], set()
+    found = [link for link, frame in _chain(coroutine) if frame.f_globals.get("__package__") != "asyncio"]
+    seen = set()
     for one in itertools.islice(found, _SEARCHED_MAX):
         if id(one) in seen or is_excluded(one):
             continue
@@ -127,7 +128,8 @@ def is_gather(future: Any) -> bool:
 
 def discards_result(frame: types.FrameType) -> bool:
     """Returns whether the call that the frame is executing is a bare statement, whose result is neither awaited nor used."""
-    code, at = frame.f_code.co_code, frame.f_lasti + 2
+    code = frame.f_code.co_code
+    at = frame.f_lasti + 2
     while at < len(code) and dis.opname[code[at]] == "CACHE":
         at += 2
     return at < len(code) and dis.opname[code[at]] == "POP_TOP"
@@ -143,9 +145,11 @@ def _chain(at: Any) -> Iterator[tuple[Any, types.FrameType]]:
     """Yields each coroutine in a chain of awaits together with its frame, outermost first."""
     while at is not None:
         if type(at) is types.CoroutineType:
-            frame, inner = at.cr_frame, at.cr_await
+            frame = at.cr_frame
+            inner = at.cr_await
         elif type(at) is types.AsyncGeneratorType:
-            frame, inner = at.ag_frame, at.ag_await
+            frame = at.ag_frame
+            inner = at.ag_await
         else:
             # The wrapper objects used by `async for` and `await` have no attribute for the generator or coroutine that they wrap.
             wrapped = gc.get_referents(at) if type(at).__name__ in _WRAPPERS else ()

@@ -46,16 +46,22 @@ class Lineage:
 
     def child(self, coroutine: Any) -> Lineage:
         """Returns the lineage of a coroutine that this branch is about to start as an asyncio task."""
-        arguments, label, child = dict(_arguments(coroutine)), _describe(coroutine), Lineage()
+        arguments = dict(_arguments(coroutine))
+        label = _describe(coroutine)
+        child = Lineage()
         if self._children is None or len(self._children) > _LABELS_MAX:
             self._children = {}
         siblings = self._children.setdefault(label, _Siblings())
         siblings.count += 1
         if siblings.first is None:
-            siblings.first, siblings.varying = arguments, set()
+            siblings.first = arguments
+            siblings.varying = set()
         siblings.varying.update(name for name, one in arguments.items() if not _is_same(one, siblings.first.get(name)))
-        child._label, child._batch = (self, label, siblings.count), (siblings, siblings.varying)
-        child.origin, child.is_timed, child._family = self.origin, self.is_timed, self._family
+        child._label = (self, label, siblings.count)
+        child._batch = (siblings, siblings.varying)
+        child.origin = self.origin
+        child.is_timed = self.is_timed
+        child._family = self._family
         child.was_queued = self.was_queued
         self._family[0] += 1
         return child
@@ -88,13 +94,15 @@ class Lineage:
 
         The name is derived from the branch's parents, its function name and its string and integer arguments.
         """
-        unnamed, at = [], self
+        unnamed = []
+        at = self
         while at._label is not None:
             unnamed.append((at, at._label))
             at = at._label[0]
         for lineage, (parent, label, count) in reversed(unnamed):
             text = f"{parent._path}/{label}".encode(errors="replace")
-            lineage._path, lineage._label = f"{blake2b(text, digest_size=4).hexdigest()}.{count}", None
+            lineage._path = f"{blake2b(text, digest_size=4).hexdigest()}.{count}"
+            lineage._label = None
         return self._path
 
 

@@ -58,7 +58,8 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
             has_fired.append(True)
             callback(*arguments)
 
-        handle, when = schedule(time, fire, **options), time if is_absolute else loop.time() + time
+        handle = schedule(time, fire, **options)
+        when = time if is_absolute else loop.time() + time
         is_reschedulable = isinstance(owner := getattr(callback, "__self__", None), asyncio.Timeout)
         timer = Timer(handle, when, None if _ends_block(callback) else future, is_reschedulable, has_fired, fire, owner)
         timers[:] = [one for one in timers[-_TIMERS_MAX:] if one.is_pending] + [timer]

@@ -18,7 +18,8 @@ _GLUE: Final = tuple(
 
 def users_frames(frames: Iterable[traceback.FrameSummary]) -> list[traceback.FrameSummary]:
     """Removes the SDK's frames, and the frames of the standard library that only the SDK has called."""
-    kept, is_in_sdk = [], True
+    kept = []
+    is_in_sdk = True
     for frame in frames:
         is_in_sdk = frame.filename.startswith(_OWN) or (is_in_sdk and frame.filename.startswith(_GLUE))
         if not is_in_sdk:

@@ -101,7 +101,8 @@ def _digest(kind: type) -> str:
 
 def _subclasses(root: type) -> Iterator[type]:
     """Yields all classes that derive from `root`. Classes with the same base are yielded in the order of their creation."""
-    pending, seen = [root], {id(root)}
+    pending = [root]
+    seen = {id(root)}
     for base in pending:
         for kind in _direct_subclasses(base):
             if id(kind) not in seen:

@@ -134,7 +134,8 @@ class _Writer:
 
     def __init__(self, limits: _Limits, bytes_max: int = DETAILS_BYTES_MAX) -> None:
         self.lost: list[str] = []
-        self._limits, self._bytes_left = limits, bytes_max
+        self._limits = limits
+        self._bytes_left = bytes_max
         self._secrets = secret_values.known_secrets()
         self._part: str | None = None
         """The part of the error that is being described, or None if its loss is not reported."""
@@ -266,7 +267,8 @@ class _Writer:
 
     def _composite(self, value: Any, depth: int) -> Any:
         if isinstance(value, BaseException):
-            part, described = self._part, self.error(value, depth, 0, is_raised=False)
+            part = self._part
+            described = self.error(value, depth, 0, is_raised=False)
             self._part = part
             return _tagged("error", described)
         if error_http.is_headers(value):

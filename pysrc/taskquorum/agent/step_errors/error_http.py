@@ -29,13 +29,15 @@ def kept_headers(headers: Any) -> dict[str, str]:
 
 def request_parts(value: Any) -> dict[str, Any] | None:
     """Returns the arguments for a `RecordedRequest`, or None if the value is not a request."""
-    method, url = _attribute(value, "method"), _attribute(value, "url")
+    method = _attribute(value, "method")
+    url = _attribute(value, "url")
     return {"method": method, "url": str(url)} if isinstance(method, str) and url is not None else None
 
 
 def response_parts(value: Any) -> dict[str, Any] | None:
     """Returns the arguments for a `RecordedResponse`, or None if the value is not a response. An unread body is not read."""
-    status, headers = _attribute(value, "status_code", "status"), _attribute(value, "headers")
+    status = _attribute(value, "status_code", "status")
+    headers = _attribute(value, "headers")
     if not isinstance(status, int) or not hasattr(headers, "items"):
         return None
     content = _attribute(value, "_content", "_body")

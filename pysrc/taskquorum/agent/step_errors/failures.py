@@ -62,7 +62,8 @@ def with_traceback(recorded: Mapping[str, Any], error: BaseException) -> Mapping
 
 def decode_error(error: Mapping[str, Any], step: str, child_id: str | None) -> BaseException:
     """Returns the exception that a step or child with this recorded error raises. Never raises."""
-    code, message = error.get("code") or "", error.get("message") or ""
+    code = error.get("code") or ""
+    message = error.get("message") or ""
     if child_id is None and code.startswith(RAISED):
         rebuilt = rebuild(error.get("details"))
         if rebuilt is None:

@@ -72,7 +72,9 @@ class Digests:
         self._costs: dict[int, int] = {}
         """The cost of each large value that has been digested, by id."""
         self._own_modules: set[str] = set()
-        self._hashes, self.fingerprints, self.shapes = PrefixHash(sha256), PrefixHash(new_hash), PrefixHash(new_hash)
+        self._hashes = PrefixHash(sha256)
+        self.fingerprints = PrefixHash(new_hash)
+        self.shapes = PrefixHash(new_hash)
         self.lists = GrowingLists()
 
     def release(self) -> None:
@@ -84,7 +86,8 @@ class Digests:
         """The variables that exist outside the task function. They outlive the attempt, so only their names count."""
         found: list[tuple[str, Any, types.CellType | None]] = []
         left: list[Any] = [self._function]
-        seen, modules = set(), {}
+        seen = set()
+        modules = {}
         while left:
             if (holder := left.pop()) is None or id(holder) in seen:
                 continue
@@ -141,7 +144,8 @@ class Digests:
         if is_long_list and (digest := self.lists.digest(value, functools.partial(self._of_growing_list, walk))):
             return digest
         try:
-            text, state = walk.text(value), b"".join(walk.state)
+            text = walk.text(value)
+            state = b"".join(walk.state)
         except Exception:  # noqa: BLE001 — the value is too large or too deep, or a method of a foreign object has raised.
             return ANY
         return (self._hashes.hexdigest(text)[:8] if text else "") + (f"~{short_digest(state)}" if state else "")
@@ -166,7 +170,10 @@ class Digests:
         if may_capture(function) and (held := list(captured(function))) and id(function) not in self._shared:
             found += held
         defaults: set[str]
-        values, opaque, defaults, traits = [], [getattr(function, "__code__", None)], set(), {}
+        values = []
+        opaque = [getattr(function, "__code__", None)]
+        defaults = set()
+        traits = {}
         for name, one, cell in found:
             if cell is None and ((type(one) is str and one.isascii()) or (type(one) is int and one.bit_length() < 63)):
                 values.append(Value(name, one, self._hashes.hexdigest(orjson.dumps(one))[:8], None))
@@ -272,7 +279,8 @@ def as_note(values: Iterable[Value]) -> dict[str, str]:
 
 def differing(inputs: Mapping[str, str], notes: Mapping[str, Any]) -> list[str]:
     """Returns the names of a call's inputs that differ from those of a record. A record without the note has no differences."""
-    recorded, changed = notes.get("inputs") or {}, notes.get("changed", ())
+    recorded = notes.get("inputs") or {}
+    changed = notes.get("changed", ())
     pairs = ((name, digest, recorded.get(name, ANY)) for name, digest in inputs.items() if name not in changed)
     return [name for name, digest, before in pairs if digest != before and ANY not in (digest, before)]
 

@@ -71,7 +71,8 @@ class Inputs:
         """The objects, such as clients, that were left out of the hash of the inputs."""
         if function is not None:
             values = (values, self._captured(function))
-        self.values, self._is_plain = values, True
+        self.values = values
+        self._is_plain = True
         text = self._json(values)
         self.is_json = text is not None
         self.text = text or self._written(values, frozenset()).encode(errors="backslashreplace")
@@ -92,10 +93,12 @@ class Inputs:
     def stable(self) -> Stable | None:
         """A second digest that ordinary upgrades do not change. It is None if it would equal the fingerprint."""
         if self._is_plain:
-            text, defaults = with_plain_exponents(self.text), ""
+            text = with_plain_exponents(self.text)
+            defaults = ""
         else:
             lean = LeanInputs(self.values, set(), [])
-            text, defaults = lean.text, lean.defaults
+            text = lean.text
+            defaults = lean.defaults
         return None if text == self.text else Stable(_digest(text), defaults)
 
     def _json(self, values: Any) -> bytes | None:
@@ -194,7 +197,8 @@ class LeanInputs(Inputs):
     __slots__ = ("_classes", "_omitted")
 
     def __init__(self, values: Any, omitted: set[bytes], classes: list[str]) -> None:
-        self._omitted, self._classes = omitted, classes
+        self._omitted = omitted
+        self._classes = classes
         super().__init__(values)
         self.text = with_plain_exponents(self.text)
 
@@ -224,7 +228,10 @@ def marks_of_defaults(classes: list[str], omitted: set[bytes]) -> str:
 
 def without_volatile(text: bytes) -> bytes:
     """Removes the matches of `_VOLATILE`. The pattern is slow, so it runs only from eight characters that can begin a match."""
-    zeros, kept, done, end = text.translate(_AS_ZEROS), [], 0, 0
+    zeros = text.translate(_AS_ZEROS)
+    kept = []
+    done = 0
+    end = 0
     while (start := zeros.find(b"00000000", end)) >= 0 and (stretch := _VOLATILE_CHARACTERS.match(text, start)):
         for found in _VOLATILE.finditer(text, start, end := stretch.end()):
             kept.append(text[done : found.start()])

@@ -20,7 +20,8 @@ T = TypeVar("T")
 
 ITEMS_MIN: Final = 16
 """The shortest list that is digested incrementally. For a shorter list, it is faster to digest all items."""
-LISTS_MAX, HASHES_MAX = 2, 8
+LISTS_MAX = 2
+HASHES_MAX = 8
 _DEPTH_MAX: Final = 20
 _UNCHANGING: Final = frozenset({int, bool, float, bytes, datetime, date, UUID})
 
@@ -88,7 +89,9 @@ class ListHash:
     __slots__ = ("_state", "count", "extra")
 
     def __init__(self, state: Any, extra: Any) -> None:
-        self._state, self.count, self.extra = state, 0, extra
+        self._state = state
+        self.count = 0
+        self.extra = extra
 
     def add(self, count: int, text: bytes | memoryview) -> None:
         """Appends `count` items to the hash. `text` is their encodings, separated by commas."""
@@ -138,7 +141,8 @@ class GrowingLists:
         self._lock = threading.Lock()
 
     def clear(self) -> None:
-        self._known, self._last = [], None
+        self._known = []
+        self._last = None
 
     def forget_last(self) -> None:
         self._last = None

@@ -96,7 +96,9 @@ def of_values(values: Mapping[str, Any]) -> RecordedInput | None:
 class _Copier:
     def __init__(self, characters: int, items: int, depth: int) -> None:
         self.is_cut = False
-        self._characters, self._items, self._depth = characters, items, depth
+        self._characters = characters
+        self._items = items
+        self._depth = depth
         self._room = INPUT_BYTES_MAX
         self._secrets = known_secrets()
 

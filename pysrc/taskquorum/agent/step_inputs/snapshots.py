@@ -53,7 +53,8 @@ class Snapshot:
     """
 
     def __init__(self, root: Any, digests: Digests) -> None:
-        self.root, self._digests = root, digests
+        self.root = root
+        self._digests = digests
         self.omitted: list[Any] = []
         """The names of the changed secrets that the last patch has left out."""
         self._omits_secrets = False
@@ -190,7 +191,8 @@ class _Loader:
     """Builds the values of one patch. It imports nothing."""
 
     def __init__(self, root: Any, digests: Digests) -> None:
-        self._root, self._digests = root, digests
+        self._root = root
+        self._digests = digests
         self._new: list[Any] = []
         self._parts: dict[int, dict[Any, Any]] = {}
         self._classes: dict[str, Any] = {}

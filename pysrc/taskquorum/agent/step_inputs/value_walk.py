@@ -51,7 +51,10 @@ class Walk:
     """Reads one value. Raises OverflowError as soon as that would cost more than `allowance` bytes."""
 
     def __init__(self, shared_name: Callable[[Any], str | None], own_modules: Container[str], allowance: float) -> None:
-        self.cost, self._shared_name, self._own_modules, self._allowance = 0, shared_name, own_modules, allowance
+        self.cost = 0
+        self._shared_name = shared_name
+        self._own_modules = own_modules
+        self._allowance = allowance
         self.opaque: list[Any] = []
         """The parts whose content is not in the bytes."""
         self.state: list[bytes] = []
@@ -82,7 +85,8 @@ class Walk:
         if id(value) not in self._seen:
             if self.cost + PART_BYTES * (len(value) if type(value) in (list, dict) else 1) > self._allowance:
                 raise OverflowError
-            self._seen[id(value)], self.cost = (value, b""), self.cost + PART_BYTES
+            self._seen[id(value)] = (value, b"")
+            self.cost = self.cost + PART_BYTES
             text = self._parts(value)
             self._seen[id(value)] = value, text and sha256(text).digest()
         return self._seen[id(value)][1]

@@ -97,7 +97,8 @@ def step(
     """
 
     def decorate(function: F) -> F:
-        step_name, awaited = name if isinstance(name, str) else function.__name__, is_async(function)
+        step_name = name if isinstance(name, str) else function.__name__
+        awaited = is_async(function)
         # Some provider clients wrap their async methods in plain functions, which look like blocking functions until unwrapped.
         wraps_async = is_async(inspect.unwrap(function))
 

@@ -27,15 +27,15 @@ _IN_LOG_BYTES_MAX: Final = 64 << 10
 
 def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
     """Returns the key's value and revision. Thread-safe."""
-    step, replay, reads = state.step, state.replay, state.key_reads
+    step = state.step
+    replay = state.replay
+    reads = state.key_reads
     place = blake2b(ascii((key, step and step.id, state.checkpoints.digest())).encode(), digest_size=8).hexdigest()
     with state.lock:
         n, reads.counts[place] = reads.counts[place], reads.counts[place] + 1
     entry, free_id = (None, StepId(_NAME, place, n)) if replay is None else _latest(replay.history, place, n)
-    entry, called_after = (
-        entry or reads.replayed.get(place),
-        step.called_after if step else replay.ledger.delivered if replay else 0,
-    )
+    entry = entry or reads.replayed.get(place)
+    called_after = step.called_after if step else replay.ledger.delivered if replay else 0
     if entry is None or n > entry.notes["until"]:
         return _read_anew(state, key, place, _row(free_id, called_after))
     reads.replayed[place] = entry
@@ -44,9 +44,13 @@ def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
 
 def _latest(history: History, place: str, n: int) -> tuple[Entry | None, StepId]:
     """Returns the newest record of a read, and the id for a record that replaces it."""
-    entry, identity, count = None, StepId(_NAME, place, n), 0
+    entry = None
+    identity = StepId(_NAME, place, n)
+    count = 0
     while identity in history.entries:
-        entry, identity, count = history.entries[identity], StepId(_NAME, f"{place}.{count}", n), count + 1
+        entry = history.entries[identity]
+        identity = StepId(_NAME, f"{place}.{count}", n)
+        count = count + 1
     return entry, identity
 
 
@@ -74,7 +78,8 @@ def _keep(state: AttemptState, key: str, place: str, row: dict[str, Any], found:
 
 async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> None:
     """Records the values that the task has read from these keys, which the step `writer` is about to write."""
-    replay, reads = state.ensure_replay(), state.key_reads
+    replay = state.ensure_replay()
+    reads = state.key_reads
     unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
     for wire, value in () if replay.ledger.life is Life.CLOSED or not replay.journal.stores_notes else unsaved:
         wire["notes"]["writer"] = writer and writer.to_wire()
@@ -84,7 +89,8 @@ async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> 
 
 async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entry) -> tuple[Any, int]:
     replay = state.ensure_replay()
-    history, writer = replay.history, entry.notes.get("writer")
+    history = replay.history
+    writer = entry.notes.get("writer")
     written = history.entries.get(StepId.from_wire(writer)) if writer else None
     if entry.id.n == n and not replay.is_local and (written is None or not written.has_outcome):
         found = await asyncio.wrap_future(state.requests.read(state, key))
@@ -98,7 +104,8 @@ async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entr
 async def _discard(state: AttemptState, key: str, place: str, entry: Entry, revision: int) -> None:
     """Replaces a record with an empty one. If no recorded result depends on the old value, the change is not a conflict."""
     replay = state.ensure_replay()
-    history, first = replay.history, replay.history.read_numbers.get(key, 0)
+    history = replay.history
+    first = replay.history.read_numbers.get(key, 0)
     is_used = any(one.status == "completed" and one.number >= first and one.id.name != _NAME for one in history.entries.values())
     reread = {} if is_used else {key: revision}
     state.key_reads.replayed.pop(place, None)

@@ -76,7 +76,8 @@ def note_job(context: Context, job_id: str, charged: Mapping[str, int]) -> None:
 
 def charge_job(context: Context, job_id: str, cost: Mapping[str, int]) -> None:
     """Charges the part of a finished job's cost that its step has not paid. Does nothing for a job of another task."""
-    replay, key = context._state.replay, _key(job_id)
+    replay = context._state.replay
+    key = _key(job_id)
     for entry in [] if replay is None else list(replay.history.entries.values()):
         noted, charged = entry.notes.get("job") or ("", dict[str, int]())
         if replay is not None and noted == key:

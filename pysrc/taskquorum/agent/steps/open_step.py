@@ -37,7 +37,8 @@ class OpenStep(Generic[T]):
     result: T
 
     def __init__(self, state: AttemptState, convert: Converter | None) -> None:
-        self._state, self._convert = state, convert
+        self._state = state
+        self._convert = convert
         self._call: DurableCall
         self._waiter: Waiter | None = None
         """Set once the step is opened. The call drops its own reference when the task function ends."""
@@ -82,7 +83,8 @@ class OpenStep(Generic[T]):
 
         `async with ctx.open_step(...)` does this automatically.
         """
-        outer, outer_scope = running_step.get(), scope.get()
+        outer = running_step.get()
+        outer_scope = scope.get()
         running_step.set(self._call)
         scope.set("")
         try:
@@ -131,7 +133,8 @@ class OpenStep(Generic[T]):
         return entries.perform(self._state, [], work, finish, blocks=blocks, about=self._call)
 
     async def _open(self) -> Outcome | None:
-        replay, call = self._state.ensure_replay(), self._call
+        replay = self._state.ensure_replay()
+        call = self._call
         if self._waiter is not None:
             raise RuntimeError(f"{call.title} has already been opened. Call ctx.open_step again to start another step.")
         if replay.ledger.phase is Phase.LOADING:
@@ -155,7 +158,8 @@ class OpenStep(Generic[T]):
         return await self._ended
 
     async def _end(self, result: Any, error: BaseException | None) -> Outcome | None:
-        replay, waiter = self._state.ensure_replay(), self._waiter
+        replay = self._state.ensure_replay()
+        waiter = self._waiter
         if waiter is None or (self._is_closed and error is None):
             return None
         if self._is_closed and error is not None:

@@ -42,7 +42,8 @@ class Session:
     """
 
     def __init__(self, state: AttemptState, current_task: Callable[[], object | None]) -> None:
-        self._attempt, self._current_task = state, current_task
+        self._attempt = state
+        self._current_task = current_task
         self._reads = SessionReads(state)
 
     def __bool__(self) -> bool:
@@ -135,7 +136,8 @@ class Session:
         Raises:
             TaskFailed: The task is not a turn. The code is `no_session`.
         """
-        changes, convert = self._changes(with_changes), entries.converter_for(returns)
+        changes = self._changes(with_changes)
+        convert = entries.converter_for(returns)
 
         async def read() -> Any:
             return (await self._reads.session())["state"]
@@ -170,7 +172,8 @@ class Session:
             NotJsonError: An item cannot be stored as JSON.
             TaskFailed: The turn has added too many items. The code is `session_too_large`.
         """
-        changes, encoded = self._editable("append"), [self._encoded(item, "an item of the session") for item in items]
+        changes = self._editable("append")
+        encoded = [self._encoded(item, "an item of the session") for item in items]
         with self._attempt.lock:
             if (count := len(changes.appended) + len(encoded)) > TURN_ITEMS_MAX:
                 reason = f"a turn can append at most {TURN_ITEMS_MAX} items, and this one would append {count}"
@@ -183,13 +186,15 @@ class Session:
 
     def keep(self, last: int) -> None:
         """Removes all items except the `last` newest ones, counting those that this turn has appended so far."""
-        changes, count = self._editable("keep"), item_count(last, "last")
+        changes = self._editable("keep")
+        count = item_count(last, "last")
         with self._attempt.lock:
             changes.keep(count)
 
     def drop_last(self, count: int = 1) -> None:
         """Removes the `count` newest items, for example to replace a reply."""
-        changes, count = self._editable("drop_last"), item_count(count, "count")
+        changes = self._editable("drop_last")
+        count = item_count(count, "count")
         with self._attempt.lock:
             changes.drop(count)
 

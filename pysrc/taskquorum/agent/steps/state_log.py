@@ -41,7 +41,9 @@ class StateLog:
     def __init__(self, state: AttemptState, name: str) -> None:
         self.earlier: list[Any] = []
         self.shared: dict[str, Any] = {}
-        self._state, self._name, self._replay = state, name, state.ensure_replay()
+        self._state = state
+        self._name = name
+        self._replay = state.ensure_replay()
         self._unsaved: deque[tuple[Any, bool]] = deque()
         self._last: StepId | None = None
         self._turn = asyncio.Lock()
@@ -86,7 +88,8 @@ class StateLog:
         async def release() -> None:
             while waiter := next((call.waiter for call in self._replay.ledger.pending if call.place is place), None):
                 await self._after(waiter.future)
-            matcher, recorded = self._replay.ledger.matcher, self._replay.history.entries
+            matcher = self._replay.ledger.matcher
+            recorded = self._replay.history.entries
             released = {identity: call for identity, call in matcher.claims.items() if call.place is place}
             for identity in released:
                 del matcher.claims[identity]
@@ -151,7 +154,8 @@ class StateLog:
         batch = [self._unsaved.popleft() for _ in range(len(self._unsaved))]
         if not batch:
             return
-        replay, last = self._replay, self._last
+        replay = self._replay
+        last = self._last
         self._last = StepId(self._name, KEY, 0 if last is None else last.n + 1)
         # Order each entry after the previous one. Retrying the task from a step then removes only the end of the log, and never
         # leaves a gap.

@@ -124,7 +124,8 @@ class StreamChannel:
         """Receives events until streams can no longer be used, and returns the reason."""
         failures = empty = 0
         while empty < EMPTY_STREAMS_MAX:
-            server, received = self._link.server, False
+            server = self._link.server
+            received = False
             self._reopen.clear()
             reading = asyncio.create_task(self._read(server))
             reopening = asyncio.create_task(self._reopen.wait())
@@ -286,7 +287,8 @@ async def _whole_lines(content: aiohttp.StreamReader) -> AsyncIterator[bytes]:
     async for chunk in content.iter_any():
         head, newline, tail = chunk.rpartition(b"\n")
         if newline:
-            lines, rest = b"".join([*rest, head]), []
+            lines = b"".join([*rest, head])
+            rest = []
             if lines.strip(b"\n"):
                 yield lines
         if tail:
@@ -409,7 +411,8 @@ class PollChannel:
         return self._take(taken)
 
     def _take(self, answer: Mapping[str, Any]) -> Answers:
-        commands, assignments = answer.get("commands") or (), answer.get("assignments") or ()
+        commands = answer.get("commands") or ()
+        assignments = answer.get("assignments") or ()
         for command in commands:
             self._handler.on_command(command)
         self._handler.on_calls(answer.get("calls") or ())

@@ -35,7 +35,9 @@ class Departure:
     """Stops the assignment of tasks to one agent, waits for its remaining work, and deregisters it."""
 
     def __init__(self, config: AgentConfig, link: Link, retirement: Retirement) -> None:
-        self._config, self._link, self._retirement = config, link, retirement
+        self._config = config
+        self._link = link
+        self._retirement = retirement
         self._path = f"/agents/{segment(config.id)}"
         self.is_draining = False
         """True once the agent accepts no more assignments."""

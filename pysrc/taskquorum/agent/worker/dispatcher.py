@@ -81,8 +81,13 @@ class Dispatcher:
         self._redeliver = redeliver
         self._postponed: set[Key] = set()
         """The attempts that were delivered again while their abandoned functions were still running."""
-        self._config, self._counts, self._link, self._lease = config, counts, link, lease
-        self._retirement, self._departure, self._on_unregistered = retirement, departure, on_unregistered
+        self._config = config
+        self._counts = counts
+        self._link = link
+        self._lease = lease
+        self._retirement = retirement
+        self._departure = departure
+        self._on_unregistered = on_unregistered
         self._loop = asyncio.get_running_loop()
         self._output = OutputSender(output_link, config.id, lambda key: key in self._attempts)
         self._requests = AgentRequests(self._link, config.id, self._output.emit)
@@ -113,7 +118,8 @@ class Dispatcher:
 
     def begin_registration(self, machine_version: int, on_start: Callable[[], None]) -> Reporter:
         """Prepares for a new registration, and returns its reporter. `on_start` is called whenever an attempt starts."""
-        self._on_start, self._requests.machine_version = on_start, machine_version
+        self._on_start = on_start
+        self._requests.machine_version = machine_version
         self._is_registered = True
         self._executor.kept.evict_all()
         if self._requests.histories is not None:
@@ -176,7 +182,8 @@ class Dispatcher:
         return HeldAttempts(list(self._attempts), self._outbox.ended(), list(self._prefetched))
 
     def on_assignment(self, assignment: Mapping[str, Any]) -> bool:
-        key, now = (assignment["task_id"], assignment["epoch"]), lease_clock()
+        key = (assignment["task_id"], assignment["epoch"])
+        now = lease_clock()
         if self._departure.is_draining or not self._retirement.has_room(len(self._prefetched)):
             return False
         if key in self._executor.working:
@@ -193,7 +200,8 @@ class Dispatcher:
         return True
 
     def on_command(self, command: Mapping[str, Any]) -> None:
-        kind, key = command.get("kind"), (command.get("task_id"), command.get("epoch"))
+        kind = command.get("kind")
+        key = (command.get("task_id"), command.get("epoch"))
         attempt = self._attempts.get(key)  # type: ignore[arg-type]  # A drain names no task.
         if kind in ("revoke", "reconcile"):
             if attempt is not None or key in self._prefetched:
@@ -280,7 +288,8 @@ class Dispatcher:
         wake = MethodType(self._on_progress, key)  # This binds the key like `functools.partial`, in less time.
         kept = self._executor.kept.take(assignment)
         if kept is None:
-            given, config = assignment.get("inputs"), self._config
+            given = assignment.get("inputs")
+            config = self._config
             inputs = {name: entry.get("result") for name, entry in given.items()} if given else {}
             context = Context(assignment, inputs, self._lease, wake, self._requests, config.strict_replay)
             config.apply_to(context)
@@ -305,7 +314,8 @@ class Dispatcher:
 
     def _report_starts(self) -> None:
         """Reports the start of the attempts that are still running after `REPORT_START_S`."""
-        now, self._report_timer = self._loop.time(), None
+        now = self._loop.time()
+        self._report_timer = None
         for attempt in list(self._unreported):
             if now < attempt.started_at + REPORT_START_S:
                 self._report_timer = self._loop.call_at(attempt.started_at + REPORT_START_S, self._report_starts)
@@ -415,7 +425,9 @@ class Dispatcher:
 
     def _settle(self, attempt: Attempt, ended: Ended) -> None:
         del self._attempts[attempt.key]
-        context, wire, size = attempt.context, ended.wire, len(ended.result or b"")
+        context = attempt.context
+        wire = ended.wire
+        size = len(ended.result or b"")
         if wire["status"] == "failed":
             self._counts.failed += 1
             self._log_failure(attempt, ended)
@@ -423,7 +435,8 @@ class Dispatcher:
             self._counts.completed += 1
             wire["result"] = orjson.Fragment(ended.result or b"null")
             if ended.session is not None:
-                wire["session"], size = orjson.Fragment(ended.session), size + len(ended.session)
+                wire["session"] = orjson.Fragment(ended.session)
+                size = size + len(ended.session)
         context._state.account(wire)
         wire["task_id"], wire["epoch"] = attempt.key
         if context._state.trace is not None:
@@ -444,7 +457,8 @@ class Dispatcher:
 
     async def _suspend(self, attempt: Attempt, question: dict[str, Any]) -> None:
         """Suspends the attempt with its question or wake-up conditions. The attempt fails if the request is rejected."""
-        context, is_question = attempt.context, "await" not in question
+        context = attempt.context
+        is_question = "await" not in question
         path = f"/tasks/{attempt.key[0]}/{'suspend' if is_question else 'steps/await'}"
         body = {"agent_id": self._config.id, "epoch": attempt.key[1], **question.get("await", question)}
         if context.cost:

@@ -79,7 +79,10 @@ class HeartbeatThread:
         self._agent_epoch = agent_epoch
         self._interval_s = heartbeat_ms / 1000
         self._lease = lease
-        self._on_reply, self._on_lost, self._on_unregistered, self._on_failure = on_reply, on_lost, on_unregistered, on_failure
+        self._on_reply = on_reply
+        self._on_lost = on_lost
+        self._on_unregistered = on_unregistered
+        self._on_failure = on_failure
         self._running = running
         self.reports_starts = False
         """Whether this thread reports the start of attempts, in case a task function is blocking the event loop.
@@ -89,7 +92,8 @@ class HeartbeatThread:
         self._reported: set[Key] = set()
         self._seen: set[Key] = set()
         self._load = Load()
-        self._stop, self._woken = threading.Event(), threading.Event()
+        self._stop = threading.Event()
+        self._woken = threading.Event()
         self._start_due: float | None = None
         """The deadline for the next heartbeat, set when an attempt has just started."""
         self._connection: http.client.HTTPConnection | None = None
@@ -125,7 +129,8 @@ class HeartbeatThread:
     def _wait(self, until: float) -> None:
         """Sleeps until the next heartbeat is due or the thread is stopped."""
         while not self._stop.is_set():
-            start_due, now = self._start_due, time.monotonic()
+            start_due = self._start_due
+            now = time.monotonic()
             if start_due is not None and now >= start_due and not self._lease.held():
                 self._start_due = None  # The attempts that started have already finished, so no early heartbeat is needed.
                 continue
@@ -227,8 +232,10 @@ class HeartbeatThread:
         return response.status, answer if isinstance(answer, dict) else {}
 
     def _connect(self, server: str) -> http.client.HTTPConnection:
-        url, proxy = urlsplit(server), self._proxies[server]
-        self._base, self._route_headers = url.path, basic_credentials(url, "Authorization")
+        url = urlsplit(server)
+        proxy = self._proxies[server]
+        self._base = url.path
+        self._route_headers = basic_credentials(url, "Authorization")
         first_hop = url if proxy is None else urlsplit(proxy.url)
         port = first_hop.port or (443 if first_hop.scheme == "https" else 80)
         if url.scheme == "https":

@@ -29,8 +29,10 @@ class Load:
         """Returns the `cpu`, `memory` and `network` load. The network load is that of the busiest interface in its busier
         direction.
         """
-        now, carried = time.monotonic(), _carried()
-        elapsed_s, self._at = max(now - self._at, 0.001), now
+        now = time.monotonic()
+        carried = _carried()
+        elapsed_s = max(now - self._at, 0.001)
+        self._at = now
         speeds = psutil.net_if_stats()
         shares = [0.0]
         for name, (received, sent) in carried.items():
@@ -39,7 +41,8 @@ class Load:
             mbit = stats.speed if stats is not None and stats.speed > 0 else NETWORK_MBIT
             shares.append(max(received - before[0], sent - before[1]) * 8 / 1_000_000 / elapsed_s / mbit)
         self._carried = carried
-        cpu, memory = self._cgroup.cpu(elapsed_s), self._cgroup.memory()
+        cpu = self._cgroup.cpu(elapsed_s)
+        memory = self._cgroup.memory()
         return {
             "cpu": _share(psutil.cpu_percent() / 100 if cpu is None else cpu),
             "memory": _share(psutil.virtual_memory().percent / 100 if memory is None else memory),

@@ -139,7 +139,8 @@ class Outbox:
 
     def end(self, entry: OutboxItem, wire: dict[str, Any], size: int) -> None:
         """Queues the outcome of a finished attempt. `wire` is the outcome in the API's format."""
-        entry.result, entry.size = wire, size
+        entry.result = wire
+        entry.size = size
         self._ended[entry.key[0]] = entry
         self.mark_ready(entry)
 
@@ -194,7 +195,9 @@ class Outbox:
 
     def take(self, now: float) -> tuple[Batch, list[OutboxItem]]:
         """Returns the batch that can be sent now, and the attempts that were found to be lost."""
-        batch, lost, size = Batch(), [], 0
+        batch = Batch()
+        lost = []
+        size = 0
         for entry in list(self._ready):
             if not self._lease.is_held(entry.key, now):
                 if self._lease.state(entry.key, now) is LeaseState.LOST:

@@ -20,7 +20,8 @@ from taskquorum.common.protocol import LABELS_MAX, PIN_LABEL, SDK_LABELS, VERSIO
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
-DEFAULT_LEASE_MS, DEFAULT_HEARTBEAT_MS = 4_000, 500
+DEFAULT_LEASE_MS = 4_000
+DEFAULT_HEARTBEAT_MS = 500
 IN_USE_FIRST_S, IN_USE_MAX_S = 1.0, 5.0
 """First and longest retry delay while another process is using the agent's id. That process's lease expires 4 s after it dies."""
 AGAIN_FIRST_S, AGAIN_MAX_S = 0.5, 30.0
@@ -169,7 +170,8 @@ def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
 
     If the user's own labels fill the limit, they are all kept, and the agent is not given tasks that have steps.
     """
-    labels, own = config.labels, dict(SDK_LABELS)
+    labels = config.labels
+    own = dict(SDK_LABELS)
     if config.version:  # In a requirement, these two characters have a meaning of their own.
         own[VERSION_LABEL] = str(config.version).replace("|", "_").replace("!", "_")
         own |= {PIN_LABEL: "true"} if config.pin else {}

@@ -83,10 +83,16 @@ class Reporter:
         `on_rejected` is called for an attempt whose result came too late. `on_unregistered` is called for a response that ends
         the registration or rejects the agent.
         """
-        self._blobs, self._on_rejected = blobs, on_rejected
+        self._blobs = blobs
+        self._on_rejected = on_rejected
         self.channel: Channel | None = None
-        self._outbox, self._lease, self._bidding, self._counts = outbox, lease, bidding, counts
-        self._on_settled, self._on_lost, self._on_unregistered = on_settled, on_lost, on_unregistered
+        self._outbox = outbox
+        self._lease = lease
+        self._bidding = bidding
+        self._counts = counts
+        self._on_settled = on_settled
+        self._on_lost = on_lost
+        self._on_unregistered = on_unregistered
         self._loop = asyncio.get_running_loop()
         self._in_flight: dict[asyncio.Task[bool], Batch] = {}
         self._began_at = 0.0
@@ -116,7 +122,8 @@ class Reporter:
             at = max(at, self._began_at + backoff_s(self._failures))
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._can_wait = self._loop.call_at(at, self._send), delay_s > 0
+        self._timer = self._loop.call_at(at, self._send)
+        self._can_wait = delay_s > 0
 
     def _send(self) -> None:
         self._timer = None
@@ -128,7 +135,8 @@ class Reporter:
         batch.bids = self._bidding.take(BIDS_MAX)
         if not batch:
             return
-        self._began_at, self._is_batching = self._loop.time(), len(batch.entries) > 1
+        self._began_at = self._loop.time()
+        self._is_batching = len(batch.entries) > 1
         request = self._loop.create_task(self._request(self.channel, batch))
         self._in_flight[request] = batch
         request.add_done_callback(self._ended)
@@ -194,7 +202,8 @@ class Reporter:
         Depending on which part is largest, it drops half of the log lines, or moves the checkpoint, the result or a turn's
         items into blobs.
         """
-        report, result = entry.report, entry.result
+        report = entry.report
+        result = entry.result
         values: dict[str, Any] = {"result": result["result"]} if result is not None and "result" in result else {}
         if report is not None:
             checkpoint_bytes = len(report.checkpoint or b"")
@@ -216,7 +225,8 @@ class Reporter:
         if smaller is None:
             return False
         if result is not None and "result" in smaller:
-            result["result"], entry.size = smaller["result"], len(orjson.dumps(smaller["result"]))
+            result["result"] = smaller["result"]
+            entry.size = len(orjson.dumps(smaller["result"]))
         if report is not None and "checkpoint" in smaller:
             report.checkpoint = orjson.dumps(smaller["checkpoint"])
         return True
@@ -324,7 +334,8 @@ class Reporter:
             self._lease.lose(entry.key)
             return
         wire = {"task_id": entry.key[0], "epoch": entry.key[1], **failure(problem.code, str(problem), retryable=False)}
-        entry.result, entry.size = wire, 0
+        entry.result = wire
+        entry.size = 0
 
     def _is_deferred(self, problem: ProblemError | None) -> bool:
         """Returns whether the item's error is temporary. Such an item is resent after a delay."""

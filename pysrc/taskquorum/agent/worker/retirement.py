@@ -46,5 +46,6 @@ class Retirement:
             self._reach(f"it was idle for {self._config.max_idle_s:g} s", is_for_idleness=True)
 
     def _reach(self, reason: str, *, is_for_idleness: bool = False) -> None:
-        self.reason, self.is_for_idleness = reason, is_for_idleness
+        self.reason = reason
+        self.is_for_idleness = is_for_idleness
         self.due.set()

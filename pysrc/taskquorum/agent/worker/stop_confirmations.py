@@ -24,7 +24,9 @@ class StopConfirmations:
 
     def __init__(self, link: Link, agent_id: str, working: Container[Key]) -> None:
         """`working` is a live view of the attempts whose functions are running. They are never confirmed."""
-        self._link, self._path, self._working = link, f"/agents/{segment(agent_id)}/stopped", working
+        self._link = link
+        self._path = f"/agents/{segment(agent_id)}/stopped"
+        self._working = working
         self._unsent: set[Key] = set()
         self._sending: asyncio.Task[None] | None = None
 

@@ -49,7 +49,8 @@ def chunks_of(part: Part, part_id: str) -> list[Chunk]:
 
     A text or reasoning part gets the id `part_id`. Its end chunk is not included, so more text can follow.
     """
-    kind, names = part["type"], [name.rstrip("?") for name in _fields_of(part) or ()]
+    kind = part["type"]
+    names = [name.rstrip("?") for name in _fields_of(part) or ()]
     fields = {name: part[name] for name in names if part.get(name) is not None}
     if kind in ("text", "reasoning"):
         return [{"type": f"{kind}-start", "id": part_id}, {"type": f"{kind}-delta", "id": part_id, "delta": part["text"]}]
@@ -60,7 +61,8 @@ def chunks_of(part: Part, part_id: str) -> list[Chunk]:
     if not is_tool(part):
         return [{"type": kind, **fields}]
 
-    error_text, call = fields.pop("errorText", "The tool has failed."), {"toolCallId": part["toolCallId"]}
+    error_text = fields.pop("errorText", "The tool has failed.")
+    call = {"toolCallId": part["toolCallId"]}
     named = {"dynamic": True} if kind == "dynamic-tool" else {"toolName": kind.removeprefix("tool-")}
     chunks: list[Chunk] = [{"type": "tool-input-available", **fields, **named, "input": part.get("input")}]
     approval = part["approval"] if isinstance(part.get("approval"), dict) else {}

@@ -49,7 +49,8 @@ class Reply:
             case "text":
                 return self._text(event.step, event.text)
             case "custom":
-                kind, value = event["kind"], event["value"]
+                kind = event["kind"]
+                value = event["value"]
                 if kind == "ui" and _is_reasoning_delta(value):
                     return self._text(event.step, value["text"], "reasoning")
                 return self._add(event.step, as_part(value) if kind == "ui" else {"type": f"data-{kind}", "data": value})
@@ -107,7 +108,8 @@ class Reply:
         """
         shown = {key_of(entry.part) or entry.id: entry for entry in self._entries}
         for question in self._questions.values():
-            question_id, key = f"{question['task_id']}:{question['question']}", f"tool {question['name']}"
+            question_id = f"{question['task_id']}:{question['question']}"
+            key = f"tool {question['name']}"
             is_yes_or_no = not isinstance(question["schema"], dict) or question["schema"].get("type") == "boolean"
             if key not in shown and key_of(carried := _carried_part(question["schema"])) == key:
                 shown[key] = self._entry("", carried)
@@ -132,7 +134,8 @@ class Reply:
         return chunks
 
     def _end(self, end: TaskEvent) -> list[Chunk]:
-        result, status = end["result"], end["status"]
+        result = end["result"]
+        status = end["status"]
         self._open.clear()
         self._questions.clear()
         entries = self._shown()

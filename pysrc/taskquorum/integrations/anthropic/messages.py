@@ -34,7 +34,8 @@ class Messages(Endpoint):
         return (event.get("delta") or {}).get("thinking") or ""
 
     def add(self, event: Json) -> str:
-        kind, event = event.get("type"), copy.deepcopy(event)
+        kind = event.get("type")
+        event = copy.deepcopy(event)
         if kind == "message_start":
             self.response = event["message"] | {"content": event["message"].get("content") or []}
         elif kind == "content_block_start":
@@ -54,7 +55,8 @@ class Messages(Endpoint):
         return ""
 
     def _continue_block(self, index: int, delta: Json) -> str:
-        block, kind = self.response["content"][index], delta.pop("type", None)
+        block = self.response["content"][index]
+        kind = delta.pop("type", None)
         if kind == "input_json_delta":
             self._inputs[index] = self._inputs.get(index, "") + delta["partial_json"]
         elif kind == "citations_delta":
@@ -68,7 +70,8 @@ class Messages(Endpoint):
         stop = {name: response[name] for name in _STOP_FIELDS if name in response}
         yield {"type": "message_start", "message": {**response, **dict.fromkeys(stop), "content": []}}
         for index, block in enumerate(response.get("content") or ()):
-            start, deltas = dict(block), []
+            start = dict(block)
+            deltas = []
             for name in ("text", "thinking", "signature"):
                 if block.get(name) and block.get("type") in ("text", "thinking"):
                     start[name] = ""

@@ -125,7 +125,8 @@ class _Warnings:
 
     def refresh(self) -> None:
         """Reads the events that are due, and drops the objects that `last` was not called for since the previous refresh."""
-        self._known, self._wanted = {uid: self._known[uid] for uid in self._wanted}, set()
+        self._known = {uid: self._known[uid] for uid in self._wanted}
+        self._wanted = set()
         now = time.monotonic()
         for due, uid in sorted((due, uid) for uid, (due, _) in self._known.items())[:EVENT_READS_MAX]:
             if due <= now:

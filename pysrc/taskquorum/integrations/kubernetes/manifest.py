@@ -64,7 +64,8 @@ class JobTemplate:
         }
 
     def _default_pod(self, launch: Launch) -> Item:
-        pool, section = self._pool, self._pool.section
+        pool = self._pool
+        section = self._pool.section
         variables: list[Item] = [{"name": name, "value": _literal(value)} for name, value in launch.environment.items()]
         container: Item = {
             "name": CONTAINER,
@@ -134,7 +135,8 @@ def _check_pod(pool: PoolFile) -> None:
     """Refuses the fields of `pod` that would contradict the rest of the pool file."""
     pod = pool.section.section("pod")
     pod.only("metadata", "spec")
-    metadata, spec = pod.section("metadata"), pod.section("spec")
+    metadata = pod.section("metadata")
+    spec = pod.section("spec")
     metadata.only("labels", "annotations")
     for kind in ("labels", "annotations"):
         for key, value in metadata.section(kind).plain().items():

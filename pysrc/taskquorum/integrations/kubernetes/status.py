@@ -30,7 +30,8 @@ def read_jobs(jobs: list[Item], pods: list[Item], last_warning: LastWarning) -> 
             if not _has_ended(pod):
                 found[labels[_JOB_NAME]] = Job(labels[_JOB_NAME], labels[_JOB_UID], "stopping", _tags(pod))
     for job in jobs:
-        name, uid = job["metadata"]["name"], job["metadata"]["uid"]
+        name = job["metadata"]["name"]
+        uid = job["metadata"]["uid"]
         state, problem = _job_state(job, by_job.get(uid, []), last_warning)
         found[name] = Job(name, uid, state, _tags(job), problem)
     return list(found.values())

@@ -144,7 +144,9 @@ class _Call:
     """One call of a chat model. The methods send the real request, and are not called when a recorded result is replayed."""
 
     def __init__(self, model: Any, input: LanguageModelInput, config: RunnableConfig | None, options: dict[str, Any]) -> None:
-        self._model, self._config, self._options = model, config, options
+        self._model = model
+        self._config = config
+        self._options = options
         self._messages: list[BaseMessage] = model._convert_input(input).to_messages()
         self.calls: ModelCalls = vars(model)[_CALLS]
         self.key = f"{len(self._messages)} messages"
@@ -201,7 +203,8 @@ class _Call:
                 del fields[name]
         for root, completions in (("root_client", "client"), ("root_async_client", "async_client")):
             if (client := without_retries(fields.get(root))) is not fields.get(root):
-                fields[root], fields[completions] = client, cast(Any, client).chat.completions
+                fields[root] = client
+                fields[completions] = cast(Any, client).chat.completions
         if fields.get("stream_usage", False) is None:
             fields["stream_usage"] = True
         # The requests of OpenAI's and Anthropic's clients get the budget's limit on their way through httpx.
@@ -217,7 +220,8 @@ class _Tokens(BaseCallbackHandler):
     run_inline = True
 
     def __init__(self, live: LiveCall) -> None:
-        self._live, self._has_emitted = live, False
+        self._live = live
+        self._has_emitted = False
 
     def added_to(self, config: RunnableConfig | None) -> RunnableConfig:
         return merge_configs(ensure_config(config), {"callbacks": [self]})
@@ -239,7 +243,8 @@ class _Chunks:
     """Passes the chunks of a stream to its reader and to the task's watchers, and assembles the response."""
 
     def __init__(self, live: LiveCall) -> None:
-        self._live, self.is_finishing = live, False
+        self._live = live
+        self.is_finishing = False
         self._chunks: list[AIMessage] = []
 
     def forward(self, chunk: AIMessage) -> bool:

@@ -82,7 +82,8 @@ class _Durable:
         if not _is_root_in_task(config):
             yield from graph.stream(input, config, **options)
             return
-        ctx, store = blocking_context(), open_store_sync()
+        ctx = blocking_context()
+        store = open_store_sync()
         _check_supported(self, options)
         call = _Call(ctx, Run(ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
@@ -116,7 +117,8 @@ class _Durable:
                 async for chunk in chunks:
                     yield chunk
             return
-        ctx, store = current(), await open_store()
+        ctx = current()
+        store = await open_store()
         _check_supported(self, options)
         call = _Call(ctx, Run(await ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
@@ -154,7 +156,8 @@ class _Call:
     """
 
     def __init__(self, ctx: Context, run: Run, graph: Any, config: RunnableConfig | None, context: Any) -> None:
-        self._ctx, self.run = ctx, run
+        self._ctx = ctx
+        self.run = run
         thread = (graph.config or {}).get("configurable", {}).get("thread_id", run.id)
         named = {"thread_id": thread, **(config or {}).get("configurable", {})}
         run.store.reach(run.id, named["thread_id"])
@@ -184,7 +187,8 @@ class _Call:
 
         Do not `yield` inside the block, because the caller's code would then run with these variables set.
         """
-        outer, outer_place = running.get(), observer.get()
+        outer = running.get()
+        outer_place = observer.get()
         running.set(self.run)
         observer.set(self.place)
         try:

@@ -24,7 +24,8 @@ class Places(BaseCallbackHandler):
 
     def __init__(self, run: str, before_call: Callable[[], None]) -> None:
         """`before_call` runs whenever the graph makes a durable call, in the node that makes it."""
-        self._run, self._before_call = run, before_call
+        self._run = run
+        self._before_call = before_call
         self._names: dict[str, str] = {}
 
     def __call__(self) -> str:

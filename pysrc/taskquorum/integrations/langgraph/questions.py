@@ -37,7 +37,8 @@ def _ask(ctx: Context, interrupt: object) -> Any:
     if not isinstance(interrupt, Interrupt):
         # A step has recorded the interrupt of its subgraph as an error, which a replay raises without the `Interrupt` object.
         raise interrupt_in_step()
-    value, schema = interrupt.value, interrupt.response_schema
+    value = interrupt.value
+    schema = interrupt.response_schema
     prompt = value if isinstance(value, str) else json.dumps(to_jsonable_python(value, fallback=str), ensure_ascii=False)
     supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else None
     # The interrupt is saved in a checkpoint, so its id is the same in a replay. The id is therefore enough to match the question.

@@ -55,7 +55,8 @@ def own_interrupts(ctx: Context, run: Run, config: RunnableConfig) -> Iterator[N
     if (scratchpad := _scratchpad(shared)) is None:
         yield
         return
-    saved, answers = run.store.table(run.id, _ANSWERS), list[Any]()
+    saved = run.store.table(run.id, _ANSWERS)
+    answers = list[Any]()
     while (next_id := _OF_TOOL + _digest(shared["checkpoint_ns"], ctx.step_identity, len(answers))) in saved:
         answers.append(copy.deepcopy(saved[next_id]))
     count = itertools.count().__next__
@@ -66,7 +67,8 @@ def own_interrupts(ctx: Context, run: Run, config: RunnableConfig) -> Iterator[N
         # LangGraph would save the tool's answers in place of the node's.
         _SEND: lambda writes: shared[_SEND]([write for write in writes if write[0] != _RESUME]),
     }
-    config["configurable"], around = shared | own, ensure_config()
+    config["configurable"] = shared | own
+    around = ensure_config()
     var_child_runnable_config.set({**around, "configurable": around["configurable"] | own})
     try:
         yield
@@ -102,7 +104,10 @@ class _SavedNumbers:
     """
 
     def __init__(self, ctx: Context, run: Run, table: str, count: Callable[[], int]) -> None:
-        self._ctx, self._run, self._table, self._count = ctx, run, table, count
+        self._ctx = ctx
+        self._run = run
+        self._table = table
+        self._count = count
         self._drawn: Counter[str | None] = Counter()
         self._taken = set(run.store.table(run.id, table).values())
 
@@ -120,7 +125,9 @@ class _Interrupts:
     """Counts the interrupts of a node or a tool call, and rejects those of the steps inside it."""
 
     def __init__(self, ctx: Context, count: Callable[[], int]) -> None:
-        self._ctx, self._count, self._step = ctx, count, ctx.step_identity
+        self._ctx = ctx
+        self._count = count
+        self._step = ctx.step_identity
 
     def __call__(self) -> int:
         if self._ctx.step_identity != self._step:

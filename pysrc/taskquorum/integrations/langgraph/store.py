@@ -52,7 +52,9 @@ class Store:
     """
 
     def __init__(self, log: StateLog) -> None:
-        self.log, self.lock, self.values = log, threading.RLock(), Values()
+        self.log = log
+        self.lock = threading.RLock()
+        self.values = Values()
         self.threads: dict[str, Thread] = {}
         self._unreached: defaultdict[str, list[Change]] = defaultdict(list)
         self._last: dict[str, Change] = {}
@@ -144,6 +146,7 @@ class Store:
                         thread.checkpoints.pop((space, identity), None)
                         thread.writes.pop((space, identity), None)
             case {"do": "copy", "source": source, "target": target} if source in self.threads:
-                original, copy = self.threads[source], self.threads.setdefault(target, Thread())
+                original = self.threads[source]
+                copy = self.threads.setdefault(target, Thread())
                 copy.checkpoints.update(original.checkpoints)
                 copy.writes.update({at: dict(writes) for at, writes in original.writes.items()})

@@ -60,7 +60,8 @@ async def call_tool(
     """Calls a tool as a step, or returns its recorded result."""
     if (ctx := current_or_none()) is None or not _is_recorded(ctx, request, unrecorded):
         return await handler(request)
-    call, tool = request.tool_call, _AsyncTool(request, handler)
+    call = request.tool_call
+    tool = _AsyncTool(request, handler)
     with _around_step(ctx, request, tool.variables):
         return tool.result(await ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
@@ -71,7 +72,8 @@ def call_tool_sync(
     """Works like `call_tool` for a plain function."""
     if (ctx := current_or_none()) is None or not _is_recorded(ctx, request, unrecorded):
         return handler(request)
-    call, tool = request.tool_call, _SyncTool(request, handler)
+    call = request.tool_call
+    tool = _SyncTool(request, handler)
     with _around_step(ctx, request, tool.variables):
         return tool.result(ctx.step(call["name"], tool, call["args"], key=call["id"]))
 
@@ -117,7 +119,8 @@ class _Tool:
     """
 
     def __init__(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Any]) -> None:
-        self._request, self._handler = request, handler
+        self._request = request
+        self._handler = handler
         self._config: Any = getattr(request.runtime, "config", {})  # Middleware can make a request without a runtime.
         self._writes: list[Any] | None = None
         function = getattr(request.tool, "coroutine", None) or getattr(request.tool, "func", None)
@@ -136,7 +139,8 @@ class _Tool:
 
     @contextlib.contextmanager
     def _interruptible(self) -> Iterator[None]:
-        run, config = running.get(), self._config
+        run = running.get()
+        config = self._config
         if recorders:
             _record_inner_tools()
         token = _recorded.set(self._request)

@@ -78,7 +78,8 @@ class Values:
             case ["dict", pairs]:
                 return {key: self.get(item, serde) for key, item in pairs}
             case ["message", rest, content, identity]:
-                message, fields = self.get(rest, serde), {"content": self.get(content, serde), "id": identity}
+                message = self.get(rest, serde)
+                fields = {"content": self.get(content, serde), "id": identity}
                 # The serializer returns a dictionary for a class that it is not allowed to load.
                 return message | fields if isinstance(message, dict) else message.model_copy(update=fields)
             case ["send", node, argument]:
@@ -102,11 +103,14 @@ class Values:
 
         A list that grows with every checkpoint therefore stores each item only once.
         """
-        digest, start, known = "list", None, 0
+        digest = "list"
+        start = None
+        known = 0
         for count, item in enumerate(items, 1):
             digest = _digest(f"{digest} {item}".encode())
             if digest in self.nodes:
-                start, known = digest, count
+                start = digest
+                known = count
         return self._keep(digest, ["list", start, items[known:]]) if items else ["list", None, []]
 
     def _add_node(self, node: Node) -> Reference:

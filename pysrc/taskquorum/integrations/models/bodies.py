@@ -56,10 +56,13 @@ class AsyncBody(_Body):
     """The body of a streamed response. `rebuild` returns it for a record that has no pieces."""
 
     def __init__(self, items: ModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
-        self._items, self.first, self._rebuild = items, first, rebuild
+        self._items = items
+        self.first = first
+        self._rebuild = rebuild
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        piece, encoding = self.first, encoding_of(self.first and self.first.headers)
+        piece = self.first
+        encoding = encoding_of(self.first and self.first.headers)
         if piece is None:
             yield self._rebuild(await self._items.result()).encode()
         while piece is not None:
@@ -79,10 +82,13 @@ class SyncBody(_Body):
     """The blocking form of `AsyncBody`."""
 
     def __init__(self, items: SyncModelStream, first: Piece | None, rebuild: Callable[[ModelResult], str]) -> None:
-        self._items, self.first, self._rebuild = items, first, rebuild
+        self._items = items
+        self.first = first
+        self._rebuild = rebuild
 
     def __iter__(self) -> Iterator[bytes]:
-        piece, encoding = self.first, encoding_of(self.first and self.first.headers)
+        piece = self.first
+        encoding = encoding_of(self.first and self.first.headers)
         if piece is None:
             yield self._rebuild(self._items.result()).encode()
         while piece is not None:

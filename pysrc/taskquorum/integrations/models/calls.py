@@ -88,8 +88,12 @@ class ModelCalls:
         unrecorded_tools: Collection[Any] = (),
     ) -> None:
         self.unrecorded_tools = tool_names(unrecorded_tools)
-        self.quota, self.prices, self.emit_tokens = quota, dict(prices or {}), emit_tokens
-        self.output_tokens, self.match, self.record_inputs = output_tokens, match, record_inputs
+        self.quota = quota
+        self.prices = dict(prices or {})
+        self.emit_tokens = emit_tokens
+        self.output_tokens = output_tokens
+        self.match = match
+        self.record_inputs = record_inputs
         self.retry = retry if isinstance(retry, Retry) else dataclasses.replace(RETRY, attempts=retry)
         for model, price in self.prices.items():
             if not isinstance(price, Price):
@@ -343,11 +347,16 @@ class _Work(ModelWork):
         channel: Channel | None,
         fallbacks: Sequence[ModelRequest],
     ) -> None:
-        self._calls, self._ctx, self._request, self._function, self._channel = calls, ctx, request, function, channel
+        self._calls = calls
+        self._ctx = ctx
+        self._request = request
+        self._function = function
+        self._channel = channel
         self._live = LiveCall(ctx, calls.emit_tokens, channel)
         self._speech = current_speech.get()
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens, fallbacks)
-        self.estimate, self.gist = self._meter.estimate, conversation_of(request)
+        self.estimate = self._meter.estimate
+        self.gist = conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.
             self.inline_bytes_max = EMBEDDINGS_INLINE_BYTES_MAX
 
@@ -473,7 +482,8 @@ class _Work(ModelWork):
         if (step := running_step.get()) is not None:
             replay_of(self._ctx).execution.short_waits.on_success(step)
         request = result.request or self._request
-        model, failure = result.model or request.model, self._live.failure
+        model = result.model or request.model
+        failure = self._live.failure
         if self._meter.cut_at:
             self._live._held.clear()
         self._live._release()

@@ -16,7 +16,8 @@ from taskquorum.integrations.models.usage import Reading
 def cost_of_reading(
     ctx: Context, reading: Reading, request: ModelRequest, exchange: Exchange, own: Mapping[str, Price]
 ) -> dict[str, int]:
-    total, unknown = Counter[str](), list(reading.unknown)
+    total = Counter[str]()
+    unknown = list(reading.unknown)
     served_by = exchange.response.get("model")
     for model, usage in reading.parts:
         priced = request if model is None else ModelRequest(model, None, request.provider, base_url=request.base_url)

@@ -52,7 +52,8 @@ def wrap(client: C, library: Library, calls: ModelCalls) -> C:
     Raises:
         TypeError: `client` is not a client of the library.
     """
-    name, bases = library.module.__name__, library.module._base_client
+    name = library.module.__name__
+    bases = library.module._base_client
     if not isinstance(client, bases.SyncAPIClient | bases.AsyncAPIClient):
         raise TypeError(f"durable() takes a client of the {name} package, got {client!r:.100}. Create the client first.")
     original = getattr(client, "_original_class", type(client))
@@ -154,13 +155,19 @@ class _Call:
     def __init__(
         self, client: Any, endpoint: Callable[[Json], Endpoint], cast_to: Any, options: Any, is_stream: bool, stream_cls: Any
     ) -> None:
-        self._client, self._new_endpoint, self._is_stream, self._stream_cls = client, endpoint, is_stream, stream_cls
-        self._cast_to, self._options = client._maybe_override_cast_to(cast_to, options), options
-        self._raw, self._has_sent = (options.headers or {}).get(_RAW_RESPONSE_HEADER), False
+        self._client = client
+        self._new_endpoint = endpoint
+        self._is_stream = is_stream
+        self._stream_cls = stream_cls
+        self._cast_to = client._maybe_override_cast_to(cast_to, options)
+        self._options = options
+        self._raw = (options.headers or {}).get(_RAW_RESPONSE_HEADER)
+        self._has_sent = False
         self.can_be_rejected = callable(options.post_parser) and not self._raw
         """Whether the client validates the response. That is tried inside the step, so that a retry gets a new response."""
         body = _without_blanks({**options.json_data, **(options.extra_json or {})})
-        self.endpoint, self._api = endpoint(body), api_of(options.url.partition("?")[0]) or "chat"
+        self.endpoint = endpoint(body)
+        self._api = api_of(options.url.partition("?")[0]) or "chat"
         self.request = ModelRequest(
             model=str(body.get("model", "")),
             content=body,
@@ -174,7 +181,8 @@ class _Call:
         """Resets the collected response, and returns request options that ask for raw JSON and turn off retries."""
         self.endpoint = self._new_endpoint(self.endpoint.body)
         options = self._options.model_copy()
-        options.max_retries, options.post_parser = 0, self._client._library.module.NOT_GIVEN
+        options.max_retries = 0
+        options.post_parser = self._client._library.module.NOT_GIVEN
         options.headers = {name: value for name, value in (options.headers or {}).items() if name != _RAW_RESPONSE_HEADER}
         if self._is_stream:
             options.extra_json = {**(options.extra_json or {}), **self.endpoint.stream_additions()} or None
@@ -228,7 +236,8 @@ class _Call:
 
     def parse(self, source: ModelResult | AsyncBody | SyncBody) -> Any:
         """Returns the value that the library would have returned for this response. For an async client, it is awaitable."""
-        client, url = self._client, self._client._prepare_url(self._options.url)
+        client = self._client
+        url = self._client._prepare_url(self._options.url)
         request = httpx2.Request("POST", url, headers={_RAW_RESPONSE_HEADER: self._raw} if self._raw else None)
         if isinstance(source, ModelResult):
             headers = httpx2.Headers(source.headers, "utf-8")

@@ -149,7 +149,8 @@ class Input:
 
 def _pages(pdf: bytes) -> int:
     """Counts the pages of a PDF, including those whose objects are in compressed streams."""
-    parts, room = [pdf], _UNPACKED_BYTES_MAX
+    parts = [pdf]
+    room = _UNPACKED_BYTES_MAX
     for found in re.finditer(rb"/ObjStm.{0,300}?stream\r?\n", pdf, re.DOTALL):
         if room <= 0:
             break

@@ -25,7 +25,8 @@ class EventFrames:
 
     def feed(self, chunk: bytes) -> list[Json]:
         """Returns the events that the chunk completes. Skips a damaged frame, which the provider's client library will report."""
-        unread, events = self._unread, list[Json]()
+        unread = self._unread
+        events = list[Json]()
         unread += chunk
         while len(unread) >= _LENGTHS.size:
             length, headers_length = _LENGTHS.unpack_from(unread)

@@ -59,7 +59,9 @@ class Exchange:
     """One request and the part of its response that the client has read."""
 
     def __init__(self, api: str, url: str, body: Json) -> None:
-        self.api, self.url, self.body = api, url, body
+        self.api = api
+        self.url = url
+        self.body = body
         self.model = str(body.get("model") or unquote("".join(next(iter(_MODEL_IN_PATH.findall(url)), ()))))
         self.provider = "aws" if api == "converse" else None
         self.asks_for_stream = bool(body.get("stream") or _STREAM_IN_URL.search(url))
@@ -168,7 +170,8 @@ class Exchange:
             for part in whole.get("choices") or whole.get("candidates") or [whole]:
                 delta = part.get("delta") or (None if part is whole else part.get("text") or part.get("content"))
                 size = _generated_bytes(delta)
-                self._generated_bytes, self._deltas = self._generated_bytes + size, self._deltas + bool(size)
+                self._generated_bytes = self._generated_bytes + size
+                self._deltas = self._deltas + bool(size)
                 reasons = [part.get("finish_reason"), part.get("finishReason"), part.get("stop_reason"), part.get("stopReason")]
                 reasons += [
                     isinstance(delta, dict) and delta.get("stop_reason"),

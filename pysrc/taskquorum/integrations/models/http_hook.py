@@ -46,7 +46,8 @@ def install(handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
 
 
 def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
-    send, send_async = library.Client.send, library.AsyncClient.send
+    send = library.Client.send
+    send_async = library.AsyncClient.send
 
     @functools.wraps(send)
     def blocking(self: Any, request: Any, **options: Any) -> Any:
@@ -94,7 +95,8 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
             if is_whole or response.is_client_error:
                 await response.aread()
 
-    library.Client.send, library.AsyncClient.send = blocking, awaiting
+    library.Client.send = blocking
+    library.AsyncClient.send = awaiting
 
 
 def with_body(request: Any, body: Json, suffix: str = "") -> Any:
@@ -113,7 +115,10 @@ def follow(response: Any, exchange: Exchange) -> None:
         exchange.feed(response.content)
         exchange.end()
         return
-    read, read_async, close, close_async = response.iter_bytes, response.aiter_bytes, response.close, response.aclose
+    read = response.iter_bytes
+    read_async = response.aiter_bytes
+    close = response.close
+    close_async = response.aclose
     is_reading = False
 
     def end() -> None:

@@ -55,7 +55,9 @@ class Meter:
         output_tokens: int,
         fallbacks: Sequence[ModelRequest] = (),
     ) -> None:
-        self._ctx, self._request, self._prices = ctx, request, prices
+        self._ctx = ctx
+        self._request = request
+        self._prices = prices
         self._units = ctx.budget_units & {"tokens", "money"}
         self._has_own_limit = request.max_output_tokens is not None
         choices = estimates.choices_of(request.content) if isinstance(request.content, dict) else 1
@@ -70,7 +72,8 @@ class Meter:
         self._refusal: BudgetExhausted | None = None
         self._told_limit: int | None = None
         self._reached: int | None = None
-        self._is_under_rate, self._least_under_rate = False, self._expected
+        self._is_under_rate = False
+        self._least_under_rate = self._expected
         self.adds_usage = False
         """True if the adapter has added `stream_options.include_usage`. The field is removed if the provider rejects it."""
         self._is_in_transit = self._was_cut = self._has_asked = False
@@ -100,7 +103,9 @@ class Meter:
 
     def _affordable(self, request: ModelRequest, given: Input, most: int, room: Mapping[str, int]) -> int:
         """Returns how many tokens of output fit into `room`, up to `most`. It is negative if even the input does not fit."""
-        base, full, limit = self._cost(request, given, 0), self._cost(request, given, most), most
+        base = self._cost(request, given, 0)
+        full = self._cost(request, given, most)
+        limit = most
         for unit in self._units & full.keys() & room.keys():
             if full[unit] > room[unit]:  # The 1 allows for the rounding of money.
                 spare = room[unit] - base[unit] - 1
@@ -109,7 +114,9 @@ class Meter:
 
     def handle(self, http_request: Any, exchange: Exchange) -> Handling:
         """Sends one HTTP request of the call. Adds a limit on output if the response could cost more than is reserved."""
-        request, given, limit = self._priced(exchange), None, None
+        request = self._priced(exchange)
+        given = None
+        limit = None
         if self._refusal is not None:
             raise self._refusal
         is_signed = http_request.headers.get("authorization", "").startswith("AWS4")
@@ -138,14 +145,16 @@ class Meter:
         """
         exchange, request, given, limit = sent
         self._is_under_rate = False
-        body, paths = exchange.body, estimates.limit_paths(exchange.api, exchange.body)
+        body = exchange.body
+        paths = estimates.limit_paths(exchange.api, exchange.body)
         while True:
             self._is_in_transit = self._has_asked = True
             changed = body if limit is None else estimates.with_output_limit(body, paths[0], limit)
             is_whole = not exchange.asks_for_stream and ":stream" not in exchange.url
             response = yield http_request if changed is exchange.body else with_body(http_request, changed), is_whole
             self._is_in_transit = False
-            status, text = response.status_code, response.text if response.is_client_error else ""
+            status = response.status_code
+            text = response.text if response.is_client_error else ""
             if self.adds_usage and not is_signed and body is exchange.body and refusals.is_about_usage(status, text):
                 options = {name: one for name, one in body.get("stream_options", {}).items() if name != "include_usage"}
                 body = {name: one for name, one in body.items() if name != "stream_options"}
@@ -156,7 +165,8 @@ class Meter:
             if objection is Objection.RATE:
                 if limit <= (least := max(self._least_under_rate, count(body, "thinking", "budget_tokens") + LIMIT_MIN)):
                     return response, limit
-                limit, self._is_under_rate = max(least, limit // 4), True
+                limit = max(least, limit // 4)
+                self._is_under_rate = True
             elif objection is Objection.ABOVE_MAXIMUM:
                 limit = None
             # Count this failed request toward the cost. The provider reports no usage for it, but may bill the tokens that it
@@ -183,13 +193,13 @@ class Meter:
         Returns None if the request needs no such limit or cannot be changed. Raises BudgetExhausted if the step must reserve
         more.
         """
-        api, body, estimate = exchange.api, exchange.body, self.estimate
+        api = exchange.api
+        body = exchange.body
+        estimate = self.estimate
         assert estimate.reserved is not None and estimate.ceiling is not None
-        own, known, choices = (
-            estimates.output_limit(api, body),
-            estimates.output_maximum(request.model),
-            estimates.choices_of(body),
-        )
+        own = estimates.output_limit(api, body)
+        known = estimates.output_maximum(request.model)
+        choices = estimates.choices_of(body)
         own = own or (LIMIT_MIN if api == "completions" else 0)  # That is the default of this API.
         most = choices * (0 if api == "embeddings" else own or known or OUTPUT_TOKENS_MAX)
         is_fixed = is_signed or api in ("embeddings", "completions", "compact") or (own > 0 and self._has_own_limit)
@@ -213,11 +223,13 @@ class Meter:
 
     def _grow(self, least: Mapping[str, int], most: Mapping[str, int], reason: str) -> BudgetExhausted:
         """Enlarges the estimate so that the step runs again with a larger reservation. Returns the error that ends this try."""
-        estimate, ceiling = self.estimate, self.estimate.ceiling or {}
+        estimate = self.estimate
+        ceiling = self.estimate.ceiling or {}
         estimate.least_share = None
         estimate.update({unit: max(amount, least.get(unit, 0) + 2) for unit, amount in estimate.items()})
         estimate.ceiling = {unit: max(amount, ceiling[unit], most.get(unit, 0)) for unit, amount in estimate.items()}
-        estimate.has_grown, self._refusal = True, BudgetExhausted(f"{reason}. Retry the task with a higher limit")
+        estimate.has_grown = True
+        self._refusal = BudgetExhausted(f"{reason}. Retry the task with a higher limit")
         return self._refusal
 
     # ---- after a request -------------------------------------------------------------------------
@@ -291,7 +303,9 @@ class Meter:
 
         Raises BudgetExhausted if a request did not fit, or if our limit has cut its response off.
         """
-        ctx, sent, cost = self._ctx, self._sent, self._spent(result)
+        ctx = self._ctx
+        sent = self._sent
+        cost = self._spent(result)
         readings = [reading for one in sent if (reading := one.exchange.reading()) is not None]
         usage = readings[-1].parts[0][1] if readings else None
         if usage is None and result is not None and result.usage is not None:
@@ -328,7 +342,8 @@ class Meter:
         return usage
 
     def _after_cut(self, cut_at: int) -> None:
-        is_share, self._least_under_rate = self.estimate.is_share or self._is_under_rate, max(self._expected, 2 * cut_at)
+        is_share = self.estimate.is_share or self._is_under_rate
+        self._least_under_rate = max(self._expected, 2 * cut_at)
         needs = self._cost(self._request, self._input, min(self._most, cut_at + (cut_at // 8 if is_share else cut_at)))
         room = "the provider's rate limit" if self._is_under_rate else "its share of the budget" if is_share else "the budget"
         refusal = self._grow(
@@ -341,7 +356,8 @@ class Meter:
         # Setting `has_grown` runs the cut-off call again with a larger reservation. Do so even if the call had the whole budget,
         # so that a budget with `when_exhausted=ask` can ask a person for more. In that case retry only once, because every try is
         # billed.
-        self.estimate.has_grown, self._was_cut = not self._was_cut, self._was_cut or not is_share
+        self.estimate.has_grown = not self._was_cut
+        self._was_cut = self._was_cut or not is_share
 
 
 def warn_unbounded(ctx: Context, reason: str) -> None:

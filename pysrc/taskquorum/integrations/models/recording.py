@@ -53,15 +53,21 @@ class ProviderError(Exception):
 
     def __init__(self, status_code: int, headers: dict[str, str], body: str) -> None:
         super().__init__(f"the provider has responded with the status {status_code}: {body[:500]}")
-        self.status_code, self.headers, self.body = status_code, headers, body
+        self.status_code = status_code
+        self.headers = headers
+        self.body = body
 
 
 class _Recording:
     """One request. The step's function sends it through the hook again, which then limits and charges it."""
 
     def __init__(self, calls: ModelCalls, ctx: Context, request: Any, exchange: Exchange) -> None:
-        self._calls, self._ctx, self._http, self._exchange = calls, ctx, request, exchange
-        api, body = exchange.api, exchange.body
+        self._calls = calls
+        self._ctx = ctx
+        self._http = request
+        self._exchange = exchange
+        api = exchange.api
+        body = exchange.body
         self._is_stream = exchange.asks_for_stream
         # Mistral always reports the usage and refuses the option. A signed request cannot be changed.
         is_fixed = "mistral" in request.url.host or request.headers.get("authorization", "").startswith("AWS4")
@@ -158,9 +164,11 @@ class _Relay:
     """Passes the lines of a stream to the library, and their text to the task's watchers."""
 
     def __init__(self, live: LiveCall, response: Any, sent: Exchange, *, hides_usage: bool) -> None:
-        self._live, self._seen = live, Exchange(sent.api, sent.url, sent.body)
+        self._live = live
+        self._seen = Exchange(sent.api, sent.url, sent.body)
         self._headers: dict[str, str] | None = headers_of(response)
-        self._seen.is_stream, self._hides_usage = True, hides_usage
+        self._seen.is_stream = True
+        self._hides_usage = hides_usage
         response.encoding = self._encoding = encoding_of(self._headers)
         self._unsent: list[str] = []
         self._texts: list[str] = []
@@ -195,7 +203,8 @@ class _Relay:
             self._tool_calls.add(event)
         self._live.emit(self._texts[-1])
         self._live.send(Piece(lines, self.is_finishing, self._headers))
-        self._headers, self._unsent = None, []
+        self._headers = None
+        self._unsent = []
 
 
 def _is_only_usage(event: Json) -> bool:

@@ -71,7 +71,8 @@ def _warn_if_model(ctx: Context, path: str) -> None:
 def handler_for(request: Any) -> Handling | Recorder | None:
     if (ctx := current_or_none()) is None:
         return None
-    meter, path = current_meter.get(), request.url.path
+    meter = current_meter.get()
+    path = request.url.path
     if request.method == "POST" and (api := api_of(path)) is not None:
         with contextlib.suppress(RuntimeError):  # A body that is streamed, such as an upload, cannot be read.
             exchange = Exchange(api, str(request.url), parsed(request.content))
@@ -114,7 +115,8 @@ def _observe(ctx: Context, request: Any, exchange: Exchange) -> Handling:
 
 def _charge(ctx: Context, exchange: Exchange) -> None:
     """Charges a request outside a recorded model call, or the background job whose result a request has fetched."""
-    reading, is_poll = exchange.reading(), not exchange.body
+    reading = exchange.reading()
+    is_poll = not exchange.body
     if reading is None and not is_poll and exchange.is_stream:
         reading = Reading([(None, Input.of(exchange.body).usage(exchange.received_tokens))], [])
     if reading is None or exchange.is_job:

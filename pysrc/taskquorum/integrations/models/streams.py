@@ -27,7 +27,9 @@ class Channel:
     """The connection from a step's function to the reader of its stream."""
 
     def __init__(self, put: Callable[[Any], None], codec: Codec | None = None) -> None:
-        self._put, self._codec, self.tape = put, codec, Tape()
+        self._put = put
+        self._codec = codec
+        self.tape = Tape()
         self._recorded: deque[tuple[int, Any]] | None = None
         self.has_sent = self.is_closed = False
         self.on_close: Callable[[], None] | None = None
@@ -140,7 +142,8 @@ class SyncModelStream:
         self._step: Future[ModelResult] = Future()
         # Call `run` before starting the new thread. A replay matches a step by the thread that created it, so the step must be
         # created in the caller's thread.
-        context, step = contextvars.copy_context(), run(self._channel)
+        context = contextvars.copy_context()
+        step = run(self._channel)
         threading.Thread(target=context.run, args=(self._run, step), name="taskquorum-model-stream", daemon=True).start()
 
     @property

@@ -58,8 +58,10 @@ def read_usage(api: str, response: Json, request: Json) -> Reading | None:
     other_tools: list[str] = []
     if api == "interactions" and isinstance(totals := response.get("usage"), dict):
         grounded = {str(one.get("type")): count(one, "count") for one in _objects(totals.get("grounding_tool_count"))}
-        searches, other_tools = grounded.pop("google_search", 0), [name for name, uses in grounded.items() if uses]
-        api, response = "gemini", response | {"usageMetadata": _as_generate_content(totals)}
+        searches = grounded.pop("google_search", 0)
+        other_tools = [name for name, uses in grounded.items() if uses]
+        api = "gemini"
+        response = response | {"usageMetadata": _as_generate_content(totals)}
     given = response.get("usageMetadata" if api == "gemini" else "usage")
     if not isinstance(given, dict) or not (counts := _counts(api, given)):
         return None

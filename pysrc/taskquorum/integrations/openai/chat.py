@@ -57,7 +57,8 @@ class ChatCompletions(Endpoint):
         head["object"] = "chat.completion.chunk"
         for choice in response.get("choices") or ():
             message = dict(choice.get("message") or {})
-            calls, role = message.pop("tool_calls", None) or (), message.pop("role", "assistant")
+            calls = message.pop("tool_calls", None) or ()
+            role = message.pop("role", "assistant")
             for delta in filter(None, ({"role": role}, message, *({"tool_calls": [call]} for call in calls))):
                 yield {**head, "choices": [{"index": choice["index"], "delta": delta, "finish_reason": None}]}
             yield {**head, "choices": [{name: value for name, value in choice.items() if name != "message"} | {"delta": {}}]}

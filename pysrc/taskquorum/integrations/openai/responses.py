@@ -35,7 +35,8 @@ class Responses(Endpoint):
         return str(event["delta"]) if is_reasoning else ""
 
     def add(self, event: Json) -> str:
-        kind, output = str(event.get("type")).removeprefix("response."), self.response.setdefault("output", [])
+        kind = str(event.get("type")).removeprefix("response.")
+        output = self.response.setdefault("output", [])
         index = event.get("output_index", max(0, len(output) - 1))
         if isinstance(event.get("response"), dict):
             self.response = copy.deepcopy(event["response"])
@@ -68,7 +69,8 @@ class Responses(Endpoint):
 
 
 def _item_events(index: int, item: Json) -> Iterator[tuple[str, Json]]:
-    place, field = {"output_index": index, "item_id": item.get("id")}, _INPUT_FIELDS.get(item.get("type", ""))
+    place = {"output_index": index, "item_id": item.get("id")}
+    field = _INPUT_FIELDS.get(item.get("type", ""))
     empty: Json = {name: [] for name in ("content", "summary") if item.get(name)} | ({field: ""} if field else {})
     yield "output_item.added", {"output_index": index, "item": item | empty}
     if field:
@@ -81,7 +83,8 @@ def _item_events(index: int, item: Json) -> Iterator[tuple[str, Json]]:
         yield "reasoning_summary_text.done", {**at, "text": part.get("text", "")}
         yield "reasoning_summary_part.done", {**at, "part": part}
     for number, part in enumerate(item.get("content") or ()):
-        at, field = {**place, "content_index": number}, _TEXT_FIELDS.get(part.get("type"))
+        at = {**place, "content_index": number}
+        field = _TEXT_FIELDS.get(part.get("type"))
         yield "content_part.added", {**at, "part": {**part, field: ""} if field else part}
         if field:
             logprobs = {"logprobs": part.get("logprobs") or []}

@@ -72,7 +72,8 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
             record = (await calls.run(_request(model, *arguments, **keywords), send, name=name, key=key)).response
         response = ModelResponse([], deserialize_usage(record["usage"]), record["id"], record["request_id"])
         # Set the output after construction to skip validation, which would reject some items that the OpenAI client accepts.
-        response.output, response.raw_usage = Response.construct(output=record["output"]).output, record["raw_usage"]
+        response.output = Response.construct(output=record["output"]).output
+        response.raw_usage = record["raw_usage"]
         return response
 
     async def stream_response(

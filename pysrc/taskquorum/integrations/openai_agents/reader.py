@@ -36,7 +36,8 @@ class Reader:
 
     def __init__(self, ctx: Context) -> None:
         self.is_cancelled = False
-        self._ctx, self._key = ctx, ""
+        self._ctx = ctx
+        self._key = ""
         self._log: StateLog | None = None
         self._saved: dict[tuple[str, Mode], list[Any]] = {}
         self._stream: ModelStream | None = None
@@ -49,14 +50,18 @@ class Reader:
     async def load(self, key: str) -> None:
         """Reads the saved cancellations of the run to which the model call with this key belongs."""
         if self._log is None:
-            self._log, run = await self._ctx.state_log(LOG), key.rpartition("/")[0]
+            self._log = await self._ctx.state_log(LOG)
+            run = key.rpartition("/")[0]
             found = (one for one in self._log.earlier if one["call"].rpartition("/")[0] == run)
             self._saved = {(one["call"], one["mode"]): one["events"] for one in found}
 
     @contextlib.asynccontextmanager
     async def reading(self, key: str, stream: ModelStream) -> AsyncGenerator[list[TResponseStreamEvent] | None, None]:
         """Follows one model call. Yields the events to deliver in place of its own if an earlier attempt cancelled it."""
-        self._key, self._stream, self._sent, self._received = key, stream, [], 0
+        self._key = key
+        self._stream = stream
+        self._sent = []
+        self._received = 0
         if (key, "after_turn") in self._saved:
             self._cancel("after_turn")
         if (saved := self._saved.get((key, "immediate"))) is not None:
@@ -67,7 +72,9 @@ class Reader:
             # The call's last event starts its tools. Hold it back until the reader has had the chance to cancel the run.
             await self.result._wait_for_turn_event_consumption()
         finally:
-            self._stream, self._sent, self._received = None, [], 0
+            self._stream = None
+            self._sent = []
+            self._received = 0
 
     def note_sent(self, event: TResponseStreamEvent) -> None:
         self._sent.append(event)

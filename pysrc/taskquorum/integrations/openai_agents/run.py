@@ -64,7 +64,9 @@ class DurableRun:
         is_streamed: bool = False,
     ) -> None:
         self.reader = Reader(ctx)
-        self._ctx, self._calls, self._turn = ctx, calls, 0
+        self._ctx = ctx
+        self._calls = calls
+        self._turn = 0
         self._copies: dict[int, Agent[Any]] = {}
         self._agent_name = agent.name
         self.agent = self._copy_of(agent)
@@ -96,7 +98,8 @@ class DurableRun:
 
     async def decide(self, result: RunResult | RunResultStreaming) -> RunState[Any]:
         """Asks a person about all tool calls that have interrupted the run, and returns the state from which it continues."""
-        state, items = result.to_state(), result.interruptions
+        state = result.to_state()
+        items = result.interruptions
         keys = [await self._key(item.call_id or str(index)) for index, item in enumerate(items)]
         answers = await asyncio.gather(*map(self._ask, items, keys))
         for item, answer in zip(items, answers, strict=True):
@@ -157,7 +160,8 @@ class _Provider(ModelProvider):
     """Resolves the models that are given by name."""
 
     def __init__(self, run: DurableRun, provider: ModelProvider) -> None:
-        self._run, self._provider = run, provider
+        self._run = run
+        self._provider = provider
         setattr(self, _ORIGINAL, provider)
 
     def get_model(self, model_name: str | None) -> Model:

@@ -67,7 +67,9 @@ class _StreamedRun:
     """
 
     def __init__(self, plain: AgentRunner, run: DurableRun, first: RunResultStreaming) -> None:
-        self._plain, self._run, self._reader = plain, run, run.reader
+        self._plain = plain
+        self._run = run
+        self._reader = run.reader
         self._reader.result = first
 
     @property  # type: ignore[misc]
@@ -84,7 +86,8 @@ class _StreamedRun:
         self._reader.cancel(mode)
 
     async def stream_events(self) -> AsyncIterator[StreamEvent]:
-        run, reader = self._run, self._reader
+        run = self._run
+        reader = self._reader
         async with _finishing(run):
             while True:
                 async with contextlib.aclosing(cast(AsyncGenerator[StreamEvent, None], reader.result.stream_events())) as events:

@@ -29,7 +29,9 @@ class RecordedSession:
     """
 
     def __init__(self, ctx: Context, run_id: Awaitable[str], session: Session) -> None:
-        self._ctx, self._run_id, self._session = ctx, run_id, session
+        self._ctx = ctx
+        self._run_id = run_id
+        self._session = session
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[Session]:  # type: ignore[override]
@@ -60,7 +62,8 @@ class _Memory:
 
     def __init__(self) -> None:
         self.writes: set[str] = set()
-        self._loop, self._lock = asyncio.get_running_loop(), asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self._lock = asyncio.Lock()
 
     @classmethod
     def of(cls, session: Any) -> _Memory | None:
@@ -71,7 +74,8 @@ class _Memory:
 
     def lock(self) -> asyncio.Lock:
         if (loop := asyncio.get_running_loop()) is not self._loop:
-            self._loop, self._lock = loop, asyncio.Lock()
+            self._loop = loop
+            self._lock = asyncio.Lock()
         return self._lock
 
 
@@ -81,9 +85,14 @@ class _Write:
     def __init__(
         self, ctx: Context, session: Session, name: str, call: Callable[[], Awaitable[Any]], scope: dict[str, Any], added: Any
     ) -> None:
-        self._ctx, self._session, self._call, self._added = ctx, session, call, added
+        self._ctx = ctx
+        self._session = session
+        self._call = call
+        self._added = added
         self._read = functools.partial(session.get_items, **scope)
-        self._memory, self._compacts, self._has_run = _Memory.of(session), name == "run_compaction", False
+        self._memory = _Memory.of(session)
+        self._compacts = name == "run_compaction"
+        self._has_run = False
 
     async def run(self) -> dict[str, Any]:
         async with contextlib.nullcontext() if self._memory is None else self._memory.lock():
@@ -111,7 +120,8 @@ class _Write:
 
     async def _restore(self, record: dict[str, Any]) -> bool:
         """Repeats the write if that is safe. Returns False if the session seems to lack messages."""
-        is_whole, memory = True, self._memory
+        is_whole = True
+        memory = self._memory
         if memory is None or "id" not in record:
             is_whole = not self._added or (bool(items := await self._read()) and _digest(items) != record["before"])
         elif record["id"] not in memory.writes:

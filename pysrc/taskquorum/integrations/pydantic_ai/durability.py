@@ -84,7 +84,9 @@ class TaskquorumDurability(BaseDurabilityCapability[Any]):
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         options.setdefault("match", None)
-        self._calls, self._streams, self._asks_approvals = ModelCalls(**options), stream, ask_approvals
+        self._calls = ModelCalls(**options)
+        self._streams = stream
+        self._asks_approvals = ask_approvals
 
     @property
     def in_durable_context(self) -> bool:

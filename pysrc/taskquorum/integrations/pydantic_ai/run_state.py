@@ -34,7 +34,8 @@ async def call_tool(
     tool = ToolStep(current(), name, function)
 
     async def run_step() -> Any:
-        before, own = copy.deepcopy(run.usage), copy.deepcopy(run.usage)
+        before = copy.deepcopy(run.usage)
+        own = copy.deepcopy(run.usage)
         try:
             with tool.running():
                 return await call(dataclasses.replace(run, usage=own))

@@ -77,15 +77,18 @@ class RayEngine:
     def jobs(self) -> Sequence[Job]:
         with engine_errors(self.place):
             listed = self._client().list_jobs()
-        now, since = time.monotonic(), dict[tuple[str, JobState], float]()
+        now = time.monotonic()
+        since = dict[tuple[str, JobState], float]()
         jobs: list[Job] = []
         cancellers: list[Job] = []
         for found in listed:
-            name, metadata = found.submission_id or "", found.metadata or {}
+            name = found.submission_id or ""
+            metadata = found.metadata or {}
             match = self._name.fullmatch(name)
             if match and (metadata.get(f"{_PREFIX}pool") == self._pool.name or _is_remnant(found)):
                 tags = {key.removeprefix(_PREFIX): value for key, value in metadata.items()}
-                uid, state = _uid(found), _STATES[found.status.value]
+                uid = _uid(found)
+                state = _STATES[found.status.value]
                 since[uid, state] = self._since.get((uid, state), now)
                 job = Job(name, uid, state, tags, self._problem(found, now - since[uid, state]))
                 (cancellers if match["canceller"] else jobs).append(job)

@@ -43,17 +43,20 @@ _empty: Final = msgspec.json.Decoder(EmptyBody)
 
 
 def start(call: Call) -> None:
-    task_id, body = call.task_id(), call.decode(_start)
+    task_id = call.task_id()
+    body = call.decode(_start)
     change(call, task_id, cmd.Start(task_id, body.epoch, body.agent_id))
 
 
 def progress(call: Call) -> None:
-    task_id, body = call.task_id(), call.decode(_progress)
+    task_id = call.task_id()
+    body = call.decode(_progress)
     change(call, task_id, progress_command(body.agent_id, task_id, body, ""))
 
 
 def complete(call: Call, context: NodeContext) -> None:
-    task_id, body = call.task_id(), call.decode(_complete)
+    task_id = call.task_id()
+    body = call.decode(_complete)
     completion = complete_command(body.agent_id, task_id, body, "/result")
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
@@ -71,13 +74,15 @@ def complete(call: Call, context: NodeContext) -> None:
 
 
 def fail(call: Call) -> None:
-    task_id, body = call.task_id(), call.decode(_fail)
+    task_id = call.task_id()
+    body = call.decode(_fail)
     change(call, task_id, fail_command(body.agent_id, task_id, body.epoch, body.error, body.cost))
 
 
 def stopped(call: Call) -> None:
     """Releases the slots, claims and concurrency keys of revoked attempts. Attempts that hold none are ignored."""
-    agent_id, body = call.name("id"), call.decode(_stopped)
+    agent_id = call.name("id")
+    body = call.decode(_stopped)
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         for outcome in outcomes:

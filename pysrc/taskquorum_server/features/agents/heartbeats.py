@@ -95,12 +95,15 @@ class Heartbeats:
     def handle(self, call: Call) -> None:
         """The handler of `POST /agents/{id}/heartbeat`. If the leader does not respond, the result is a 503 and the agent
         retries at another node."""
-        agent_id, body = call.name("id"), call.decode(_decoder)
+        agent_id = call.name("id")
+        body = call.decode(_decoder)
         check_held(call, body.held, lambda: self._forward(call, agent_id, body))
 
     def _forward(self, call: Call, agent_id: str, body: HeartbeatBody) -> None:
-        agent, arrived = self._agent(agent_id, body.agent_epoch), self.clock()
-        agent.load, agent.idle = load_points(body.load), not body.held
+        agent = self._agent(agent_id, body.agent_epoch)
+        arrived = self.clock()
+        agent.load = load_points(body.load)
+        agent.idle = not body.held
 
         def on_renewed(answer: Heartbeat) -> None:
             if not answer.lease_ms:
@@ -132,7 +135,8 @@ class Heartbeats:
 
         The poll only renews the lease at the leader if the agent's regular heartbeat is overdue.
         """
-        agent, now = self._agent(agent_id, agent_epoch), self.clock()
+        agent = self._agent(agent_id, agent_epoch)
+        now = self.clock()
         left_ms = int((agent.lease_until - now) * 1000) - 1
         if now < agent.due_at and left_ms > 0:
             then(left_ms)
@@ -201,7 +205,8 @@ class Heartbeats:
 
     def report_connected(self) -> None:
         """Reports connected idle agents to the leader; to be called every `CONNECTED_S`."""
-        now, node = self.clock(), self._node
+        now = self.clock()
+        node = self._node
         silent = [name for name, agent in self._agents.items() if now > max(agent.heartbeat_at, agent.due_at) + SILENT_FORGET_S]
         for agent_id in silent:
             del self._agents[agent_id]

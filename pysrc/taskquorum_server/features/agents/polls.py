@@ -72,7 +72,8 @@ class Polls:
 
     def handle(self, call: Call) -> None:
         """The handler of `POST /agents/{id}/poll`."""
-        agent_id, body = call.name("id"), call.decode(_decoder)
+        agent_id = call.name("id")
+        body = call.decode(_decoder)
         if call.node.is_leaderless:
             raise problems.no_leader()
         prepare = partial(self._prepare, call, agent_id, body)
@@ -94,7 +95,8 @@ class Polls:
 
         def begin(refusals: Sequence[ProblemError | None]) -> None:
             agent = self._agent(agent_id, body.agent_epoch, call.loop.time())
-            poll, previous = _Poll(call, heartbeats, self._tracing, agent_id, agent, body, [*held, *body.ahead]), agent.poll
+            poll = _Poll(call, heartbeats, self._tracing, agent_id, agent, body, [*held, *body.ahead])
+            previous = agent.poll
             if previous is not None and previous.body.poll_seq > body.poll_seq:
                 poll.is_superseded = True  # A newer poll arrived first. Apply this one's results, but return no work.
             else:
@@ -214,7 +216,8 @@ class _Poll:
         body = self.body
         if self._may_wait and self._unwatch is None:
             self._unwatch = self._call.node.watch_agent(self._agent_id, self._proceed)
-        self._is_reading, self._has_changed = True, False
+        self._is_reading = True
+        self._has_changed = False
         delivery.read_once(
             self._call,
             self._agent_id,

@@ -111,7 +111,8 @@ def check_registered(call: Call, agent_id: str, agent_epoch: int, then: Callable
 
 def register(call: Call, rate: RegistrationRate) -> None:
     """Registers an agent under a new `agent_epoch`, and sends its first heartbeat."""
-    body, node = call.decode(_register), call.node
+    body = call.decode(_register)
+    node = call.node
     agent_id = body.id if isinstance(body.id, str) else f"agent-{new_task_id()}"
     if body.process is UNSET:
         rate.check(agent_id)

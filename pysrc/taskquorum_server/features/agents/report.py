@@ -91,7 +91,8 @@ class Commands:
     ) -> None:
         """Proposes the commands whose entry in `refusals` is None, and calls `then` with a result for every command."""
         allowed: Sequence[int] = range(len(refusals))
-        commands, are_all_allowed = self.proposed, not any(refusals)
+        commands = self.proposed
+        are_all_allowed = not any(refusals)
         if not are_all_allowed:
             allowed = [position for position in allowed if refusals[position] is None]
             commands = [commands[position] for position in allowed]
@@ -101,7 +102,8 @@ class Commands:
 
         def completion(member: int) -> planning.Completion:
             index = self._results_at[allowed[member]]
-            item, where = self._report.results[index], f"/results/{index}/result"
+            item = self._report.results[index]
+            where = f"/results/{index}/result"
             assert isinstance(item, TaskFinished)
             return complete_command(self._agent_id, item.task_id, item, where), where
 
@@ -158,7 +160,9 @@ class Commands:
 
     def _add_results(self, prefetched: dict[Key, list[Callable[[], None]]]) -> None:
         """Adds the results. The commands in `prefetched` for an attempt are removed from it, and added before its result."""
-        items, proposed, positions = self._report.results, self.proposed, self.results
+        items = self._report.results
+        proposed = self.proposed
+        positions = self.results
         for indexes in paced_runs(range(len(items))):
             for index in indexes:
                 item = items[index]
@@ -190,7 +194,8 @@ class Commands:
 
 def report(call: Call, context: NodeContext) -> None:
     """The handler of `POST /agents/{id}/report`."""
-    agent_id, body = call.name("id"), report_body.read(call)
+    agent_id = call.name("id")
+    body = report_body.read(call)
 
     def propose() -> None:
         commands = Commands(call.state, agent_id, body)
@@ -218,7 +223,8 @@ def item_answers(items: Sequence[Any], positions: Mapping[int, Position], result
     answers = []
     for indexes in paced_runs(range(len(items))):
         for index in indexes:
-            item, position = items[index], positions[index]
+            item = items[index]
+            position = positions[index]
             epoch = item.round if type(item) is Bid else item.epoch
             result = results[position] if isinstance(position, int) else position
             if not isinstance(result, ProblemError) and not result.refusal:

@@ -55,7 +55,8 @@ class AgentStreams:
 
     def handle(self, call: Call) -> None:
         """The handler of `POST /agents/{id}/stream`."""
-        agent_id, body = call.name("id"), call.decode(_body)
+        agent_id = call.name("id")
+        body = call.decode(_body)
 
         def begin() -> None:
             previous = self._streams.get(agent_id)

@@ -48,7 +48,8 @@ class Bucket:
     def __init__(self, url: str, cluster_id: Callable[[], int]) -> None:
         self.is_closed = False
         """When set, running uploads stop before their next part."""
-        self._url, self._cluster_id = url, cluster_id
+        self._url = url
+        self._cluster_id = cluster_id
         self._bucket, _, self._prefix = url.removeprefix("s3://").partition("/")
         self._lock = threading.Lock()
         self._made: Any = None

@@ -16,7 +16,8 @@ class BucketDeletions:
     """
 
     def __init__(self, store: BlobStore, bucket: Bucket) -> None:
-        self._store, self._bucket = store, bucket
+        self._store = store
+        self._bucket = bucket
         self._names: set[str] = set()
         self._is_working = False
 

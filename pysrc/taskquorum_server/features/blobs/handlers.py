@@ -30,7 +30,8 @@ _begin: Final = msgspec.json.Decoder(BlobBegin)
 
 def begin(call: Call, blobs: NodeBlobs) -> None:
     """Starts an upload, or returns the progress of an existing upload."""
-    body, tenant = call.decode(_begin), _tenant(call)
+    body = call.decode(_begin)
+    tenant = _tenant(call)
 
     async def prepare(blob: BlobShown) -> None:
         await blobs.service.uploads.prepare(blob)
@@ -103,9 +104,11 @@ async def _download(call: Call, blobs: BlobService, blob: BlobShown) -> None:
     with downloading(blobs, blob):
         wanted = _range(call.request.headers.get("range", ""), blob.bytes)
         start, stop = wanted or (0, blob.bytes)
-        status, extra = 200, _NO_PAGE + b'ETag: "%b"\r\n' % blob.sha256.encode()
+        status = 200
+        extra = _NO_PAGE + b'ETag: "%b"\r\n' % blob.sha256.encode()
         if wanted is not None:
-            status, extra = 206, extra + b"Content-Range: bytes %d-%d/%d\r\n" % (start, stop - 1, blob.bytes)
+            status = 206
+            extra = extra + b"Content-Range: bytes %d-%d/%d\r\n" % (start, stop - 1, blob.bytes)
         content = chunks(call, blobs, blob, start, stop)
         if stop - start <= BLOB_PART_BYTES_MAX:
             call.answer(status, b"".join([chunk async for chunk in content]), OCTETS, None, extra)

@@ -40,7 +40,8 @@ class BlobOperations:
         """
         assert start >= 0
         caller.require(LOOKS)
-        tenant, sha256 = tenancy.requested_tenant(caller, tenant) or DEFAULT_TENANT, checked_sha256(sha256)
+        tenant = tenancy.requested_tenant(caller, tenant) or DEFAULT_TENANT
+        sha256 = checked_sha256(sha256)
         await caller.catch_up()
         blobs = self._blobs.service
         blob = find_blob(blobs, tenant, sha256)

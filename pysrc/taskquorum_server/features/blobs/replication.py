@@ -64,14 +64,16 @@ class Replicator:
         """Stored blobs whose files this node lacks."""
         self._store = store
         self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket)
-        self._uploads, self._backlog = _Lane(UPLOADS_AT_ONCE), _Lane(BACKLOG_AT_ONCE)
+        self._uploads = _Lane(UPLOADS_AT_ONCE)
+        self._backlog = _Lane(BACKLOG_AT_ONCE)
         self._active: dict[Key, bool] = {}
         """The blobs that workers are processing, each with a flag that is set if the blob changed in the meantime."""
         self._doubted: set[Key] = set()
         self._failed: set[Key] = set()
         self._backups = 0
         self._deleted: set[str] = set()
-        self._scanning, self._verifying = asyncio.Lock(), asyncio.Lock()
+        self._scanning = asyncio.Lock()
+        self._verifying = asyncio.Lock()
         self._scan_waits = self._verify_waits = self._is_closed = False
         self._scans_again_at = 0.0
         self._tasks: set[asyncio.Task[None]] = set()
@@ -154,7 +156,8 @@ class Replicator:
     # ---- one blob -------------------------------------------------------------------------------
 
     def _enqueue(self, blob: BlobShown) -> None:
-        key, lane = (blob.tenant, blob.sha256), self._uploads if blob.status == "copying" else self._backlog
+        key = (blob.tenant, blob.sha256)
+        lane = self._uploads if blob.status == "copying" else self._backlog
         if blob.status in ("stored", "lost") and not (blob.in_bucket or self._store.is_holder(blob)):
             self.missing.add(key)
         else:
@@ -210,7 +213,8 @@ class Replicator:
         if key in self._doubted:
             self._doubted.discard(key)
             await self._verify(blob)
-        has_file, is_holder = await store.on_disk(store.files.has, blob.file_name), store.is_holder(blob)
+        has_file = await store.on_disk(store.files.has, blob.file_name)
+        is_holder = store.is_holder(blob)
         try:
             if has_file and not is_holder:
                 await store.report(blob, "on_node")
@@ -230,7 +234,8 @@ class Replicator:
         marked as lost is recorded as stored again if its object is intact. That happens if the object was restored, or if the
         loss was reported late or by a node with a wrong bucket prefix.
         """
-        store, key = self._store, (blob.tenant, blob.sha256)
+        store = self._store
+        key = (blob.tenant, blob.sha256)
         if key in self._doubted if blob.in_bucket else blob.status == "lost" and store.node.is_leader:
             is_sound = await store.in_background(bucket.has, blob.file_name, blob.bytes, blob.sha256)
             if is_sound != blob.in_bucket:
@@ -241,7 +246,8 @@ class Replicator:
             self._doubted.discard(key)
 
     async def _fetch(self, blob: BlobShown) -> None:
-        store, incoming = self._store, IncomingFile(self._store.files)
+        store = self._store
+        incoming = IncomingFile(self._store.files)
         await store.on_disk(store.files.check_room, blob.bytes)
         try:
             await store.on_disk(incoming.append, b"")
@@ -254,7 +260,8 @@ class Replicator:
 
     async def _verify(self, blob: BlobShown) -> bool:
         """Returns whether this node has an intact file for the blob. A damaged file is moved aside."""
-        store, digest = self._store, hashlib.sha256()
+        store = self._store
+        digest = hashlib.sha256()
         chunks = store.files.read(blob.file_name, 0, blob.bytes)
 
         def hash_next() -> int:

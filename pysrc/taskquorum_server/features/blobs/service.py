@@ -24,7 +24,8 @@ class BlobService:
         self.downloads: Counter[str] = Counter()
         """Number of running downloads per tenant."""
         if not self.store.is_observer:
-            node.on_blob, node.on_blobs = self._on_blob, self.replicator.scan
+            node.on_blob = self._on_blob
+            node.on_blobs = self.replicator.scan
             self.store.on_doubt = self.replicator.doubt
             self.replicator.scan()
             self.replicator.watch_bucket()

@@ -39,7 +39,8 @@ class BlobStore:
     """Gives one node access to blob rows and blob content."""
 
     def __init__(self, node: Node, native: Blobs, data_dir: Path, bucket_url: str) -> None:
-        self.node, self.native = node, native
+        self.node = node
+        self.native = native
         _, self.raft_id, self.is_observer = native.identity()
         self.files = BlobFiles(data_dir / BLOBS_DIR)
         self.bucket = Bucket(bucket_url, lambda: native.identity()[0]) if bucket_url else None
@@ -96,7 +97,8 @@ class BlobStore:
         When the whole blob is read, its SHA-256 is verified before the last chunk is yielded.
         """
         digest = hashlib.sha256() if (start, stop) == (0, blob.bytes) else None
-        failures, is_missing = [], False
+        failures = []
+        is_missing = False
         for name, pool, source in self._sources(blob) if start < stop else ():
             chunks = source(start, stop)
             try:

@@ -114,7 +114,8 @@ class Uploads:
                 await self._until_stored(blob)
 
     async def _store_first_copy(self, blob: BlobShown, upload: _Upload) -> ProblemError | None:
-        store, file = self._store, upload.file
+        store = self._store
+        file = upload.file
         try:
             async with upload.lock:
                 if file.sha256 != blob.sha256:
@@ -142,7 +143,8 @@ class Uploads:
         return None
 
     async def _until_stored(self, blob: BlobShown) -> None:
-        changed, waiting = asyncio.Event(), self._changes.setdefault(blob.file_name, set())
+        changed = asyncio.Event()
+        waiting = self._changes.setdefault(blob.file_name, set())
         waiting.add(changed)
         try:
             while (now := self._store.find(blob.tenant, blob.sha256)) is not None and now.status == "copying":

@@ -40,7 +40,8 @@ class SpendingLimits:
 
     def put(self, call: Call) -> None:
         """Creates or replaces a budget or quota, and responds with its limits and current usage."""
-        tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.name("id")
+        tenant = call.query.get("tenant", DEFAULT_TENANT)
+        name = call.name("id")
         body = decode_put(call, self.decoder, self.shown, _restore_limits)
 
         def applied(outcome: Outcome) -> None:
@@ -52,7 +53,8 @@ class SpendingLimits:
             fields |= {"limits": body.limits or {}, "each": body.each or {}}
         if fields.pop("when_exhausted", None) == "ask":
             fields["asks"] = True
-        period, timezone = fields.pop("period", None), fields.pop("timezone", None)
+        period = fields.pop("period", None)
+        timezone = fields.pop("timezone", None)
         if period:
             fields["renewal"] = cmd.Renewal(period, timezone or "UTC", period_end_us(period, timezone or "UTC", time.time()))
         elif timezone:
@@ -66,7 +68,8 @@ class SpendingLimits:
 
     def show(self, call: Call, status: int) -> None:
         """Responds with the budget or quota named in the path."""
-        tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.params["id"]
+        tenant = call.query.get("tenant", DEFAULT_TENANT)
+        name = call.params["id"]
         with_split = "include" in call.query
 
         def respond(found: tuple[int, bytes | None, int]) -> None:
@@ -90,7 +93,8 @@ class SpendingLimits:
         def applied(outcome: Outcome) -> None:
             call.object({"revision": outcome.revision}, outcome.revision)
 
-        tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.name("id")
+        tenant = call.query.get("tenant", DEFAULT_TENANT)
+        name = call.name("id")
         call.propose(self.delete_command(tenant, name, condition(call)), applied)
 
     def listing(self, call: Call) -> None:
@@ -124,7 +128,10 @@ def _restore_limits(fields: Fields) -> None:
 
 def spend(call: Call) -> None:
     """Increases the budget reservation of a running attempt."""
-    task_id, key, text, body = call.task_id(), idempotency.idempotency_key(call), call.request.body, call.decode(_spend)
+    task_id = call.task_id()
+    key = idempotency.idempotency_key(call)
+    text = call.request.body
+    body = call.decode(_spend)
     command = cmd.Spend(task_id, body.epoch, body.agent_id, body.cost, idempotency_key=key)
     idempotency.propose(call, idempotency.Hashed(command, text), lambda outcome: show_state(call, task_id, outcome))
 
@@ -144,7 +151,9 @@ def cost(call: Call) -> None:
 
 def answer(call: Call) -> None:
     """Applies the owner's answer to an exhausted budget's question. The waiting tasks then continue in order, or fail."""
-    tenant, name, body = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.decode(_answer)
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    name = call.name("id")
+    body = call.decode(_answer)
     call.propose(
         cmd.AnswerBudget(tenant, name, question=body.question, raise_by=body.raise_by), lambda _: BUDGETS.show(call, 200)
     )
@@ -152,7 +161,8 @@ def answer(call: Call) -> None:
 
 def reset(call: Call) -> None:
     """Sets a budget's spent amounts to zero. Its limits, its period and the reservations of running tasks are kept."""
-    tenant, name = call.query.get("tenant", DEFAULT_TENANT), call.name("id")
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    name = call.name("id")
     call.propose(cmd.ResetBudget(tenant, name), lambda _: BUDGETS.show(call, 200))
 
 

@@ -42,7 +42,9 @@ class Renewals:
     """Looks for due budgets once in each minute, because every period ends on a full minute."""
 
     def __init__(self, node: Node, loop: AbstractEventLoop, clock: Callable[[], float] = time.time) -> None:
-        self._node, self._loop, self._clock = node, loop, clock
+        self._node = node
+        self._loop = loop
+        self._clock = clock
         self._checked_minute: float | None = None
         self._is_busy = False
         """True during a pass over the budgets, which renews one portion after the other."""

@@ -92,7 +92,8 @@ def _remaining(call: Call, node_id: str) -> int | None:
 
 def drain(call: Call) -> None:
     """Drains a node's agents, and transfers leadership away from it."""
-    node_id, body = call.name("id"), call.decode(_drain)
+    node_id = call.name("id")
+    body = call.decode(_drain)
     deadline = datetime.now(UTC) + timedelta(milliseconds=body.deadline_ms)
 
     def applied(outcome: Outcome) -> None:

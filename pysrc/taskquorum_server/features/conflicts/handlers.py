@@ -59,7 +59,8 @@ def _show(call: Call) -> None:
 
 def resolve(call: Call) -> None:
     """Resolves an open conflict between tasks, letting the task that the operator chose continue."""
-    found, body = _ID.fullmatch(call.name("id")), call.decode(_resolve)
+    found = _ID.fullmatch(call.name("id"))
+    body = call.decode(_resolve)
     if found is None:
         raise _unknown()
     if not is_uuid(body.winner):

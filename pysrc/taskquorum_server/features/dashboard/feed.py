@@ -163,19 +163,22 @@ class DashboardFeed:
     def _take_sample(self, now: float) -> None:
         native = self._node.native
         self._shown = self._status()
-        status, counters = _status(self._shown), _counters(native.counters())
+        status = _status(self._shown)
+        counters = _counters(native.counters())
         ended = sum(status.tasks.get(name, 0) for name in END_STATUSES) + status.tasks_forgotten
         times = {name: counters[source]["buckets"] for name, source in TIMES.items() if source in counters}
         sample = _Sample(now, status.tasks_submitted, ended, times)
         self._samples.append(sample)
         self._rows.append(_row(self._samples[0], sample, status.tasks, counters))
-        self._observed_at, self._events = status.observed_at, self._new_events()
+        self._observed_at = status.observed_at
+        self._events = self._new_events()
         self._messages.clear()
         self.tick += 1
 
     def _new_events(self) -> list[_Event] | None:
         newest, _, rows = self._node.native.events(self._revision + 1, REVISIONS_READ_MAX)
-        initialized, self._revision = self._revision > 0, newest
+        initialized = self._revision > 0
+        self._revision = newest
         if not initialized or len(rows) == REVISIONS_READ_MAX or sum(len(text) for _, text in rows) > BYTES_READ_MAX:
             return None
         return [event for _, text in rows for event in _events(text)]
@@ -233,11 +236,14 @@ def percentile(buckets: Buckets, share: float) -> float | None:
     """
     if not buckets or buckets[-1][1] == 0:
         return None
-    target, low, below = share * buckets[-1][1], 0, 0
+    target = share * buckets[-1][1]
+    low = 0
+    below = 0
     for bound, count in buckets:
         if bound is None:
             return low
         if count >= target:
             return round(low + (bound - low) * (target - below) / (count - below), 1)
-        low, below = bound, count
+        low = bound
+        below = count
     return low

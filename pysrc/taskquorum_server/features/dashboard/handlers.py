@@ -107,7 +107,8 @@ async def _views(call: Call) -> None:
 
 async def _request_view(call: Call, node: dict[str, Any]) -> dict[str, Any]:
     """Fetches one node's view of the cluster. On failure, the result's `problem` gives the reason."""
-    node_id, address = node["node_id"], node.get("http_address")
+    node_id = node["node_id"]
+    address = node.get("http_address")
     if address is None:
         return _shown(node_id, None, "its HTTP address is not known")
     try:

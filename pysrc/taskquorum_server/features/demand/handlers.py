@@ -78,7 +78,8 @@ class _DemandRequest:
         self._deadline: float = time.monotonic() + call.query.get("wait_ms", 0) / 1000
 
     async def respond(self) -> None:
-        call, gives_up_at = self._call, None
+        call = self._call
+        gives_up_at = None
         while not call.request.is_answered:
             began = time.monotonic()
             try:
@@ -106,7 +107,8 @@ class _DemandRequest:
     async def _forward(self) -> None:
         """Forwards one part of the wait to the leader, and responds unless the request must wait longer."""
         call = self._call
-        leader, address = call.node.leader, leader_proxy.leader_address(call.node)
+        leader = call.node.leader
+        address = leader_proxy.leader_address(call.node)
         if address is None or call.node.is_leader or leader_proxy.FORWARDED in call.request.headers:
             raise _no_leader()
         wait_s = min(FORWARDED_WAIT_S, self._deadline - time.monotonic()) if self._may_wait() else 0
@@ -137,7 +139,8 @@ def _no_leader() -> ProblemError:
 
 def put_problem(call: Call, reports: PoolReports) -> None:
     """Stores a pool's report that it cannot start agents."""
-    pool, body = call.name("id"), call.decode(_problem)
+    pool = call.name("id")
+    body = call.decode(_problem)
     agent = _description(call, body, pool, "/task_types")
     if not call.node.is_leader:
         leader_proxy.forward_to_leader(call, keep_alive=True)

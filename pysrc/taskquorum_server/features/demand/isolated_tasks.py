@@ -79,7 +79,8 @@ class IsolatedTasks:
         return found
 
     def _check(self, task_ids: dict[str, None]) -> None:
-        isolated, others = [], []
+        isolated = []
+        others = []
         for task_id in task_ids:
             text = self._native.task_placement(uuid_bytes(task_id))[1]
             task = None if text is None else msgspec.json.decode(text)

@@ -93,7 +93,8 @@ class DemandMeter:
         try:
             while True:
                 async with own_queries:
-                    revision, is_last = self._revision(), not may_wait()
+                    revision = self._revision()
+                    is_last = not may_wait()
                     count, cost_s = await self._count(agent, pool, caller is not None, revision)
                 if count.ready > above or is_last:
                     return await self._shown(count, agent.tenant or DEFAULT_TENANT, pool)

@@ -105,7 +105,8 @@ def rehearse(template: Template) -> bytes:
     Fields that use a string parameter without a default are left out, because no sample would be valid for every field. Raises
     InvalidError for a placeholder that names no parameter, or whose type is not allowed in that position.
     """
-    graph, samples = bytes(template.graph), _samples(template)
+    graph = bytes(template.graph)
+    samples = _samples(template)
     _placeholders(graph, samples, "/graph")
     return _with_samples(graph, "", template, samples) or b"{}"
 
@@ -162,7 +163,8 @@ def _with_samples(text: bytes, pointer: str, template: Template, samples: Mappin
     if match is None:
         return text
     if match.start() == 0:
-        name, field = _decode_name(match[1]), f"/graph{pointer}"
+        name = _decode_name(match[1])
+        field = f"/graph{pointer}"
         if name not in template.parameters:
             raise InvalidError(
                 f"the graph uses the undeclared parameter {name[:200]!r}. Add it to the template's parameters",

@@ -38,7 +38,8 @@ def askers_below(native: Native, tenant: str, root_id: str, enough: int) -> list
         return found
 
     # Usually no task of the tenant has a question, and one index lookup shows that.
-    parents, askers = [root_id] if listed("input_required", 1) else [], list[_Task]()
+    parents = [root_id] if listed("input_required", 1) else []
+    askers = list[_Task]()
     for parent in parents:
         waiting = listed("input_required", max(enough, PARENTS_SEARCHED_MAX), parent=parent)
         askers += [task for task in waiting if any(one["prompt"] for one in task.questions)]

@@ -29,7 +29,8 @@ _offer: Final = msgspec.json.Decoder(OfferBody)
 
 def suspend(call: Call) -> None:
     """Ends the attempt with a question. The task waits for the answer without occupying an agent."""
-    task_id, body = call.task_id(), call.decode(_suspend)
+    task_id = call.task_id()
+    body = call.decode(_suspend)
     question = msgspec.structs.asdict(checked_question(body, ""))
     checkpoint = None if body.checkpoint is UNSET else body.checkpoint
     change(call, task_id, cmd.Suspend(task_id, body.epoch, body.agent_id, **question, checkpoint=checkpoint, cost=body.cost))
@@ -37,19 +38,19 @@ def suspend(call: Call) -> None:
 
 async def give_input(call: Call, questions: QuestionOperations) -> None:
     """Answers one of a task's questions."""
-    named, epoch, by = call.query.get("question"), call.query.get("epoch"), call.query.get("by", "").strip()
+    named = call.query.get("question")
+    epoch = call.query.get("epoch")
+    by = call.query.get("by", "").strip()
     shown = await questions.answer(call, call.task_id(), call.request.body, question=named, epoch=epoch, by=by)
     call.object(shown, shown["revision"])
 
 
 def signal_task(call: Call, disk: Disk) -> None:
     """Queues a signal for one task. One of the task's waits for that signal receives it."""
-    task_id, name, value, key = (
-        call.task_id(),
-        call.name("name"),
-        checked_value(call.request.body),
-        idempotency.idempotency_key(call),
-    )
+    task_id = call.task_id()
+    name = call.name("name")
+    value = checked_value(call.request.body)
+    key = idempotency.idempotency_key(call)
     if name == REPLACEMENT_SIGNAL:
         # The agent records this signal as a step's result, which only a retry or a fork may replace.
         raise InvalidError(f"the signal name {name!r} is reserved for retries and forks. Choose another name", field="name")
@@ -61,7 +62,8 @@ def signal_task(call: Call, disk: Disk) -> None:
 
 def signal(call: Call) -> None:
     """Delivers a signal to every task that is waiting for it, or starts waiting for it within a day."""
-    name, value = call.name("name"), checked_value(call.request.body)
+    name = call.name("name")
+    value = checked_value(call.request.body)
 
     def applied(outcome: Outcome) -> None:
         call.object({"name": name, "revision": outcome.revision}, outcome.revision)
@@ -88,5 +90,6 @@ def negotiation(call: Call) -> None:
 
 def offer(call: Call) -> None:
     """Proposes a different deadline to the agents that are bidding on a task, which starts a new round of bids."""
-    task_id, body = call.task_id(), call.decode(_offer)
+    task_id = call.task_id()
+    body = call.decode(_offer)
     change(call, task_id, cmd.OfferDeadline(task_id, wall_us(body.deadline)))

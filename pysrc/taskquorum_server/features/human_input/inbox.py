@@ -69,8 +69,10 @@ class _Budget(Struct):
 
 def get_inbox(call: Call) -> None:
     """Lists everything that waits for a person's decision."""
-    tenant, limit = call.query.get("tenant", DEFAULT_TENANT), call.query.get("limit", lists.LIMIT)
-    cursor, state = call.query.get("cursor"), call.state
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    limit = call.query.get("limit", lists.LIMIT)
+    cursor = call.query.get("cursor")
+    state = call.state
     start, first_budget = _positions(cursor)
     is_count_only = call.query.get("count_only", False)
 
@@ -79,7 +81,8 @@ def get_inbox(call: Call) -> None:
         requests, next_budget = ([], None) if first_budget is None else _budget_requests(state, tenant, first_budget)
         count = len(questions) + len(requests)
         if is_count_only:
-            questions, requests = [], []
+            questions = []
+            requests = []
         return {
             "questions": questions,
             "budget_requests": requests,

@@ -46,7 +46,8 @@ class QuestionOperations:
         person's verified name is recorded instead of `by`.
         """
         caller.require(SUBMITS)
-        task_id, answer = checked_task_id(task_id), checked_value(value)
+        task_id = checked_task_id(task_id)
+        answer = checked_value(value)
         await caller.catch_up()
         caller.check_task(task_id)
         task = _asking_task(caller, task_id, question)
@@ -61,7 +62,8 @@ class QuestionOperations:
             if bytes(task.waits_for.schema) != b"null":
                 json_schema.check(bytes(task.waits_for.schema), bytes(answer))
             if task.first_epoch is not UNSET:
-                command.question, command.is_unnamed = task.waits_for.id, question is None
+                command.question = task.waits_for.id
+                command.is_unnamed = question is None
         elif question is not None:
             detail = (
                 f"the task has no open question {question}; it may have been answered or withdrawn. Read the task again to "

@@ -35,7 +35,8 @@ class _PendingAcquire:
     def __init__(self, call: Call, command: cmd.AcquireLock) -> None:
         self._call = call
         self._command = command
-        self._tenant, self._name = command.tenant, command.name
+        self._tenant = command.tenant
+        self._name = command.name
         self._client_left = False
         self._request_id = 0
         self._cleanup: list[Callable[[], None]] = []
@@ -137,7 +138,8 @@ def renew(call: Call) -> None:
     def applied(outcome: Outcome) -> None:
         call.object(grant_answer(outcome), outcome.revision)
 
-    body, tenant = call.decode(_token), call.query.get("tenant", DEFAULT_TENANT)
+    body = call.decode(_token)
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
     call.propose(cmd.RenewLock(tenant, call.name("name"), body.token, owner=lock_owner(body, "")), applied)
 
 
@@ -148,13 +150,15 @@ def release(call: Call) -> None:
         lock = outcome_decoder.decode(outcome.lock or b"{}")
         call.object({"token": lock.token, "revision": outcome.revision}, outcome.revision)
 
-    body, tenant = call.decode(_release), call.query.get("tenant", DEFAULT_TENANT)
+    body = call.decode(_release)
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
     call.propose(cmd.ReleaseLock(tenant, call.name("name"), body.token, owner=lock_owner(body, ""), keep=body.keep), applied)
 
 
 def get(call: Call) -> None:
     """Returns a lock with its holders and its queue."""
-    name, tenant = call.name("name"), call.query.get("tenant", DEFAULT_TENANT)
+    name = call.name("name")
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
 
     def show() -> None:
         revision, text = call.state.lock(tenant, name)

@@ -69,7 +69,8 @@ def _control(schema: Any) -> dict[str, Any] | None:
     if "enum" in schema:
         if not all(isinstance(choice, str) for choice in schema["enum"]):
             return None
-        kind, limits = "string", {"enum": schema["enum"]}
+        kind = "string"
+        limits = {"enum": schema["enum"]}
     elif isinstance(kind, str) and kind in _BOUNDS:
         limits = {name: schema[name] for name in _BOUNDS[kind] if name in schema}
     else:

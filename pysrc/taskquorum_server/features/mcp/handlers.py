@@ -103,7 +103,8 @@ async def _serve(call: Call, request: Request, tasks: TaskOperations, watcher: W
 
 def _fail(call: Call, request_id: object, problem: ProblemError) -> None:
     """Responds with a JSON-RPC error. It keeps the HTTP status by which clients and load balancers decide whether to retry."""
-    document, message = problems.document(problem), problem.detail
+    document = problems.document(problem)
+    message = problem.detail
     if isinstance(problem, OutcomeUnknownError):
         message = "the call may or may not have taken effect. Repeat it with the same key. Without a key, check list_tasks first"
     is_mistake = problem.status < 500 and problem.status not in (401, 429)

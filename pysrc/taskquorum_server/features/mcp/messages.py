@@ -26,7 +26,8 @@ class RpcError(Exception):
 
     def __init__(self, code: int, message: str, data: object = None) -> None:
         super().__init__(message)
-        self.code, self.data = code, data
+        self.code = code
+        self.data = data
 
 
 class Envelope(Struct):
@@ -109,7 +110,8 @@ def read_request(envelope: Envelope, headers: Mapping[str, str]) -> Request:
         raise RpcError(wire.INVALID_PARAMS, f"the parameters are not valid: {problems.from_decode(error).detail}") from error
     except (UnicodeDecodeError, RecursionError) as error:
         raise RpcError(wire.INVALID_PARAMS, "the parameters are not UTF-8, or are nested too deeply. Send plain JSON") from error
-    meta, in_header = params.meta or _Meta(), headers.get("mcp-protocol-version")
+    meta = params.meta or _Meta()
+    in_header = headers.get("mcp-protocol-version")
     if meta.version is not None and meta.version != in_header:
         raise _mismatch("MCP-Protocol-Version", in_header, meta.version)
     # `initialize` negotiates the version in its body, so it may name any version.

@@ -106,7 +106,8 @@ def _typed(part: dict[str, Any]) -> dict[str, Any]:
 
 def _is_flat(schema: Mapping[str, Any]) -> bool:
     """Returns whether the data's fields can be the tool's arguments."""
-    fields, required = schema.get("properties"), schema.get("required", [])
+    fields = schema.get("properties")
+    required = schema.get("required", [])
     return (
         schema.get("type") == "object"
         and _FLAT_KEYWORDS.issuperset(schema)
@@ -138,10 +139,12 @@ def _moved(part: Any) -> Any:
 
 def task_arguments(task_type: str, schema: Mapping[str, Any] | None, arguments: bytes) -> TaskArguments:
     """Converts a tool's arguments to those of `run_task`. Raises InvalidError if they do not match the schema."""
-    fields, pointer = decode(_fields, arguments), "/data"
+    fields = decode(_fields, arguments)
+    pointer = "/data"
     if schema is not None and _is_flat(schema):
         key = {"key": fields.pop("key")} if "key" in fields else {}
-        arguments, pointer = msgspec.json.encode({"data": fields, **key}), ""
+        arguments = msgspec.json.encode({"data": fields, **key})
+        pointer = ""
     elif schema and "data" not in fields:
         raise InvalidError("the argument 'data' is missing. Pass the task's input in it", code="missing_field", field="/data")
     given = decode(_wrapped, arguments)

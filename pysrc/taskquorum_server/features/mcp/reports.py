@@ -80,7 +80,8 @@ class Reporter:
 
     async def report(self, seen: Seen, offset: int = 0) -> dict[str, Any]:
         """Describes a task. `offset` is the byte at which a long result continues."""
-        task, shown = seen.task, summary(seen.task)
+        task = seen.task
+        shown = summary(seen.task)
         if task.warnings:
             shown["warnings"] = task.warnings
         if task.status == "completed":

@@ -188,7 +188,8 @@ class Tools:
         return tool_result(report | ({"log": self._reporter.log(seen.task)} if arguments.log else {}))
 
     async def list_tasks(self, arguments: given.ListArguments) -> Result:
-        parent, label = _or_none(arguments.parent), _or_none(arguments.label)
+        parent = _or_none(arguments.parent)
+        label = _or_none(arguments.label)
         if parent is not None and not is_uuid(parent):
             raise InvalidError(f"parent must be a task id, which is a UUID, got {parent[:100]!r}", field="/parent")
         page = await self._tasks.list(
@@ -222,7 +223,9 @@ class Tools:
         await self._call.catch_up()
         listed = await reads.result(self._call, lambda: catalog.list_task_types(self._call.state, self._tenant))
         names = published.tool_names((one.name for one in listed.items if one.published), _BUILT_IN)
-        tools, shown, bytes_left = {task_type: name for name, task_type in names.items()}, [], TYPES_BYTES_MAX
+        tools = {task_type: name for name, task_type in names.items()}
+        shown = []
+        bytes_left = TYPES_BYTES_MAX
         for one in listed.items:
             details = {"description": one.description, "input_schema": one.input_schema}
             if msgspec.json.encode(one.input_schema) in (b"null", b"{}"):
@@ -241,7 +244,8 @@ def _published_tools(state: Native, tenant: str, after: str) -> tuple[list[Resul
     """Returns the page of published tools that follows the name `after`, and the cursor of the next page."""
     types = catalog.published_types(state, tenant)
     names = published.tool_names(types, _BUILT_IN)
-    following, shown = sorted(name for name in names if name > after), []
+    following = sorted(name for name in names if name > after)
+    shown = []
     for name in following[:TOOLS_PAGE]:
         task_type = names[name]
         description = types[task_type].description or f"Run a task of the type {task_type} and return its result."

@@ -111,7 +111,8 @@ class Watcher:
             if left_ms <= 0 or self._call.lifetime.is_stopping:
                 break
             await self._tasks.wait(self._call, seen.task.id, min(look_ms, left_ms), or_question=True, local=True)
-            seen, look_ms = await self.look(seen.task.id, local=True), min(2 * look_ms, LOOK_MS_MAX)
+            seen = await self.look(seen.task.id, local=True)
+            look_ms = min(2 * look_ms, LOOK_MS_MAX)
         return seen
 
     async def deliver(self, seen: Seen, responses: Mapping[str, FormResponse]) -> dict[str, str]:

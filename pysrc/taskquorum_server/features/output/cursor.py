@@ -85,10 +85,12 @@ class Cursor:
         return self.position() if is_empty else self._chunk(number, "", None)
 
     def _enter(self, attempt: int) -> None:
-        self.attempt, self.offset = attempt, 0
+        self.attempt = attempt
+        self.offset = 0
 
     def _gap(self, until: int) -> bytes:
-        dropped, self.offset = until - self.offset, until
+        dropped = until - self.offset
+        self.offset = until
         return self._chunk(self.attempt, "", dropped)
 
     def _chunk(self, attempt: int, text: str, dropped: int | None, run: Run = NO_STEP) -> bytes:

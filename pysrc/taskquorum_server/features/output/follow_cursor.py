@@ -82,7 +82,8 @@ class FollowCursor(Cursor):
         """Moves the cursor behind all output so far."""
         self._enter(attempts + (not is_held))
         if task is not None and (attempt := task.attempts.get(self.attempt)) is not None:
-            self.offset, self.event_number = attempt.tail.end, attempt.tail.events.end
+            self.offset = attempt.tail.end
+            self.event_number = attempt.tail.events.end
 
     def position(self) -> bytes:
         return b"id: %b\n\n" % self._id(self.offset)
@@ -125,7 +126,8 @@ class FollowCursor(Cursor):
     def advance(
         self, task: TaskOutput | None, ended: int, sent_nothing: Callable[[int], bool], bytes_max: int = CHUNK_BYTES_MAX
     ) -> bytes | None:
-        self._task, self._offset_before = task, self.offset
+        self._task = task
+        self._offset_before = self.offset
         attempt = None if task is None else task.attempts.get(self.attempt)
         if attempt is not None:
             events = attempt.tail.events
@@ -151,7 +153,10 @@ class FollowCursor(Cursor):
         return b"event: text\nid: %b\ndata: %b\n\n" % (self._id(self.offset), data)
 
     def _enter(self, attempt: int) -> None:
-        self.attempt, self.offset, self.event_number, self.has_discarded = attempt, 0, 0, False
+        self.attempt = attempt
+        self.offset = 0
+        self.event_number = 0
+        self.has_discarded = False
         self._last_text = None
 
     def _skip_events(self, number: int) -> bytes:
@@ -170,7 +175,8 @@ class FollowCursor(Cursor):
         self._last_text = None
         step = event.run.step
         if event.type == "custom":
-            discard, custom = self._begin(event.run), _decode_custom(event.data)
+            discard = self._begin(event.run)
+            custom = _decode_custom(event.data)
             self.event_number += 1
             return discard + self._message("custom", {"attempt": self.attempt, "step": step, **msgspec.structs.asdict(custom)})
         is_needed = event.type == "discard" and (self._known_runs().pop(step, None) or self._unknown_before) is not None
@@ -183,8 +189,10 @@ class FollowCursor(Cursor):
         If the client may have output from an earlier run of that step, returns a `discard` event to send first. Otherwise returns
         b"".
         """
-        runs, current = self._known_runs(), (self.attempt, run.start)
-        earlier, runs[run.step] = runs.get(run.step), current
+        runs = self._known_runs()
+        current = (self.attempt, run.start)
+        earlier = runs.get(run.step)
+        runs[run.step] = current
         is_new = earlier != current if earlier else self._unknown_before is not None and current >= self._unknown_before
         message = b""
         if is_new and run.step and not self.has_discarded:
@@ -192,7 +200,8 @@ class FollowCursor(Cursor):
             message = self._message("discard", {"attempt": self.attempt, "step": run.step}, self._offset_before)
         self.has_discarded = False
         if len(runs) > STEPS_MAX:
-            self._runs, self._unknown_before = {run.step: current}, (self.attempt, self.offset)
+            self._runs = {run.step: current}
+            self._unknown_before = (self.attempt, self.offset)
         return message
 
     def _known_runs(self) -> dict[str, tuple[int, int]]:

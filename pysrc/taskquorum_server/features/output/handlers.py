@@ -44,10 +44,12 @@ def write(call: Call, output: OutputService) -> None:
     if not call.node.is_leader:
         leader_proxy.forward_to_leader(call, keep_alive=True)
         return
-    agent_id, writes = call.name("id"), call.decode(_body).writes
+    agent_id = call.name("id")
+    writes = call.decode(_body).writes
     for position, one in enumerate(writes):
         _check(one, position)
-    node, term = call.node, call.node.term
+    node = call.node
+    term = call.node.term
     take = partial(output.write, call.tenant, agent_id)
     written = [take(one) for one in writes]
 
@@ -107,7 +109,8 @@ def watch(call: Call, output: OutputService) -> None:
 
     The last event is `end`.
     """
-    task_id, cursor = call.task_id(), Cursor.after(call.request.headers.get("last-event-id"))
+    task_id = call.task_id()
+    cursor = Cursor.after(call.request.headers.get("last-event-id"))
     _stream(
         call, output, task_id, cursor, "Last-Event-ID", lambda facts: _Watcher(call, output, uuid_bytes(task_id), facts, cursor)
     )
@@ -118,7 +121,8 @@ def follow(call: Call, output: OutputService) -> None:
 
     The stream resumes after `Last-Event-ID`, or else after `after`. The last event is `end`.
     """
-    task_id, header = call.task_id(), call.request.headers.get("last-event-id")
+    task_id = call.task_id()
+    header = call.request.headers.get("last-event-id")
     field = "Last-Event-ID" if header else "after"
     cursor = FollowCursor.resuming(header or call.query.get("after"), field)
     cursor.root_id = task_id if call.query.get("descendants") else ""
@@ -165,7 +169,8 @@ class _Watcher:
     """
 
     def __init__(self, call: Call, output: OutputService, task_id: bytes, facts: TaskFacts, cursor: Cursor) -> None:
-        self._node, self._term = call.node, call.node.term
+        self._node = call.node
+        self._term = call.node.term
         self._output = output
         self._task_id = task_id
         self._facts = facts
@@ -210,7 +215,8 @@ class _Watcher:
 
     def _read_output(self, task: TaskOutput | None, messages: list[bytes]) -> bool:
         """Appends output messages up to CHUNK_BYTES_MAX. Returns True if no more output is available for now."""
-        ended, size = self._facts.attempts - (STATUSES.index(self._facts.status) in HELD), 0
+        ended = self._facts.attempts - (STATUSES.index(self._facts.status) in HELD)
+        size = 0
         while (message := self._cursor.advance(task, ended, self._sent_nothing)) is not None:
             if message:
                 messages.append(message)

@@ -45,7 +45,11 @@ class QuestionsBelow:
         repeating: set[QuestionsBelow],
     ) -> None:
         self.questions: Questions | None = None
-        self._native, self._loop, self._tenant, self._task_id, self._wake = native, loop, tenant, task_id, wake
+        self._native = native
+        self._loop = loop
+        self._tenant = tenant
+        self._task_id = task_id
+        self._wake = wake
         self._is_closed = False
         self._repeating = repeating
         self._has_children = False

@@ -169,7 +169,8 @@ class OutputService:
         number, attempt = next(reversed(task.attempts.items()))
         now = self._loop.time()
         if write.size > attempt.size or write.last:  # A request that arrives out of order must not shrink the size.
-            attempt.size, attempt.is_final = max(attempt.size, write.size), write.last
+            attempt.size = max(attempt.size, write.size)
+            attempt.is_final = write.last
         attempt.event_count = max(attempt.event_count, write.event_count)
         tail = attempt.tail
         continues = write.offset <= max(tail.end, write.oldest) and write.first_event <= max(tail.events.end, write.oldest_event)

@@ -116,7 +116,8 @@ class OutputStore:
         owner = self._tenants.setdefault(tenant, _Tenant())
         owner.tasks[task_id] = task
         owner.tasks.move_to_end(task_id)
-        task.attempts[number], task.revision = attempt, revision
+        task.attempts[number] = attempt
+        task.revision = revision
         self._count(task, attempts=1)
         if len(task.attempts) > self._limits.task_attempts:
             task.forgotten_attempt = next(iter(task.attempts))
@@ -192,7 +193,8 @@ class OutputStore:
         for attempt in task.attempts.values():
             if size <= 0:
                 break
-            before, spans_before = len(attempt.tail), attempt.tail.span_bytes
+            before = len(attempt.tail)
+            spans_before = attempt.tail.span_bytes
             attempt.tail.trim(max(0, before - size))
             evicted = before - len(attempt.tail)
             size -= evicted

@@ -106,7 +106,8 @@ class TaskStates:
     """The states of the tasks that are followed on this node. Use it only from the event loop's thread."""
 
     def __init__(self, node: Node, loop: AbstractEventLoop) -> None:
-        self._node, self._loop = node, loop
+        self._node = node
+        self._loop = loop
         self._followed: dict[bytes, _Followed] = {}
         self._has_held_back: set[bytes] = set()
         self._scanned = 0
@@ -205,7 +206,8 @@ class TaskStates:
         _, text = self._node.native.task(task_id, False, False)
         if text is None:
             return None
-        task, now = _decode_task(text), self._loop.time()
+        task = _decode_task(text)
+        now = self._loop.time()
         if task.status in SETTLED_STATUSES:
             return TaskState(task.status, task.epoch, {}, None, self._end(task))
         followed.cost = None
@@ -240,7 +242,8 @@ class TaskStates:
                 return wait_fields("retry", "an attempt has failed, and the task waits to be retried", until=until)
             return wait_fields("delay", "it waits for its start time", until=until)
         if placement is not None and (reasons := explanation(placement, None, revision, datetime.now(UTC))["held_back"]):
-            kind, name = reasons[0]["constraint"], reasons[0].get("name")
+            kind = reasons[0]["constraint"]
+            name = reasons[0].get("name")
             return wait_fields(kind, f"it is held back by the {kind} {name}" if name else f"it is held back ({kind})", name=name)
         return wait_fields("agent", "it waits for an agent")
 

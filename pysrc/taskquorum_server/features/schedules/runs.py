@@ -51,7 +51,9 @@ class _Owned(Struct):
 
 def list_runs(call: Call) -> None:
     """Lists the latest tasks of a schedule."""
-    tenant, name, state = call.query.get("tenant", DEFAULT_TENANT), call.name("id"), call.state
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    name = call.name("id")
+    state = call.state
 
     def show() -> None:
         revision, text, _ = state.document("schedule", tenant, name)
@@ -87,7 +89,8 @@ def due_times_until(schedule: Schedule, until_us: int) -> Iterator[int]:
     gap_us = _SECOND_US
     while (due_us := _latest_due_us(schedule, until_us, gap_us)) is not None:
         yield due_us
-        gap_us, until_us = max(until_us - due_us + _SECOND_US, _SECOND_US), due_us - 1
+        gap_us = max(until_us - due_us + _SECOND_US, _SECOND_US)
+        until_us = due_us - 1
 
 
 def _latest_due_us(schedule: Schedule, until_us: int, gap_us: int) -> int | None:
@@ -101,5 +104,6 @@ def _latest_due_us(schedule: Schedule, until_us: int, gap_us: int) -> int | None
         if 0 < (later := calendars.next_due_us(schedule, middle)) <= until_us:
             found = later
         else:
-            found, until_us = following, middle
+            found = following
+            until_us = middle
     return found

@@ -50,7 +50,8 @@ class SignInExpiry:
     """
 
     def __init__(self, node: Node, loop: AbstractEventLoop) -> None:
-        self._node, self._loop = node, loop
+        self._node = node
+        self._loop = loop
 
     def check(self) -> None:
         if self._node.is_leader:

@@ -35,13 +35,15 @@ _code: Final = msgspec.json.Decoder(SignInCode)
 async def start(call: Call, gate: SignInGate) -> None:
     """Returns the provider's authorization address and the values that a browser sends there."""
     provider = gate.admit()
-    url, settings = await call.in_task(_logged(provider.authorization_url())), provider.settings
+    url = await call.in_task(_logged(provider.authorization_url()))
+    settings = provider.settings
     call.object(SignInStart(url, settings.client_id, settings.redirect_url, settings.scopes), extra=_NO_STORE)
 
 
 async def finish(call: Call, gate: SignInGate) -> None:
     """Redeems the provider's code, and returns a token that lasts eight hours and names the person."""
-    code, provider = call.decode(_code), gate.admit()
+    code = call.decode(_code)
+    provider = gate.admit()
     await call.catch_up()  # A code works only once, so it is not redeemed unless the cluster has a quorum.
     if not call.node.has_machine_version(DOUBTS_VERSION):
         raise ConflictError("sign-in is not possible while some nodes run an older release. Upgrade all nodes, then sign in")

@@ -164,7 +164,8 @@ class EventTail:
             # GoneError.
             if self._next < oldest:
                 self._rows.clear()
-                self._bytes, self._first = 0, oldest
+                self._bytes = 0
+                self._first = oldest
             for row in rows:
                 self._rows.append(Row(*row))
                 self._bytes += len(row[1])

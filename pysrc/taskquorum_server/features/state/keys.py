@@ -27,7 +27,8 @@ _ETAG: Final = re.compile(r'(?:W/)?"(\d{1,19})"')
 
 def condition(call: Call) -> cmd.KeyCondition | None:
     """Returns the condition in the request's If-Match or If-None-Match header, or None."""
-    match, none_match = call.request.headers.get("if-match"), call.request.headers.get("if-none-match")
+    match = call.request.headers.get("if-match")
+    none_match = call.request.headers.get("if-none-match")
     if match is not None and none_match is not None:
         raise InvalidError("If-Match and If-None-Match cannot be combined. Send only one of them", field="If-None-Match")
     if none_match is not None:
@@ -96,8 +97,10 @@ def written(key: str, outcome: Outcome) -> dict[str, Any]:
 
 def put(call: Call) -> None:
     body = decode_put(call, _put, answers.Key)
-    key, lease = _key_name(call), "" if body.lease is msgspec.UNSET else body.lease
-    tenant, value = call.query.get("tenant", DEFAULT_TENANT), check_value(body.value, "/value")
+    key = _key_name(call)
+    lease = "" if body.lease is msgspec.UNSET else body.lease
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    value = check_value(body.value, "/value")
 
     def applied(outcome: Outcome) -> None:
         status = 201 if outcome.key_version == 1 else 200
@@ -154,7 +157,9 @@ def get(call: Call) -> None:
 def listing(call: Call) -> None:
     """Lists the keys that start with a prefix, ordered by name."""
     params = call.query
-    prefix, after, at_revision = params.get("prefix", ""), params.get("cursor"), params.get("revision")
+    prefix = params.get("prefix", "")
+    after = params.get("cursor")
+    at_revision = params.get("revision")
     if after is not None and (not after.startswith(prefix) or lists.is_native_cursor(after)):
         raise InvalidError(
             "the cursor belongs to another query. Use the same prefix as for the previous page, or leave out the cursor",

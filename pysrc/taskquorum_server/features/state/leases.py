@@ -52,7 +52,8 @@ def revoke(call: Call) -> None:
 
 def get(call: Call) -> None:
     """Returns a lease with its remaining time and its keys."""
-    lease, tenant = call.name("id"), call.query.get("tenant", DEFAULT_TENANT)
+    lease = call.name("id")
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
 
     def show() -> None:
         revision, text = call.state.lease(tenant, lease)

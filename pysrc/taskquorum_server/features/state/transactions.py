@@ -69,7 +69,8 @@ def _revision_condition(revision: int | UnsetType) -> cmd.KeyCondition | None:
 
 def _put(call: Call, body: PutStep, tenant: str, pointer: str) -> Step:
     key = check_key(body.key, f"{pointer}/key")
-    value, lease = check_value(body.value, f"{pointer}/value"), "" if body.lease is UNSET else body.lease
+    value = check_value(body.value, f"{pointer}/value")
+    lease = "" if body.lease is UNSET else body.lease
     command = cmd.PutKey(tenant, key, value, lease=lease, condition=_revision_condition(body.if_revision))
     return _step(command, pointer, lambda outcome: written(key, outcome))
 
@@ -214,7 +215,8 @@ def _condition(condition: Condition, pointer: str, hidden: Collection[str]) -> c
 
 async def transact(call: Call, router: Router, planning: NodeContext, disk: Disk) -> None:
     """Runs one branch of a transaction atomically."""
-    text, body = call.request.body, call.decode(_transaction)
+    text = call.request.body
+    body = call.decode(_transaction)
     if normalize.may_decompose(text):
         await call.catch_up()
     tasks = [condition.task for condition in body.conditions if condition.task is not UNSET]
@@ -241,7 +243,8 @@ def _transact(
         command.writer = checked_task_id(writer)
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
-        command.idempotency_key, command.body_hash = key, body_hash(text)
+        command.idempotency_key = key
+        command.body_hash = body_hash(text)
         hashed.append(Hashed(command, text))
 
     def applied(outcomes: Sequence[Outcome]) -> None:

@@ -44,7 +44,8 @@ def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
         event_filter = event_filter._replace(kinds=frozenset({"task"}).intersection(event_filter.kinds or KINDS))
     if event_filter.kinds is not None and event_filter.kinds >= set(KINDS):
         event_filter = event_filter._replace(kinds=None)
-    sent, started = next_revision - 2, False
+    sent = next_revision - 2
+    started = False
 
     def read_stored() -> Chunk:
         newest, oldest, rows = read_events(next_revision, REVISIONS_READ_MAX)

@@ -122,7 +122,9 @@ def record_many(call: Call) -> None:
 
 
 def _record_each(call: Call) -> None:
-    agent_id, items, commands = call.name("id"), call.decode(_records).items, dict[int, cmd.RecordSteps]()
+    agent_id = call.name("id")
+    items = call.decode(_records).items
+    commands = dict[int, cmd.RecordSteps]()
     if (count := sum([len(item.steps) for item in items])) > BATCH_ITEMS_MAX:
         raise InvalidError(f"a request can record at most {BATCH_ITEMS_MAX} steps, got {count}. Split it", field="/items")
     for index, item in enumerate(paced(items)):
@@ -150,7 +152,8 @@ def _record_each(call: Call) -> None:
 
 def begin(call: Call, quota_waits: QuotaWaits) -> None:
     """Reserves quota and budget for a step. With `wait_ms`, waits up to that long for a free concurrency slot in the quota."""
-    task_id, body = call.task_id(), call.decode(_begin)
+    task_id = call.task_id()
+    body = call.decode(_begin)
     quota = "" if body.quota is UNSET else body.quota
     step = cmd.StepId(body.name, key=body.key, n=body.n)
     command = cmd.BeginStep(
@@ -165,7 +168,8 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
         borrows=body.borrows,
     )
     if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
-        command.ceiling, command.enclosing = body.ceiling, body.enclosing
+        command.ceiling = body.ceiling
+        command.enclosing = body.enclosing
     if body.least_share and call.node.has_machine_version(DOUBTS_VERSION):
         command.share = cmd.BudgetShare(body.least_share, body.siblings, body.spared)
     until = call.loop.time() + call.query.get("wait_ms", 0) / 1000
@@ -188,7 +192,8 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
 
 
 def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
-    task_id, body = call.task_id(), call.decode(_call)
+    task_id = call.task_id()
+    body = call.decode(_call)
     disk.check()
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     tasks = estimator.with_estimates([one.task for one in body.calls])
@@ -219,10 +224,13 @@ def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
 
 
 def await_steps(call: Call) -> None:
-    task_id, body = call.task_id(), call.decode(_await)
+    task_id = call.task_id()
+    body = call.decode(_await)
     command = cmd.AwaitSteps(task_id, body.epoch, body.agent_id, needs=body.needs, cost=body.cost)
-    command.calls_ended, command.until_cluster_us = body.calls_ended, body.until_cluster_us
-    command.seen_number, command.notes = None if body.seen_number is UNSET else body.seen_number, records.task_notes(body.notes)
+    command.calls_ended = body.calls_ended
+    command.until_cluster_us = body.until_cluster_us
+    command.seen_number = None if body.seen_number is UNSET else body.seen_number
+    command.notes = records.task_notes(body.notes)
     if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
         command.ceiling = body.ceiling
     if call.node.has_machine_version(DOUBTS_VERSION):
@@ -233,7 +241,8 @@ def await_steps(call: Call) -> None:
 
 
 def forget(call: Call) -> None:
-    task_id, body = call.task_id(), call.decode(_forget)
+    task_id = call.task_id()
+    body = call.decode(_forget)
     notes = records.task_notes(body.notes) if call.node.has_machine_version(CONSTRAINTS_VERSION) else None
     command = cmd.ForgetSteps(
         task_id, body.epoch, body.agent_id, body.generation, bounded(body.checkpoint, "/checkpoint"), notes=notes

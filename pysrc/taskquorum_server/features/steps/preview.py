@@ -65,7 +65,8 @@ class Recorded(NamedTuple):
 
 def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recorded], None]) -> None:
     """Reads a task's status and all its steps, and passes them to `then`."""
-    raw, state = uuid_bytes(task_id), call.state
+    raw = uuid_bytes(task_id)
+    state = call.state
 
     def read() -> Recorded:
         revision, task = state.task(raw, False, False)
@@ -79,7 +80,8 @@ def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recor
             for item in page.items:
                 row = {name: msgspec.json.decode(value) for name, value in item.items() if name not in _UNREAD}
                 rows[rewind.entry_id(row)] = row
-            generation, after = page.generation, page.next_after
+            generation = page.generation
+            after = page.next_after
         if task is None:
             raise unknown_task()
         return Recorded(
@@ -91,7 +93,9 @@ def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recor
 
 def preview(call: Call) -> None:
     """Lists the steps that a retry or a fork would keep, and those that it would run again."""
-    number, is_fork, replaces = call.query.get("from_step"), call.query.get("fork", False), call.query.get("replace", False)
+    number = call.query.get("from_step")
+    is_fork = call.query.get("fork", False)
+    replaces = call.query.get("replace", False)
     if number is None and (is_fork or replaces):
         raise InvalidError("a fork or a replaced result needs a step. Add from_step with the step's number", field="from_step")
 
@@ -121,11 +125,13 @@ def _summary(recorded: Recorded, actions: dict[rewind.EntryId, rewind.Action], u
     steps: list[PreviewedStep] = []
     cost_kept: Counter[str] = Counter()
     cost_run_again: Counter[str] = Counter()
-    effects_kept, replaceable = 0, rewind.replaceable(recorded.rows)
+    effects_kept = 0
+    replaceable = rewind.replaceable(recorded.rows)
     for entry, row in sorted(recorded.rows.items(), key=lambda item: rewind.position(item[1])):
         if rewind.is_input_row(row):
             continue
-        action, kind = actions[entry], row.get("kind")
+        action = actions[entry]
+        kind = row.get("kind")
         steps.append(PreviewedStep(row["number"], *entry, kind, row["status"], action, entry in replaceable))
         (cost_kept if action in ("keep", "replace") else cost_run_again).update(row.get("cost", {}))
         effects_kept += kind == "effect" and action == "keep" and entry in undone

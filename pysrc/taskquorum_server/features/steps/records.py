@@ -28,7 +28,9 @@ class UsualRecords(cmd.LazyCommands):
     """
 
     def __init__(self, text: bytes, agent_id: str, task_ids: list[str]) -> None:
-        self._text, self.agent_id, self._task_ids = text, agent_id, task_ids
+        self._text = text
+        self.agent_id = agent_id
+        self._task_ids = task_ids
 
     @classmethod
     def of(cls, body: bytes, task_id: str | None) -> UsualRecords | None:
@@ -48,7 +50,8 @@ class UsualRecords(cmd.LazyCommands):
 
 def command_of(task_id: str, body: RecordBody) -> cmd.RecordSteps:
     steps = [record_of(step, f"/steps/{position}") for position, step in enumerate(paced(body.steps))]
-    notes, warnings = task_notes(body.notes), [cmd.Warning(one.code, message=one.message) for one in body.warnings]
+    notes = task_notes(body.notes)
+    warnings = [cmd.Warning(one.code, message=one.message) for one in body.warnings]
     return cmd.RecordSteps(
         task_id,
         body.epoch,
@@ -79,9 +82,11 @@ def record_of(step: StepRecord, at: str) -> cmd.StepRecord:
     identity = cmd.StepId(step.name, key=step.key, n=step.n)
     record = cmd.StepRecord(identity, state=step.status, round=step.round, cost=step.cost, entry=entry_of(step, at))
     if step.status == "completed":
-        record.result, record.advances = bounded(step.result, f"{at}/result"), step.advances
+        record.result = bounded(step.result, f"{at}/result")
+        record.advances = step.advances
     elif step.error is not UNSET:
-        record.code, record.message = step.error.code, step.error.message
+        record.code = step.error.code
+        record.message = step.error.message
         record.error_details = _sized(step.error.details, ERROR_DETAILS_BYTES_MAX, f"{at}/error/details")
     elif step.question is not UNSET:
         record.question = checked_question(step.question, f"{at}/question")
@@ -92,7 +97,8 @@ def record_of(step: StepRecord, at: str) -> cmd.StepRecord:
     elif step.status == "abandoned":
         record.retry_after_ms = step.retry_after_ms
     elif step.status == "cancel":
-        record.cancelled_after, record.cancel_child = step.cancelled_after, step.cancel_child
+        record.cancelled_after = step.cancelled_after
+        record.cancel_child = step.cancel_child
     return record
 
 

@@ -35,7 +35,8 @@ _fork: Final = msgspec.json.Decoder(ForkBody)
 
 def retry(call: Call, router: Router) -> None:
     """Requeues a parked or failed task, or the unfinished tasks of a graph that has ended."""
-    task_id, body = call.task_id(), call.decode(_retry)
+    task_id = call.task_id()
+    body = call.decode(_retry)
     if body.budget:
         router.permissions["put_budget"].check(call.principal)
         call.is_audited = True
@@ -59,7 +60,8 @@ def _new_max_cost(call: Call, task_id: str, body: RetryBody) -> Mapping[str, int
     _, text = call.state.task(uuid_bytes(task_id), False, False)
     if text is None:
         raise unknown_task()
-    limits, current = cost_limits(body.max_cost), msgspec.json.decode(text, type=_Limited).max_cost
+    limits = cost_limits(body.max_cost)
+    current = msgspec.json.decode(text, type=_Limited).max_cost
     for unit in limits:
         if unit not in current:
             raise InvalidError(
@@ -87,7 +89,10 @@ def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, 
 
 def fork(call: Call, disk: Disk) -> None:
     """Creates a task that continues from one of this task's steps."""
-    task_id, text, body, key = call.task_id(), call.request.body, call.decode(_fork), idempotency.idempotency_key(call)
+    task_id = call.task_id()
+    text = call.request.body
+    body = call.decode(_fork)
+    key = idempotency.idempotency_key(call)
     disk.check()
     context = b"fork %b " % task_id.encode()
     command = cmd.Fork(
@@ -130,10 +135,12 @@ def _with_replacement(
     def on_read(recorded: Recorded) -> None:
         name, key, n = recorded.replaceable(command.from_step, "/result")
         if isinstance(command, cmd.Fork):
-            target, generation = command.fork_id, 0
+            target = command.fork_id
+            generation = 0
         else:
             recorded.check_retry(has_step=True)
-            target, generation = command.task_id, recorded.generation
+            target = command.task_id
+            generation = recorded.generation
         signal = {"name": name, "key": key, "n": n, "generation": generation, "result": value}
         # The step is deleted, so another call may get its id. These notes identify the call that the result is meant for.
         notes = recorded.rows[name, key, n].get("notes") or {}

@@ -101,7 +101,8 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
         published = {only: found} if (found := published_type(native, tenant, only)) else {}
     unpublished = [name for name, _ in accepting.most_common() if name not in published]
     names = sorted([*published, *unpublished[:UNPUBLISHED_MAX]])
-    any_type, durations = agents.count([]), usual_durations(native, tenant, names)
+    any_type = agents.count([])
+    durations = usual_durations(native, tenant, names)
     items = []
     for name in names:
         publication: Any = published.get(name) or Publication()  # A schema that is still JSON is encoded as it is.
@@ -135,7 +136,8 @@ def usual_durations(native: Native, tenant: str, task_types: Sequence[str]) -> d
 
 def _pages(read: Callable[[bytes], tuple[int, bytes, str | None, int | None]], query: dict[str, Any]) -> tuple[list[bytes], bool]:
     """Returns the pages of a native list, and whether they are all of them."""
-    pages, query = [], {**query, "limit": LIST_LIMIT_MAX}
+    pages = []
+    query = {**query, "limit": LIST_LIMIT_MAX}
     for _ in range(PAGES_MAX):
         _, items, query["cursor"], _ = read(msgspec.json.encode(query))
         pages.append(items)

@@ -115,7 +115,8 @@ def unpublish(call: Call) -> None:
 
 
 def _read(call: Call, only: str | None, then: Callable[[TaskTypeList], None]) -> None:
-    native, tenant = call.state, call.query.get("tenant", DEFAULT_TENANT)
+    native = call.state
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
     call.read(lambda: reads.run(call, lambda: catalog.list_task_types(native, tenant, only), then))
 
 

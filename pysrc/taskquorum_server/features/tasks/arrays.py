@@ -117,7 +117,9 @@ class ArraySubmit:
         self._call.object({"items": Raw(b"[%b]" % answers), "revision": revision}, revision, 202)
 
     def _add_answers(self, outcomes: Sequence[Outcome]) -> None:
-        remaining, items, warnings = iter(outcomes), self._items, self._warnings
+        remaining = iter(outcomes)
+        items = self._items
+        warnings = self._warnings
         for positions in paced_runs(range(len(items))):
             answers: list[dict[str, Any]] = []
             for position in positions:
@@ -131,7 +133,8 @@ class ArraySubmit:
             self._answers.append(msgspec.json.encode(answers)[1:-1])
         self._answered += len(items)
         self._revision = max([self._revision, *[outcome.revision for outcome in outcomes]])
-        self._items, self._warnings = [], {}
+        self._items = []
+        self._warnings = {}
 
 
 class _PartlyDoneCall(Call):

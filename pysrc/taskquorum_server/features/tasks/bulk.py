@@ -107,7 +107,8 @@ async def bulk(call: Call, router: Router) -> None:
         shown.revision = max(outcome.revision for outcome in outcomes)
     if not call.principal.holds("read"):
         # A task's id gives access to its data, so listing ids needs the `read` scope like any other list. A cursor holds an id.
-        shown.items, shown.next_cursor = [], None
+        shown.items = []
+        shown.next_cursor = None
     call.object(shown, shown.revision)
 
 
@@ -122,7 +123,8 @@ def _filters(body: BulkBody, tenant: str) -> dict[str, Any]:
         )
     if body.count and not body.dry_run:
         raise InvalidError("count only previews an action. Set dry_run as well, or remove count", field="/count")
-    named, allowed = body.filter.status, _STATUSES_OF_ACTION[body.action]
+    named = body.filter.status
+    allowed = _STATUSES_OF_ACTION[body.action]
     statuses = allowed if named is UNSET else [named] if isinstance(named, str) else named
     for status in statuses:
         if status not in allowed:
@@ -168,7 +170,8 @@ def _later_parents(
     A parent is listed after its children. If it were left for a later request, it could fail first because of their cancellation.
     """
     items: list[dict[str, Any]] = []
-    pending, seen = list(parents), set(found)
+    pending = list(parents)
+    seen = set(found)
     for task_id in pending:
         if len(items) == BATCH_ITEMS_MAX:
             break

@@ -83,7 +83,9 @@ class ChangedTasks:
         return bool(rows) and self._next_revision <= newest
 
     def _read_tasks(self) -> bytes:
-        items, forgotten, size = [], [], 0
+        items = []
+        forgotten = []
+        size = 0
         for task_id in list(itertools.islice(self._pending, ROWS_SENT_MAX)):
             event = self._pending.pop(task_id)
             _, text = self._native.task(uuid_bytes(task_id), False, False)

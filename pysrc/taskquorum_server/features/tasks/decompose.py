@@ -229,7 +229,8 @@ def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningCo
         expected = min(args.map.expected_ms * len(items), TEN_YEARS_MS)
         # The size hint allows later predictions to scale these tasks' run times by the number of items.
         tasks.append(_copy(args.map, name=f"map-{number}", task_data=data, size_hint=len(items), expected_ms=expected))
-    level, names = 0, [part.name for part in tasks]
+    level = 0
+    names = [part.name for part in tasks]
     while level == 0 or len(names) > 1:
         above = []
         for number in paced(range(-(-len(names) // FAN_IN))):
@@ -239,7 +240,8 @@ def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningCo
             inputs = names[number * FAN_IN : (number + 1) * FAN_IN]
             tasks.append(_copy(args.reduce, name="reduce" if last else name, task_data=data, dependencies=inputs))
             above.append(tasks[-1].name)
-        level, names = level + 1, above
+        level = level + 1
+        names = above
     return Decomposed(DagSubmit(tasks=tasks), args.limits.limits(), generated=True)
 
 
@@ -271,10 +273,13 @@ def part_count(items: int, whole_ms: int, reduce_ms: int, slots: int, parts_max:
 
 def makespan_ms(parts: int, whole_ms: int, reduce_ms: int, slots: int) -> float:
     """Predicts the total time of a map and its reduce tree as max(critical path, work / slots), plus an overhead per task."""
-    reducers, levels, width = 0, 0, parts
+    reducers = 0
+    levels = 0
+    width = parts
     while levels == 0 or width > 1:
         width = -(-width // FAN_IN)
-        reducers, levels = reducers + width, levels + 1
+        reducers = reducers + width
+        levels = levels + 1
     path = whole_ms / parts + levels * reduce_ms
     return max(path, (whole_ms + reducers * reduce_ms) / max(1, slots)) + (parts + reducers) * OVERHEAD_MS
 

@@ -20,10 +20,12 @@ PORTIONS_MAX: Final = 1_000
 
 def delete(call: Call) -> None:
     """Deletes a finished task with its descendants, steps and output. No unfinished task may need one of them."""
-    task_id, portions = call.task_id(), itertools.count(1)
+    task_id = call.task_id()
+    portions = itertools.count(1)
 
     def applied(outcomes: Sequence[Outcome]) -> None:
-        outcome, number = outcomes[0], next(portions)
+        outcome = outcomes[0]
+        number = next(portions)
         if outcome.refusal and (number == 1 or outcome.refusal != Refusal.NOT_FOUND):
             raise problems.from_outcome(outcome)
         if outcome.refusal or call.state.task(uuid_bytes(task_id), False, True)[1] is None:

@@ -268,7 +268,9 @@ class Estimates:
         firsts: dict[str, _Kind] = {}
         for kind, task_type in paced(zip(found.values(), task_types.values(), strict=True)):
             first = firsts.setdefault(task_type, kind)
-            kind.runs, kind.transfer_us, kind.cost = first.runs, first.transfer_us, first.cost
+            kind.runs = first.runs
+            kind.transfer_us = first.transfer_us
+            kind.cost = first.cost
         kept = [key for key in islice(found, KINDS_CACHED_MAX) if len(key) <= CACHED_KIND_BYTES_MAX]
         if len(self._cache) + len(kept) > KINDS_CACHED_MAX:
             self._cache = {}
@@ -322,12 +324,14 @@ def plan(graph: Graph, forecasts: Sequence[Forecast], now: datetime) -> Plan:
     ends = [0] * len(graph.tasks)
     before = [-1] * len(graph.tasks)
     for position in paced(graph.order):
-        starts, not_before = 0, graph.tasks[position].not_before
+        starts = 0
+        not_before = graph.tasks[position].not_before
         if not_before is not UNSET:
             starts = max(0, _ms(not_before, now))
         for item in graph.internal[position]:
             if ends[item] > starts:
-                starts, before[position] = ends[item], item
+                starts = ends[item]
+                before[position] = item
         ends[position] = starts + forecasts[position].transfer_ms + forecasts[position].expected_ms
     path = [max(graph.order, key=ends.__getitem__)]
     while before[path[-1]] >= 0:

@@ -41,7 +41,9 @@ _expand: Final = msgspec.json.Decoder(ExpandBody)
 
 async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, disk: Disk, tracing: Tracing) -> None:
     """Submits one task, one graph, or several of either as a JSON array or NDJSON."""
-    body, key, params = call.request.body, idempotency_key(call), call.query
+    body = call.request.body
+    key = idempotency_key(call)
+    params = call.query
     is_lines = call.request.headers.get("content-type", "").lower().startswith("application/x-ndjson")
     if is_lines or strip_bom(body).lstrip(_WHITE)[:1] == b"[":
         disk.check()
@@ -85,7 +87,9 @@ def _array_items(call: Call, key: str, is_lines: bool) -> list[bytes]:
 
 async def expand(call: Call, planning: NodeContext, disk: Disk) -> None:
     """Adds children to a running task on behalf of its attempt. The response has the same form as for a graph submit."""
-    task_id, key, text = call.task_id(), idempotency_key(call), call.request.body
+    task_id = call.task_id()
+    key = idempotency_key(call)
+    text = call.request.body
     disk.check()
     if call.query.get("strict"):
         await call.catch_up()
@@ -219,14 +223,16 @@ async def explain(call: Call, tasks: TaskOperations) -> None:
 
 async def cancel(call: Call, tasks: TaskOperations) -> None:
     """Cancels the task and its children."""
-    task_id, body = call.task_id(), call.decode(_cancel)
+    task_id = call.task_id()
+    body = call.decode(_cancel)
     shown = await tasks.cancel(call, task_id, kill=body.mode == "kill", grace_ms=body.grace_ms)
     call.object(shown, shown["revision"])
 
 
 def reschedule(call: Call) -> None:
     """Puts a live task back into the queue."""
-    task_id, body = call.task_id(), call.decode(_reschedule)
+    task_id = call.task_id()
+    body = call.decode(_reschedule)
     priority = None if body.priority is UNSET else body.priority
     not_before_us = None if body.not_before is UNSET else wall_us(body.not_before)
     change(

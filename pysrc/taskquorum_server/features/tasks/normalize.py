@@ -120,7 +120,8 @@ class CostEstimator(NamedTuple):
         for index, cost in zip(
             paced(positions), context.costs(self.tenant, [tasks[index] for index in positions]) if positions else (), strict=True
         ):
-            given, most = tasks[index].cost_estimate, cost_limits(tasks[index].max_cost)
+            given = tasks[index].cost_estimate
+            most = cost_limits(tasks[index].max_cost)
             if more := {unit: min(amount, most.get(unit, amount)) for unit, amount in cost.items() if unit not in given}:
                 filled[index] = replace(tasks[index], cost_estimate={**tasks[index].cost_estimate, **more})
         return filled
@@ -162,7 +163,9 @@ def array_items(body: bytes) -> list[bytes]:
 
 def ndjson_items(body: bytes) -> list[bytes]:
     """Returns the non-blank lines of an NDJSON body."""
-    body, lines, end = strip_bom(body), list[bytes](), 0
+    body = strip_bom(body)
+    lines = list[bytes]()
+    end = 0
     while len(lines) <= BATCH_ITEMS_MAX and (line := _LINE.match(body, end)):
         lines.append(line[1])
         end = line.end()
@@ -193,7 +196,8 @@ def batch(
     """Returns a submit or an error for each item from position `first`, stopping when there are enough for one proposal."""
     allowance = allowance or Allowance()
     results: list[Submit | ProblemError] = []
-    full_bytes, full_tasks = allowance.size_bytes + GROUP_BYTES, allowance.tasks + DAG_TASKS_MAX
+    full_bytes = allowance.size_bytes + GROUP_BYTES
+    full_tasks = allowance.tasks + DAG_TASKS_MAX
     for position in paced(range(first, len(items))):
         base = f"/{position}"
         try:
@@ -435,7 +439,10 @@ def _graph(
     reserve(_COPIES * edges * DEPENDENCY_BYTES)
     if parent is None:
         parent = cmd.TaskSpec(parent_id, dag.task_type, msgspec.Raw(b"{}"), DEFAULT_RETRY)
-    parent.name, parent.priority, parent.join, parent.labels = dag.name, priority, _join(dag, pointer), labels or {}
+    parent.name = dag.name
+    parent.priority = priority
+    parent.join = _join(dag, pointer)
+    parent.labels = labels or {}
     if dag.budget is not UNSET or dag.max_cost is not UNSET:
         parent.sharing = cmd.Sharing(budget="" if dag.budget is UNSET else dag.budget, max_cost=cost_limits(dag.max_cost))
     if deadline is not None:
@@ -446,7 +453,8 @@ def _graph(
         spec = task_spec(task, graph.ids[position], graph.dependencies(position), where, priority, labels, deadline)
         if root_dependencies and not graph.internal[position]:
             _inherit_dependencies(spec, root_dependencies, parent.on_dependency_failure, where)
-        spec.parent_id, spec.plans = parent_id, decomposed.plans
+        spec.parent_id = parent_id
+        spec.plans = decomposed.plans
         specs.append(spec)
     if context is not None:
         _predict(specs[1:], graph, tenant, context)

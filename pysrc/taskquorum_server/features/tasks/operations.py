@@ -127,7 +127,8 @@ class TaskOperations:
 
         With `wait_ms`, it first waits like `wait`.
         """
-        raw, state = await readable_task(caller, task_id, local), caller.state
+        raw = await readable_task(caller, task_id, local)
+        state = caller.state
         if wait_ms:
             await wait_for_task(caller, raw, wait_ms, lambda status: reached(status, until))
 
@@ -180,7 +181,8 @@ class TaskOperations:
 
         Scheduling details come from the leader's placement policy. With `local`, other nodes leave them out.
         """
-        raw, state = await readable_task(caller, task_id, local), caller.state
+        raw = await readable_task(caller, task_id, local)
+        state = caller.state
 
         def read() -> tuple[int, dict[str, Any]]:
             revision, text = state.task_placement(raw)
@@ -208,7 +210,8 @@ class TaskOperations:
         from taskquorum_server.scheduling.explain import explain
         from taskquorum_server.scheduling.query_queue import for_json
 
-        raw, needs = uuid_bytes(known["id"]), stored_requirements(known["requirements"])
+        raw = uuid_bytes(known["id"])
+        needs = stored_requirements(known["requirements"])
         query = for_json(explain(raw, known["task_type"], needs, agents, tenant, hide_others=caller.tenant is not None))
         found: dict[str, Any] | None = await until(lambda then: self._policy.submit(query, then, caller.fail))
         if found is not None and caller.tenant is not None:

@@ -75,14 +75,16 @@ def complete_plans(
             """Proposes the planned graphs. If the caller may not submit a graph, its planning task is failed instead."""
             for plan, problem in zip(group, refusals, strict=True):
                 if problem is not None:
-                    plan.command, plan.problem = _refused(plan.complete, problem), problem
+                    plan.command = _refused(plan.complete, problem)
+                    plan.problem = problem
             call.node.propose([plan.command for plan in group], on_applied, failed)
 
         def on_applied(plan_outcomes: Sequence[Outcome]) -> None:
             invalid = []
             for plan, outcome in zip(group, plan_outcomes, strict=True):
                 if not plan.problem and (problem := _content_problem(outcome, plan.pointer)):
-                    plan.command, plan.problem = _refused(plan.complete, problem), problem
+                    plan.command = _refused(plan.complete, problem)
+                    plan.problem = problem
                     invalid.append(plan)
                 results[plan.index] = plan.problem or outcome
             group[:] = invalid

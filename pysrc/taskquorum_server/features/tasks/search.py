@@ -153,7 +153,8 @@ def progress(cursor: str | None) -> dict[str, str]:
 
 async def tally(caller: Caller, filters: Mapping[str, Any], cursor: str | None, *, by_error: bool) -> tuple[int, Tally]:
     """Counts the tasks that match the native `filters` from `cursor` on, for as long as one request may search."""
-    text, state = msgspec.json.encode({**filters, "cursor": cursor, "scan_ms": SCAN_MS}), caller.state
+    text = msgspec.json.encode({**filters, "cursor": cursor, "scan_ms": SCAN_MS})
+    state = caller.state
 
     def read() -> tuple[int, Tally]:
         with lists.checked_cursor(cursor):

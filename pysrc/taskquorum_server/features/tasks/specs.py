@@ -61,7 +61,8 @@ def task_spec(
     spec.has_retry = task.retry is not UNSET and spec.retry == DEFAULT_RETRY
     if task.requirements is not UNSET:
         spec.requirements = requirements(task.requirements)
-    spec.start, spec.sharing = _start(task, base), _sharing(task, base)
+    spec.start = _start(task, base)
+    spec.sharing = _sharing(task, base)
     spec.releases_while_waiting = not task.hold_while_waiting
     if task.not_before is not UNSET:
         spec.not_before_wall_us = wall_us(task.not_before)

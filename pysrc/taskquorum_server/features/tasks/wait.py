@@ -42,7 +42,8 @@ class Timeout:
     """Calls a function after `wait_ms`, or as soon as the node shuts down, so that a waiting client does not delay a restart."""
 
     def __init__(self, caller: Caller, wait_ms: int, function: Callable[[], None]) -> None:
-        self._caller, self._function = caller, function
+        self._caller = caller
+        self._function = function
         self._cancel = caller.call_later(wait_ms / 1000, function)
         caller.lifetime.streams.add(self)
 
@@ -221,10 +222,13 @@ class _Waiting:
 
     def _next_items(self) -> list[_Items]:
         """Reads up to TASKS_READ_MAX more tasks while the response has room. It has no side effects, as `reads.run` requires."""
-        read, size, found = self._read, self._size, []
+        read = self._read
+        size = self._size
+        found = []
         end = min(read + 16 * TASKS_READ_MAX, len(self._ids))
         while read < end and size < ANSWER_BYTES:
-            ids, count = self._ids[read:end], 0
+            ids = self._ids[read:end]
+            count = 0
             if not self._hidden:  # Most tasks have completed, and those can be read in one call.
                 revision, text, count = self._native.completed(ids, ANSWER_BYTES - size)
             items = _Items(revision, text, count) if count else self._item(ids[:16])
@@ -261,7 +265,8 @@ class _Waiting:
             return _Items(revision, unknown=uuid_text(raw))
         if not reached(status, None):
             return _Items(revision)
-        task_id, name = uuid_text(raw).encode(), STATUSES[status]
+        task_id = uuid_text(raw).encode()
+        name = STATUSES[status]
         if name == "completed":
             return _Items(revision, b'{"id":"%b","status":"completed","result":%b}' % (task_id, result or b"null"))
         _, text = self._native.task(raw, False, False)

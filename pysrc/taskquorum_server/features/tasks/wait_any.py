@@ -46,7 +46,9 @@ class _Waiting:
     def __init__(self, call: Call, ids: bytes, wait_ms: int, hidden: Collection[bytes]) -> None:
         if len(ids) > 16 * IDS_MAX:
             raise InvalidError(f"a request can wait for at most {IDS_MAX} tasks, got {len(ids) // 16}. Split it", field="/ids")
-        self._call, self._hidden, self._wait_ms = call, hidden, wait_ms
+        self._call = call
+        self._hidden = hidden
+        self._wait_ms = wait_ms
         self._ids = list(dict.fromkeys([ids[at : at + 16] for at in range(0, len(ids), 16)]))
         self._settled: dict[bytes, None] = {}
         self._cleanup: list[Callable[[], None]] = []
@@ -84,7 +86,10 @@ class _Waiting:
         reads.run(self._call, self._read, lambda found: self._call.json_in_parts(*found))
 
     def _read(self) -> tuple[list[bytes], int]:
-        state, parts, unknown, size = self._call.state, list[bytes](), [], 0
+        state = self._call.state
+        parts = list[bytes]()
+        unknown = []
+        size = 0
         for raw in self._settled:
             if size >= CHECKED_BYTES:
                 break

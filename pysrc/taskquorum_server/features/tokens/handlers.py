@@ -24,10 +24,12 @@ _list: Final = msgspec.json.Decoder(list[TokenShown]).decode
 
 def create(call: Call) -> None:
     """Creates a token. It becomes valid on every node almost immediately."""
-    body, now = call.decode(_create), datetime.now(UTC)
+    body = call.decode(_create)
+    now = datetime.now(UTC)
     if body.expires_at is not None and body.expires_at <= now:
         raise InvalidError(f"expires_at must be in the future, got {body.expires_at.isoformat()}", field="/expires_at")
-    scopes, task_types = sorted(set(body.scopes)), sorted(set(body.task_types or ()))
+    scopes = sorted(set(body.scopes))
+    task_types = sorted(set(body.task_types or ()))
     if task_types and ("work" not in scopes or "admin" in scopes):
         detail = f"a token with task_types must have the scope work and must not have admin, got {', '.join(scopes)}"
         raise InvalidError(detail, field="/task_types")

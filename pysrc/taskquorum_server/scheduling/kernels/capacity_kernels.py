@@ -69,7 +69,8 @@ def link(t: Tasks, a: Agents, row: int, agent: int) -> None:
 @inlined
 def unlink(t: Tasks, a: Agents, row: int) -> None:
     """Removes a task from its agent's linked list of tasks."""
-    after, previous = t.after[row], t.previous[row]
+    after = t.after[row]
+    previous = t.previous[row]
     if previous >= 0:
         t.after[previous] = after
     else:
@@ -82,7 +83,8 @@ def unlink(t: Tasks, a: Agents, row: int) -> None:
 @inlined
 def begin_turn(t: Tasks, s: Shares, row: int) -> None:
     """Records that a task's service class and tenant are being served. Call it before `lease` charges them."""
-    partition, lane = s.accounts.partition[t.klass[row]], lane_of(t.priority[row])
+    partition = s.accounts.partition[t.klass[row]]
+    lane = lane_of(t.priority[row])
     take_turn(s.accounts, 0, lane, t.tenant[row])
     if partition > 0:
         take_turn(s.accounts, partition, lane, t.tenant[row])
@@ -124,7 +126,8 @@ def charge(t: Tasks, s: Shares, row: int, used: float) -> None:
     """
     more = used - t.charge[row]
     lane = lane_of(t.priority[row])
-    partition, is_new = s.accounts.partition[t.klass[row]], t.charge[row] == 0.0
+    partition = s.accounts.partition[t.klass[row]]
+    is_new = t.charge[row] == 0.0
     add_usage(s.accounts, partition, LANES + t.tenant[row], more / s.weight[t.tenant[row]], is_new)
     add_usage(s.accounts, partition, lane, more / _LANE_WEIGHTS[lane], is_new)
     t.charge[row] = used

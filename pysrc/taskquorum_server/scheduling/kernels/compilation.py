@@ -97,7 +97,8 @@ def object_code(kernels: Mapping[str, Any]) -> bytes:
     for compiled in kernels.values():
         module.link_in(llvm.parse_assembly(compiled.library.get_llvm_str()))
     runtime = llvm.parse_assembly(numba_runtime.SOURCE)
-    runtime.triple, runtime.data_layout = module.triple, module.data_layout
+    runtime.triple = module.triple
+    runtime.data_layout = module.data_layout
     module.link_in(runtime)
     for value in (*module.functions, *module.global_variables):
         if not value.is_declaration and value.name not in kernels and not value.name.startswith("llvm."):

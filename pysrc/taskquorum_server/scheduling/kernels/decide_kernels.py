@@ -79,7 +79,10 @@ def decide(
     """
     if not _has_slot(a, agents):
         return 0
-    heaps, flows, spread, r = out.heaps, out.flows, out.spread, out.reservations
+    heaps = out.heaps
+    flows = out.flows
+    spread = out.spread
+    r = out.reservations
     renew(t, q, c, a, m, s, r, agents, now_us)
     flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
     follow(c, a, m, v, weights, agents, spread)
@@ -147,7 +150,8 @@ def _choose_agent(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, v: Scores, r: Reservations, row: int, agents: int, now_us: int
 ) -> tuple[int, int, int]:
     """Returns the agent for a task and the runner-up (each −1 if there is none), and the work to count against DECISION_WORK."""
-    klass, made = t.klass[row], v.cell[SCORED_MADE]
+    klass = t.klass[row]
+    made = v.cell[SCORED_MADE]
     if q.blocked[klass] == q.cell[CAPACITY]:
         return -1, -1, 0
     close_reserved(q, a, r, row, c.demand[klass], now_us + duration_of(t, s, row))
@@ -172,7 +176,9 @@ def _assign(
     """Takes the first task of a group out of the queue, assigns it to `agent`, and records the placement in row `placed` of
     `out`.
     """
-    klass, row, spread = g.klass[group], g.root[group], out.spread
+    klass = g.klass[group]
+    row = g.root[group]
+    spread = out.spread
     pop(t, g, group)
     q.cell[QUEUED_COUNT] -= 1
     uncount_queued(t, s, row)

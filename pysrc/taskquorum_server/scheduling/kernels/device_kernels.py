@@ -113,8 +113,10 @@ def _growth(
                     room = total[other] - leased[other]
                     fits_before = fits_before and wanted[other] <= room
                     fits_after = fits_after and wanted[other] <= room - demand[other]
-                usable_before, found_before = 0, 0
-                usable_after, found_after = 0, 0
+                usable_before = 0
+                found_before = 0
+                usable_after = 0
+                found_after = 0
                 for i in range(count):
                     if before[i] >= least:
                         usable_before += before[i]
@@ -137,9 +139,11 @@ def device_fit(a: Agents, c: Classes, m: Match, demand: I64, agent: int) -> int:
 
     The term is high for a placement that causes little fragmentation, with a small penalty for capacity that is left free.
     """
-    total, leased, size, first, held = (
-        a.total[agent], a.leased[agent], a.device_size[agent], a.device_from[agent], a.device_leased[agent]
-    )  # fmt: skip
+    total = a.total[agent]
+    leased = a.leased[agent]
+    size = a.device_size[agent]
+    first = a.device_from[agent]
+    held = a.device_leased[agent]
     devices = _choose(total, size, first, held, demand)
     if devices < 0:
         return -1

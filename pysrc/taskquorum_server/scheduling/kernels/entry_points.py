@@ -17,14 +17,12 @@ from numba.core import cgutils, types
 from numba.core.registry import cpu_target
 from numba.np.numpy_support import as_dtype
 
-_BOOL, _BYTE, _INT, _LONG, _DOUBLE, _VOID = (
-    ir.IntType(1),
-    ir.IntType(8),
-    ir.IntType(32),
-    ir.IntType(64),
-    ir.DoubleType(),
-    ir.VoidType(),
-)
+_BOOL = ir.IntType(1)
+_BYTE = ir.IntType(8)
+_INT = ir.IntType(32)
+_LONG = ir.IntType(64)
+_DOUBLE = ir.DoubleType()
+_VOID = ir.VoidType()
 _POINTER: Final = _BYTE.as_pointer()
 _NULL: Final = _POINTER(None)
 _HEAD: Final = ir.ArrayType(_BYTE, object.__basicsize__)
@@ -53,7 +51,8 @@ class _Generator:
         self._readers: dict[Any, ir.Function] = {}
 
     def add_entry_point(self, name: str, compiled: Any) -> None:
-        context, signature = self._context, compiled.signature
+        context = self._context
+        signature = compiled.signature
         function = ir.Function(self.module, ir.FunctionType(_POINTER, [_POINTER, _POINTER]), name)
         given, array_type = function.args
         builder = ir.IRBuilder(function.append_basic_block())
@@ -69,7 +68,8 @@ class _Generator:
         _call(builder, "PyEval_RestoreThread", _VOID, thread)
         with builder.if_then(status.is_error, likely=False):
             exception = builder.load(status.excinfoptr)
-            pickled, size = builder.extract_value(exception, 0), builder.sext(builder.extract_value(exception, 1), _LONG)
+            pickled = builder.extract_value(exception, 0)
+            size = builder.sext(builder.extract_value(exception, 1), _LONG)
             self._raise(builder, "PyExc_RuntimeError", _call(builder, "PyBytes_FromStringAndSize", _POINTER, pickled, size))
             builder.ret(_NULL)
         builder.ret(self._box(builder, signature.return_type, result, array_type))
@@ -165,7 +165,8 @@ class _Generator:
             return self._build(builder, f"({'N' * len(items)})", *items)
         if isinstance(kind, types.Array) and kind.layout == "C":
             array = self._context.make_array(kind)(self._context, builder, value)
-            data, size = builder.bitcast(array.data, _POINTER), builder.mul(array.nitems, array.itemsize)
+            data = builder.bitcast(array.data, _POINTER)
+            size = builder.mul(array.nitems, array.itemsize)
             copy = _call(builder, "PyByteArray_FromStringAndSize", _POINTER, data, size)
             _call(builder, "taskquorum_release", _VOID, builder.bitcast(array.meminfo, _POINTER))
             fields = self._text(f"({'L' * kind.ndim})sN"), *cgutils.unpack_tuple(builder, array.shape)

@@ -120,7 +120,10 @@ def _find_path(n: Network, s: Search, source: int, unplaced: int) -> tuple[int, 
     s.class_distance[source] = 0
     s.out_of[source] = -1
     s.queue[0] = source
-    waiting, looked, agents_met, work = 1, 0, 0, 0
+    waiting = 1
+    looked = 0
+    agents_met = 0
+    work = 0
     shortest = _FAR
     last_agent = -1
     last_class = -1
@@ -163,7 +166,9 @@ def _reach_agents(n: Network, s: Search, klass: int, base: int, agents_met: int)
 
     `base` is the class's own distance minus `Search.worth`. Returns the number of agents that the search has now reached.
     """
-    cost, arcs, wide = n.cost[klass], n.arcs[klass], n.wide[klass] != 0
+    cost = n.cost[klass]
+    arcs = n.arcs[klass]
+    wide = n.wide[klass] != 0
     for i in range(cost.size if wide else arcs.size):
         agent = i if wide else arcs[i]
         if cost[agent] < 0:

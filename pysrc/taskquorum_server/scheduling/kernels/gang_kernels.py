@@ -37,7 +37,8 @@ def part(t: Tasks, q: Queue, row: int) -> None:
     """Removes a task from its gang's list."""
     w = q.gangs
     gang = t.gang[row]
-    after, previous = t.after[row], t.previous[row]
+    after = t.after[row]
+    previous = t.previous[row]
     if previous >= 0:
         t.after[previous] = after
     else:
@@ -73,7 +74,8 @@ def lead(t: Tasks, q: Queue, g: Groups, gang: int) -> None:
 def list_members(t: Tasks, q: Queue, gang: int, members: I64) -> None:
     """Fills `members` (i64[size]) with the rows of a complete gang, starting with its leader."""
     members[0] = q.gangs.leader[gang]
-    found, row = 1, q.gangs.first[gang]
+    found = 1
+    row = q.gangs.first[gang]
     while found < members.size:
         if row != members[0]:
             members[found] = row

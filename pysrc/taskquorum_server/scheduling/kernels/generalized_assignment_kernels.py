@@ -128,7 +128,8 @@ def _two_best(reduced: F64, size: I64, left: I64, j: int) -> tuple[int, float]:
 def _make_room(reduced: F64, size: I64, left: I64, agent: I32, j: int) -> int:
     """Makes room for task `j` with the cheapest single move of another task. Returns the freed agent, or −1 if no move helps."""
     least = np.inf
-    moved, to = -1, -1
+    moved = -1
+    to = -1
     for i in range(agent.size):
         a = agent[i]
         if a < 0:
@@ -141,7 +142,9 @@ def _make_room(reduced: F64, size: I64, left: I64, agent: I32, j: int) -> int:
             for b in range(reduced.shape[1]):
                 change = reduced[j, a] - reduced[i, a] + reduced[i, b]
                 if b != a and change < least and _fits(size, left, i, b):
-                    least, moved, to = change, i, b
+                    least = change
+                    moved = i
+                    to = b
     if moved < 0:
         return -1
     freed = agent[moved]
@@ -182,7 +185,8 @@ def greedy(reduced: F64, size: I64, capacity: I64, agent: I32) -> bool:
                 agent[:] = -1
                 return False
         elif now != best[due] or again != regret[due]:
-            best[due], regret[due] = now, again
+            best[due] = now
+            regret[due] = again
             continue
         for r in range(size.shape[2]):
             left[now, r] -= size[due, now, r]

@@ -102,7 +102,10 @@ def _best_chain(
     Returns the change in cost, the new agent of `j`, the second task (or −1), and the new agent of the second task.
     """
     a = agent[j]
-    best, to, other, then = -1e-9, -1, -1, -1
+    best = -1e-9
+    to = -1
+    other = -1
+    then = -1
     freed = overload(size, capacity, load, a, -1, j, unit) - alone[a]
     for at in range(near.shape[1]):
         b = near[j, at]
@@ -111,7 +114,10 @@ def _best_chain(
         first = float(cost[j, b] - cost[j, a]) + freed
         shift = first + overload(size, capacity, load, b, j, -1, unit) - alone[b]
         if shift < best:
-            best, to, other, then = shift, b, -1, -1
+            best = shift
+            to = b
+            other = -1
+            then = -1
         for place in range(count[b]):
             i = members[b, place]
             cell[WORK] += near.shape[1]
@@ -132,7 +138,10 @@ def _best_chain(
                 else:
                     change += overload(size, capacity, load, c, i, -1, unit) - alone[c]
                 if change < best:
-                    best, to, other, then = change, b, i, c
+                    best = change
+                    to = b
+                    other = i
+                    then = c
     return best, to, other, then
 
 

@@ -227,7 +227,11 @@ def _home_of(g: Groups, group: int) -> int:
 @inlined
 def _group_row(t: Tasks, q: Queue, g: Groups, row: int) -> int:
     """Returns the group that a task belongs to, creating the group if it does not exist."""
-    unit, tenant, klass, priority, expected = t.unit[row], t.tenant[row], t.klass[row], t.priority[row], t.expected[row]
+    unit = t.unit[row]
+    tenant = t.tenant[row]
+    klass = t.klass[row]
+    priority = t.priority[row]
+    expected = t.expected[row]
     limit = t.limit[row]
     if unit >= 0:
         expected = 0  # A graph's tasks are ordered by rank, so do not split them into groups by duration.

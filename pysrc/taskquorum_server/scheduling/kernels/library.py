@@ -48,7 +48,8 @@ class Library:
         address = self._address_of(symbol(function))
         if not address:
             return function
-        entry_point, array_type = _ENTRY_POINT(address), np.ndarray
+        entry_point = _ENTRY_POINT(address)
+        array_type = np.ndarray
 
         @wraps(function)
         def call(*arguments: Any) -> Any:

@@ -40,11 +40,20 @@ def match(c: Classes, a: Agents, klass: int, agents: int, matches: I16) -> None:
     label or the task type, or is too small for the demand even when idle.
     """
     # Unpack the arrays once, because numba copies the whole tuple for each call that it does not inline.
-    capability, learned, total, labels, kinds = a.capability, a.learned, a.total, a.labels, a.kinds
-    dimension, least, weight = c.need_dimension, c.need_min, c.need_weight
-    demand, asked = c.demand[klass], c.labels[klass]
-    word, bit = c.kind[klass] // 64, np.uint64(c.kind[klass] % 64)
-    first, end = c.need_from[klass], c.need_from[klass] + c.need_count[klass]
+    capability = a.capability
+    learned = a.learned
+    total = a.total
+    labels = a.labels
+    kinds = a.kinds
+    dimension = c.need_dimension
+    least = c.need_min
+    weight = c.need_weight
+    demand = c.demand[klass]
+    asked = c.labels[klass]
+    word = c.kind[klass] // 64
+    bit = np.uint64(c.kind[klass] % 64)
+    first = c.need_from[klass]
+    end = c.need_from[klass] + c.need_count[klass]
     whole = weight[first:end].sum()
     for agent in range(agents):
         able = (kinds[agent, word] >> bit) & np.uint64(1) != np.uint64(0)
@@ -72,13 +81,15 @@ def _match_as(c: Classes, a: Agents, m: Match, klass: int, agents: int, able: I1
     `able` (i16[agents]) holds that other class's matches, and may be the same array as `matches`. Returns False without writing
     any matches if the weights are all zero or too large.
     """
-    first, end = c.need_from[klass], c.need_from[klass] + c.need_count[klass]
+    first = c.need_from[klass]
+    end = c.need_from[klass] + c.need_count[klass]
     whole = c.need_weight[first:end].sum()
     if whole == 0 or whole >= _WHOLE_MAX:
         return False
     count = 0
     for i in range(first, end):
-        at, weight = c.need_dimension[i], c.need_weight[i]
+        at = c.need_dimension[i]
+        weight = c.need_weight[i]
         if weight >= 1 << 15:
             return False
         if m.level_at[at // 2] != a.version[0]:
@@ -159,7 +170,8 @@ def _apply_records(records: I64, task_type: int, placeable: I8, agents: int, mat
     """Writes the agents' success rates for a task type. Paused agents become ineligible, unless no other agent is eligible."""
     for agent in range(agents):
         success[agent] = _SCALE
-    first, end = _first_record(records, task_type), _first_record(records, task_type + 1)
+    first = _first_record(records, task_type)
+    end = _first_record(records, task_type + 1)
     paused = eligible = 0
     for at in range(first, end):
         agent = records[at, 1]
@@ -206,7 +218,9 @@ def stand(a: Agents, first: int, end: int, standings: I64) -> None:
     agents fill evenly. Column 6 receives the tie-breaker, which is the sum of the free fractions of all resources. A lower sum
     means a tighter fit.
     """
-    load, total, leased = a.load, a.total, a.leased
+    load = a.load
+    total = a.total
+    leased = a.leased
     for agent in range(first, end):
         busy = max(load[agent, 0], load[agent, 1], load[agent, 2])
         if total[agent, 0] > 0:
@@ -296,10 +310,18 @@ def evaluate(
     Scores are in basis points times SCALE and exclude the spread term. The class must be in the `Match` cache.
     """
     row = c.match_row[klass]
-    matches, success, demand = m.value[row], m.success[row], c.demand[klass]
+    matches = m.value[row]
+    success = m.success[row]
+    demand = c.demand[klass]
     in_devices = a.device_leased.shape[1] > 0
-    fits, fit_at, changed = m.fit[row], m.fit_at[row], a.changed
-    total, leased, load, measured, placeable = a.total, a.leased, a.load, a.measured, a.placeable
+    fits = m.fit[row]
+    fit_at = m.fit_at[row]
+    changed = a.changed
+    total = a.total
+    leased = a.leased
+    load = a.load
+    measured = a.measured
+    placeable = a.placeable
     constant = weights[k.DATA] * _NEUTRAL
     for agent in range(first, end):
         scores[agent] = -1

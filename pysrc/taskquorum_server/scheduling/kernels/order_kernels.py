@@ -84,7 +84,9 @@ def put(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: int, o
     """
     row = g.root[group]
     values[group] = value_of(t, g, s, u, group, now_us, order)
-    places[group, 0], places[group, 1], places[group, 2] = t.ready[row], t.first[row], t.second[row]
+    places[group, 0] = t.ready[row]
+    places[group, 1] = t.first[row]
+    places[group, 2] = t.second[row]
 
 
 @inlined
@@ -175,12 +177,15 @@ def _flow_of(g: Groups, s: Shares, group: int, tenants: int, order: int) -> int:
 @inlined
 def next_flow(g: Groups, f: Accounts, out: Slice, count: int) -> int:
     """Returns the row of `out.flows` to serve next, or −1 if the first `count` are all empty."""
-    flows, best, first = out.flows, -1, 0
+    flows = out.flows
+    best = -1
+    first = 0
     while first < count:
         end = first + 1
         while end < count and flows[end, 4] == flows[first, 4]:
             end += 1
-        at, first = _next_in_partition(f, flows, first, end), end
+        at = _next_in_partition(f, flows, first, end)
+        first = end
         if at < 0 or best < 0:
             best = max(at, best)
         elif flows[at, 0] == flows[best, 0] and flows[at, 1] == flows[best, 1]:
@@ -215,9 +220,11 @@ def _is_capped(f: Accounts, flows: I64, at: int) -> bool:
 @inlined
 def _has_used_less(used: F64, flows: I64, at: int, other: int) -> bool:
     """Compares two flows by their service classes, or by their tenants if those are equal. Ties go to the lower index."""
-    one, two = flows[at, 0], flows[other, 0]
+    one = flows[at, 0]
+    two = flows[other, 0]
     if one == two:
-        one, two = LANES + flows[at, 1], LANES + flows[other, 1]
+        one = LANES + flows[at, 1]
+        two = LANES + flows[other, 1]
     return used[one] < used[two] or (used[one] == used[two] and one < two)
 
 

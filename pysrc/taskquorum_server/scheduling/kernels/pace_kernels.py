@@ -74,12 +74,16 @@ def note(t: Tasks, q: Queue, p: Paces, slow: F64, ids: U64, bp: I64, flags: I8, 
         # No speed can be computed from an attempt's first report, because it may include progress restored from a checkpoint. It
         # only serves as the starting point. Later reports that show no new progress are ignored.
         if fresh or bp[i] < p.done[row]:
-            p.at[row], p.done[row], p.usual[row], p.pace[row] = now_us, bp[i], 0.0, 0.0
+            p.at[row] = now_us
+            p.done[row] = bp[i]
+            p.usual[row] = 0.0
+            p.pace[row] = 0.0
             continue
         if bp[i] == p.done[row] or now_us <= p.at[row]:
             continue
         pace = (bp[i] - p.done[row]) / (now_us - p.at[row])
-        p.at[row], p.done[row] = now_us, bp[i]
+        p.at[row] = now_us
+        p.done[row] = bp[i]
         agent = t.agent[row]
         if p.usual[row] == 0.0:
             p.usual[row] = pace / slow[agent]

@@ -17,7 +17,8 @@ def pack(kind_of: I64, demand: I64, cost: I64, room: I64, seats: I64) -> bool:
     spare places is seated first. Among agents of equal cost, those that the fewest kinds can use come first.
     """
     kinds, agents = cost.shape
-    spare, rivals = np.zeros(kinds, np.int64), np.zeros(agents, np.int64)
+    spare = np.zeros(kinds, np.int64)
+    rivals = np.zeros(agents, np.int64)
     for kind in kind_of:
         spare[kind] -= 1
     for kind in range(kinds):
@@ -27,7 +28,8 @@ def pack(kind_of: I64, demand: I64, cost: I64, room: I64, seats: I64) -> bool:
                 rivals[agent] += 1
         if spare[kind] < 0:
             return False
-    candidates, keys = np.full((kinds, agents + 1), -1, np.int64), np.empty(agents, np.int64)
+    candidates = np.full((kinds, agents + 1), -1, np.int64)
+    keys = np.empty(agents, np.int64)
     for kind in range(kinds):
         for agent in range(agents):
             keys[agent] = cost[kind, agent] * (kinds + 1) + rivals[agent]
@@ -52,7 +54,8 @@ def _places(demand: I64, room: I64, most: int) -> int:
 
 @allocating
 def _search(order: I64, kind_of: I64, demand: I64, candidates: I64, room: I64, seats: I64) -> bool:
-    positions, depth = np.zeros(order.size, np.int64), 0
+    positions = np.zeros(order.size, np.int64)
+    depth = 0
     for _ in range(k.GANG_STEPS + candidates.size):
         kind = kind_of[order[depth]]
         agent = candidates[kind, positions[depth]]

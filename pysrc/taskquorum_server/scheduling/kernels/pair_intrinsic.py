@@ -18,8 +18,12 @@ from taskquorum_server.scheduling.kernels.pair_kernels import LANES, VECTORS
 def _weigh_block(typing: Any, pairs: Any, weights: Any, rows: Any, count: Any, start: Any, sums: Any) -> Any:
     """Returns the signature and the code generator, as numba's `intrinsic` requires."""
     signature = types.void(pairs, weights, rows, count, start, sums)
-    i16, i32, i64 = ir.IntType(16), ir.IntType(32), ir.IntType(64)
-    halves, wide, narrow = ir.VectorType(i16, 2 * LANES), ir.VectorType(i32, 2 * LANES), ir.VectorType(i32, LANES)
+    i16 = ir.IntType(16)
+    i32 = ir.IntType(32)
+    i64 = ir.IntType(64)
+    halves = ir.VectorType(i16, 2 * LANES)
+    wide = ir.VectorType(i32, 2 * LANES)
+    narrow = ir.VectorType(i32, LANES)
 
     def picked(first: int, step: int) -> ir.Constant:
         return ir.Constant(narrow, [first + step * lane for lane in range(LANES)])
@@ -28,8 +32,11 @@ def _weigh_block(typing: Any, pairs: Any, weights: Any, rows: Any, count: Any, s
         array: Any = cgutils.create_struct_proxy
         table, weight, row, out = (array(signature.args[at])(context, builder, given[at]) for at in (0, 1, 2, 5))
         columns = builder.extract_value(table.shape, 1)
-        count, start = given[3], given[4]
-        before, loop, after = builder.block, builder.append_basic_block("pair"), builder.append_basic_block("weighed")
+        count = given[3]
+        start = given[4]
+        before = builder.block
+        loop = builder.append_basic_block("pair")
+        after = builder.append_basic_block("weighed")
         builder.branch(loop)
         builder.position_at_end(loop)
         at = builder.phi(i64)

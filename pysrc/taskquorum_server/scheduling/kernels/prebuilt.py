@@ -35,7 +35,8 @@ def available() -> bool:
 
 def files() -> list[Path]:
     """Returns the existing files with kernels for this machine, with the shared libraries first."""
-    name, places = stem(), _directories()
+    name = stem()
+    places = _directories()
     paths = (directory / f"{name}{suffix}" for suffix in (LIBRARY, OBJECT) for directory in places)
     return [path for path in paths if os.path.isfile(path)]
 
@@ -73,7 +74,8 @@ def compiling() -> Iterator[Path]:
     Raises:
         PermissionError: None of the directories is writable.
     """
-    directory, current = _writable_directory(), stem()
+    directory = _writable_directory()
+    current = stem()
     with (directory / "compiling.lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         for path in directory.glob(f"{_prefix()}*"):

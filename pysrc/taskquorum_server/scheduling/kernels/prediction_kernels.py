@@ -45,7 +45,8 @@ SEEN = 5
 
 _NINE_OF_TEN = 1.2816
 """90th percentile of the standard normal distribution."""
-_FAR_BELOW, _FAR_ABOVE = -3.0, 5.0
+_FAR_BELOW = -3.0
+_FAR_ABOVE = 5.0
 _HALVINGS = 16
 
 
@@ -107,7 +108,8 @@ def fit_duration(row: F64, running: float, elapsed_us: float, prior: float) -> t
     longer = max(0.0, running - row[USUAL]) if elapsed_us >= 1.0 else 0.0
     log = math.log(max(elapsed_us, 1.0))
     for _ in range(k.FIT_ROUNDS if longer > 0.0 else 1):
-        expected, variance = 0.0, 0.0
+        expected = 0.0
+        variance = 0.0
         if longer > 0.0:
             z = (log - center) / spread
             hazard = _hazard(z)

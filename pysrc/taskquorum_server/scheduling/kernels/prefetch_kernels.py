@@ -115,7 +115,8 @@ def ends_soon(
         while row >= 0:
             chance = _ends_soon(t, ended, rates, row, now_us)
             if chance > chances[agent]:
-                chances[agent], ending[agent] = chance, row
+                chances[agent] = chance
+                ending[agent] = row
             row = t.after[row]
     return count
 
@@ -151,7 +152,8 @@ def lend(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, rows: I64, agents
     high priority. Such a task stays PENDING, and its entry in `kept` (u8[n]) is set to 0.
     """
     for i in range(rows.size):
-        row, agent = rows[i], agents[i]
+        row = rows[i]
+        agent = agents[i]
         plain = t.limit[row] == 0 and t.gang[row] == 0 and t.deadline[row] == 0 and t.priority[row] < k.AHEAD_PRIORITY
         kept[i] = 0
         if not plain or t.flags[row] & IDEMPOTENT == 0 or lent[agent] >= 0 or not _fits_after_any(t, c, a, row, agent):
@@ -197,7 +199,8 @@ def lend_elsewhere(
 def set_aside(t: Tasks, q: Queue, row: int, agent: int, lent: I64) -> None:
     """Marks a QUEUED task as prefetched by an agent. The caller must ensure that there is room for one more task row."""
     new = twin(t, q, row)
-    t.size[new], t.since[new] = t.size[row], t.since[row]
+    t.size[new] = t.size[row]
+    t.since[new] = t.since[row]
     t.state[new] = GATHERED
     t.agent[new] = agent
     lent[agent] = new

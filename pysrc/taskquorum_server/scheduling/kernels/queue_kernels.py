@@ -124,17 +124,25 @@ def twin(t: Tasks, q: Queue, row: int) -> int:
     row becomes DEAD.
     """
     new = new_row(t, q)
-    t.hi[new], t.lo[new], t.klass[new], t.priority[new], t.tenant[new] = (
-        t.hi[row],
-        t.lo[row],
-        t.klass[row],
-        t.priority[row],
-        t.tenant[row],
-    )
-    t.limit[new], t.gang[new], t.flags[new], t.deadline[new] = t.limit[row], t.gang[row], t.flags[row], t.deadline[row]
-    t.path[new], t.unit[new], t.first[new], t.second[new] = t.path[row], t.unit[row], t.first[row], t.second[row]
-    t.ready[new], t.expected[new], t.epoch[new], t.excluded[new] = t.ready[row], t.expected[row], t.epoch[row], t.excluded[row]
-    t.size[new], t.failed_on[new] = t.size[row], t.failed_on[row]
+    t.hi[new] = t.hi[row]
+    t.lo[new] = t.lo[row]
+    t.klass[new] = t.klass[row]
+    t.priority[new] = t.priority[row]
+    t.tenant[new] = t.tenant[row]
+    t.limit[new] = t.limit[row]
+    t.gang[new] = t.gang[row]
+    t.flags[new] = t.flags[row]
+    t.deadline[new] = t.deadline[row]
+    t.path[new] = t.path[row]
+    t.unit[new] = t.unit[row]
+    t.first[new] = t.first[row]
+    t.second[new] = t.second[row]
+    t.ready[new] = t.ready[row]
+    t.expected[new] = t.expected[row]
+    t.epoch[new] = t.epoch[row]
+    t.excluded[new] = t.excluded[row]
+    t.size[new] = t.size[row]
+    t.failed_on[new] = t.failed_on[row]
     table_remove(t, q.table, row)
     table_insert(t, q.table, new)
     t.state[row] = DEAD
@@ -212,7 +220,8 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
         elif d.op[i] == OP_GONE:
             # OP_GONE removes a waiting task. It is ignored for an assigned task, which is removed by OP_FREED instead.
             if row >= 0 and t.state[row] != HELD:
-                d.unit[i], d.second[i] = t.unit[row], t.second[row]
+                d.unit[i] = t.unit[row]
+                d.second[i] = t.second[row]
                 _leave(t, q, g, c, a, s, row, 0)
         elif d.op[i] == OP_TAKEN:
             if row >= 0 and t.state[row] == PENDING and t.agent[row] == d.agent[i]:
@@ -231,10 +240,13 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
         elif d.op[i] == OP_FREED:
             d.klass[i] = -1
             if row >= 0:
-                d.klass[i], d.unit[i], d.second[i] = t.klass[row], t.unit[row], t.second[row]
+                d.klass[i] = t.klass[row]
+                d.unit[i] = t.unit[row]
+                d.second[i] = t.second[row]
                 d.size[i] = t.size[row]
                 if t.state[row] == HELD or t.state[row] == PENDING:
-                    d.expected[i], d.bound[i] = max(1, t.ends[row] - t.since[row]), t.bound[row]
+                    d.expected[i] = max(1, t.ends[row] - t.since[row])
+                    d.bound[i] = t.bound[row]
                     d.since[i] = t.since[row]
                     # An attempt that ends before its start is reported arrives with a run time of 1 µs. Use the time for which
                     # it held its slot, or short tasks would count as free in fair shares and predictions.

@@ -175,7 +175,8 @@ def reserve(
 def hold(t: Tasks, q: Queue, a: Agents, s: Shares, r: Reservations, row: int, agent: int, at_us: int, extra: I64) -> None:
     r.agents[q.cell[RESERVED_COUNT]] = agent
     q.cell[RESERVED_COUNT] += 1
-    a.reserved_for[agent], r.at[agent] = row, at_us
+    a.reserved_for[agent] = row
+    r.at[agent] = at_us
     for resource in range(extra.size):
         r.extra[agent, resource] = max(0, extra[resource])
     partition = s.accounts.partition[t.klass[row]]

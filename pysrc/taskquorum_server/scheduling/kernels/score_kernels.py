@@ -200,7 +200,8 @@ def _find(total: I32, start: int, score: int) -> tuple[int, int]:
     """Returns the first position of a score in a block and its number of occurrences. It is branch-free so that LLVM vectorises
     it.
     """
-    first, count = np.int32(BLOCK), np.int32(0)
+    first = np.int32(BLOCK)
+    count = np.int32(0)
     for at in range(BLOCK):
         here = total[start + at] == score
         first = min(first, np.int32(at) if here else np.int32(BLOCK))

@@ -20,9 +20,12 @@ def rejoin(f: Accounts, partition: int, party: int, was_waiting: bool) -> None:
 
 @kernel
 def _catch_up(f: Accounts, partition: int, party: int, was_waiting: bool) -> None:
-    used, competed, turn = f.used[partition], f.competed[partition], f.turn[partition]
+    used = f.used[partition]
+    competed = f.competed[partition]
+    turn = f.turn[partition]
     first, end = (0, LANES) if party < LANES else (LANES, used.size)
-    level, before = np.inf, used[party]
+    level = np.inf
+    before = used[party]
     for other in range(first, end):
         if competed[other] == turn:
             level = min(level, used[other])

@@ -78,7 +78,8 @@ def settle(
     standings = np.zeros((a.epoch.size, k.TERMS + 1), np.int64)
     total = 0
     for i in range(count):
-        klass, agent = t.klass[rows[picks[i]]], chosen[i]
+        klass = t.klass[rows[picks[i]]]
+        agent = chosen[i]
         fitting = -1
         if agent >= 0 and m.value[c.match_row[klass], agent] >= 0:
             fitting = fit_now(c, a, m, klass, agent)

@@ -76,7 +76,8 @@ class Board:
         if task.epoch <= victim.epoch:
             victim.finished_before = task.status in END_STATUSES
         elif task.status in ("running", "completed") and agent != self._killed:
-            victim.elsewhere_at, victim.by = now, agent
+            victim.elsewhere_at = now
+            victim.by = agent
 
     def killed(self, agent: str) -> None:
         """Records that an agent was killed, and marks the tasks that it holds as victims."""

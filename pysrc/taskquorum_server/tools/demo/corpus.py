@@ -47,7 +47,8 @@ def choose(folder: Path, count: int) -> list[SourceFile]:
     """Selects up to `count` files, evenly spaced in the folder's files sorted by name."""
     candidates = sorted(_candidates(folder))
     step = max(1.0, len(candidates) / count)
-    chosen, total = [], 0
+    chosen = []
+    total = 0
     for position in range(min(count, len(candidates))):
         name, path = candidates[int(position * step)]
         raw = path.read_bytes()

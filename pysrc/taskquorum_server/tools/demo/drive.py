@@ -107,7 +107,8 @@ class Course:
     async def run(self) -> int:
         folder = self.options.folder or default_folder()
         files = await asyncio.to_thread(choose, folder, self.options.files)
-        self.findings.folder, self.findings.files = str(folder), len(files)
+        self.findings.folder = str(folder)
+        self.findings.files = len(files)
         self.findings.bytes = sum(file.bytes for file in files)
         helpers = self._helpers
         with self.screen:
@@ -252,7 +253,8 @@ class Course:
         return leader
 
     async def _kill_agent(self, hold: Hold) -> None:
-        findings, board = self.findings, self.findings.board
+        findings = self.findings
+        board = self.findings.board
         call = await self._wait(hold.call, "a model call")
         name = await self._wait(findings.until(lambda: board.holder(call.task_id)), "the calling agent", RECOVERY_S)
         killed_at = self.fleet.agents[name].kill()

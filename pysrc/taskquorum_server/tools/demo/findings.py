@@ -95,7 +95,8 @@ class Findings:
 
     def failures(self) -> list[str]:
         """Returns a description of each check that failed."""
-        ledger, charges = self.ledger, self.ledger.charges.total()
+        ledger = self.ledger
+        charges = self.ledger.charges.total()
         checks = [
             (self.lost, f"{counted(self.lost, 'task')} lost"),
             (self.different is None, "results not compared"),

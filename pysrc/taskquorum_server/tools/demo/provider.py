@@ -55,7 +55,8 @@ class Provider:
 
     async def _complete(self, request: web.Request) -> web.Response:
         body = await request.json()
-        call, key = Call(body["task_id"], body["part"]), idempotency_key(request)
+        call = Call(body["task_id"], body["part"])
+        key = idempotency_key(request)
         self._ledger.record(call, charged=key not in self._answers)
         if key in self._answers:
             return web.json_response({"answer": self._answers[key]})

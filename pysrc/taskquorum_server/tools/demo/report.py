@@ -10,7 +10,9 @@ from typing import Any
 
 from taskquorum_server.tools.demo.findings import KEY_CAVEAT, Findings
 
-WIDTH, HEIGHT, MARGIN = 900, 290, 40
+WIDTH = 900
+HEIGHT = 290
+MARGIN = 40
 TOP = 76
 """Height of the space above the chart for the markers' labels."""
 POINTS_MAX = 600
@@ -115,7 +117,8 @@ def _chart(findings: Findings) -> str:
     """Returns an SVG chart of completed tasks over time, with markers for the kills and recoveries."""
     history = findings.board.history[: findings.tasks]
     span = max(findings.elapsed(), 0.1)
-    across, down = (WIDTH - 2 * MARGIN) / span, (HEIGHT - MARGIN - TOP) / max(findings.tasks, 1)
+    across = (WIDTH - 2 * MARGIN) / span
+    down = (HEIGHT - MARGIN - TOP) / max(findings.tasks, 1)
 
     def x(seconds: float) -> float:
         return MARGIN + min(max(seconds, 0.0), span) * across

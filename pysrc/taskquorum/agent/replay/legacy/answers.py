@@ -26,7 +26,9 @@ class LegacyAnswers:
     """Hands out each such answer once, and copies it into the journal."""
 
     def __init__(self, ledger: Ledger, engine: _Engine, answers: Callable[[], Sequence[Mapping[str, Any]]]) -> None:
-        self._ledger, self._engine, self._answers = ledger, engine, answers
+        self._ledger = ledger
+        self._engine = engine
+        self._answers = answers
         self._used = {one.notes["old_answer"] - 1 for one in ledger.history.entries.values() if "old_answer" in one.notes}
 
     def answer(self, call: DurableCall) -> bool:
@@ -44,7 +46,8 @@ class LegacyAnswers:
         if not unused or (len(unused) > 1 and self._may_belong_to_other_steps(call)):
             return False
         self._used.add(unused[0])
-        call.fingerprint, call.is_ordered = None, False
+        call.fingerprint = None
+        call.is_ordered = False
         call.start()
         call.extra_notes["old_answer"] = unused[0] + 1
         self._engine.create(call)

@@ -63,7 +63,9 @@ class OlderServer:
             yield are_children, [encode(item, "step") for item in some]
 
     def _items(self, wire: Mapping[str, Any], result: bytes | None) -> Iterator[dict[str, Any]]:
-        status, kind, group = wire["status"], wire.get("kind"), (wire["name"], wire["key"])
+        status = wire["status"]
+        kind = wire.get("kind")
+        group = (wire["name"], wire["key"])
         identity = {name: wire[name] for name in ("name", "key", "n")}
         item = {name: wire[name] for name in _KNOWN_MEMBERS if name in wire}
         if status == "asked":
