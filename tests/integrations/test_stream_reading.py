@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -65,3 +66,25 @@ def test_the_shortcut_for_plain_text_changes_no_result(other, monkeypatch):
     for module in ("models.exchanges", "openai.chat"):
         monkeypatch.setattr(f"taskquorum.integrations.{module}.plain_text", lambda _: None)
     assert with_shortcut == read()
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("taskquorum.integrations.models.fair_reads.monotonic", lambda: clock.now)
+    return clock
+
+
+async def test_streams_keep_up_beside_work_that_blocks_the_loop(clock):
+    reads = fair_reads(asyncio.get_running_loop())
+
+    async def stream():
+        for _ in range(500):
+            if (admission := reads.admit()) is not None:
+                await admission
+
+    streams = asyncio.gather(*(stream() for _ in range(20)))
+    while not streams.done():
+        clock.now += 0.05
+        await asyncio.sleep(0)
+    assert clock.now < 5
