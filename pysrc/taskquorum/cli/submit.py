@@ -23,6 +23,7 @@ from taskquorum.cli.tasks import follow, print_tasks
 from taskquorum.client.sync_client import Client
 from taskquorum.client.task import warned
 from taskquorum.common.ids import uuid7
+from taskquorum.common.json_values import decode, encode
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX
 from taskquorum.errors import ServerUnreachableError, TaskquorumError
 
@@ -49,10 +50,12 @@ def submit(
     file: Annotated[
         str,
         typer.Argument(
-            metavar="FILE|-",
-            help="A JSON file with a task, a graph, an array of them, or one per line. Use - for standard input.",
+            metavar="FILE|-|TYPE",
+            help="A JSON file with a task, a graph, an array of them, or one per line. Use - for standard input. "
+            "With DATA, the type of one task.",
         ),
     ],
+    data: Annotated[str | None, typer.Argument(metavar="[DATA]", help="The data of one task, as JSON.")] = None,
     wait: Annotated[
         bool, typer.Option(help="Wait for the tasks to finish, and show the outcome. Exit with 1 unless all of them completed.")
     ] = False,
@@ -83,8 +86,8 @@ def submit(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Submit tasks from a JSON file or from standard input."""
-    text = read_text(file)
+    """Submit a task with its type and data, or tasks from a JSON file or from standard input."""
+    text = read_text(file) if data is None else _one_task(file, data)
     defaults = {
         "max_cost": read_max_cost(max_cost or ()) or None,
         "session": session,
@@ -242,6 +245,14 @@ def _submit_batch(client: Client, batch: Sequence[Item]) -> Mapping[str, Any]:
         except ServerUnreachableError:
             continue  # Retrying is safe, because each item has an idempotency key.
     return client.submit_raw(body, "application/x-ndjson")
+
+
+def _one_task(task_type: str, data: str) -> bytes:
+    try:
+        value = decode(data)
+    except ValueError:
+        raise ValueError(f"""DATA must be JSON, such as '{{"order": 5}}' or '"some text"', got {data!r:.100}""") from None
+    return encode({"task_type": task_type, "task_data": value}, "the task")
 
 
 def _with_default(item: bytes, field: str, value: Any) -> bytes:
