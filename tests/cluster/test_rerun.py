@@ -11,7 +11,7 @@ import uuid
 import pytest
 
 from taskquorum import Agent, StepFailed, Task, TaskFailed, current
-from taskquorum.testing import LocalCluster, ReplayMismatch, rerun
+from taskquorum.testing import LocalCluster, ReplayMismatch, TaskEnvironment, rerun
 
 pytestmark = pytest.mark.cluster
 
@@ -63,6 +63,36 @@ async def nested(ctx, _):
 async def asks(ctx, _):
     async with ctx.timeout(3600):
         return await ctx.ask(CODE.get("prompt", "May I?"), name="may", match=None)
+
+
+@agent.task
+async def defaults(ctx, _):
+    if "pays_first" in CODE:
+        await ctx.effect("pay", act)
+    await ctx.ask("Pay?", deadline=0.1, otherwise=CODE.get("otherwise", False), schema=CODE.get("schema"))
+    if "pays_first" not in CODE:
+        await ctx.effect("pay", act)
+    return [CODE.get("result", True)]
+
+
+@agent.task(retry=1)
+async def retried(ctx, _):
+    await ctx.step("act", act)
+    assert ctx.attempt > 1
+    await ctx.step("act", act)
+
+
+@agent.task(retry=1, timeout=0.1)
+async def times_out(ctx, _):
+    await ctx.step("slow", slow, 60)
+
+
+@agent.task
+async def captures(ctx, _):
+    payment = {"amount": CODE.get("amount", 5)}
+    await ctx.effect("pay", lambda: act(payment), match=CODE.get("order", 1))
+    await ctx.effect("mail", act, key=CODE.get("key", "a"), match=None)
+    await ctx.call(Task("refund", 1))
 
 
 @agent.task
@@ -141,6 +171,8 @@ def recorded(node):
     ids = {name: node.client.submit(Task(name, 1)).id for name in agent.functions}
     node.wait_for(ids["asks"], "input_required")
     node.client.give_input(ids["asks"], "yes")
+    node.wait_for(ids["retried"], "failed")
+    node.client.retry(ids["retried"])
     for task_id in ids.values():
         node.client.wait(task_id, timeout_s=60)
     return ids
@@ -157,7 +189,24 @@ def again(node, recorded):
     CODE.clear()
 
 
-@pytest.mark.parametrize("name", ["refund", "parent", "nested", "asks", "races", "plain", "fails", "handles", "large", "keyed"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "refund",
+        "parent",
+        "nested",
+        "asks",
+        "races",
+        "plain",
+        "fails",
+        "handles",
+        "large",
+        "keyed",
+        "defaults",
+        "retried",
+        "captures",
+    ],
+)
 def test_unchanged_code_is_the_same_and_runs_no_step(again, name):
     task = again(name)
     assert (task.verdict, task.reason, task.detail, task.spent, CALLS) == ("same", "", "", {}, [])
@@ -179,6 +228,15 @@ def test_unchanged_code_is_the_same_and_runs_no_step(again, name):
         ("parent", {"orders": (1, 2, 3)}, "stopped", "the child 'refund' has no"),
         ("asks", {"prompt": "All of it?"}, "stopped", "All of it?"),
         ("keyed", {"key": "b"}, "stopped", "act()"),
+        ("defaults", {"otherwise": True}, "stopped", "Pay?"),
+        ("defaults", {"schema": {"type": "integer"}}, "stopped", "Pay?"),
+        ("defaults", {"pays_first": True}, "different", "no longer waits"),
+        ("defaults", {"result": 1}, "different", "[true] is now [1]"),
+        ("times_out", {}, "not_checked", "out of time"),
+        ("captures", {"amount": 99}, "stopped", "pay()"),
+        ("captures", {"order": 2}, "stopped", "pay()"),
+        ("captures", {"key": "b"}, "stopped", "mail()"),
+        ("captures", {"result": "done"}, "different", "in the child"),
         ("unmatched", {}, "not_checked", "no digest"),
         ("forgets", {}, "not_checked", "forget_steps"),
         ("expands", {}, "not_checked", "ctx.expand"),
@@ -197,6 +255,29 @@ def test_options_run_steps_but_never_effects(again):
     assert (again("nested", redo=names).verdict, CALLS) == ("same", [])
     assert (again("refund", {"order": 7, "amount": 99}, allow=names).detail, CALLS) == ("pay(99)", [(7,)])
     assert (again("nested", allow=names, redo=names).detail, CALLS) == ("pay(99)", [])
+
+
+def test_the_digest_of_an_effect_reads_no_property_and_ends_in_a_cycle():
+    @dataclasses.dataclass
+    class Row:
+        others: list
+
+        def __getattribute__(self, name):
+            reads.append(name)
+            return super().__getattribute__(name)
+
+    async def pays(ctx, _):
+        return await ctx.effect("pay", len, rows, match=1)
+
+    reads = []
+    rows = []
+    rows += [Row(rows) for _ in range(30)]
+    assert (TaskEnvironment().run(pays), reads) == (30, [])
+
+
+def test_a_misspelt_redo_fails_the_check(node, recorded):
+    with pytest.raises(ReplayMismatch, match="lokup has matched no step"):
+        rerun(recorded["refund"], agent, max_cost=0, client=node.client, redo=["lokup"]).check()
 
 
 async def test_a_history_that_lacks_something_is_never_the_same(node, recorded):

@@ -11,6 +11,8 @@ import pytest
 from anthropic import AsyncAnthropic, beta_async_tool
 from langchain.agents import create_agent
 from langchain_openai import ChatOpenAI
+from langgraph.func import entrypoint
+from langgraph.types import interrupt
 from openai import AsyncOpenAI
 
 from taskquorum import Agent, Task, current
@@ -182,11 +184,11 @@ class Recorded:
         assert [task.error for task in tasks] == [None] * count
         self.histories = [cluster.client.history(task.id) for task in tasks]
 
-    def verdicts(self, code, max_cost="1 USD", **options):
+    def verdicts(self, code, max_cost="1 USD", allow=(), **options):
         CALLS.clear()
         self.provider.requests.clear()
         self.code = code
-        self.report = rerun(self.histories, self.agent, max_cost=max_cost, **options)
+        self.report = rerun(self.histories, self.agent, max_cost=max_cost, allow=["graph", *allow], **options)
         assert self.report.spent.get("tokens", 0) == self.provider.charged["tokens"]
         assert sum(task.model_calls for task in self.report.tasks) == len(self.provider.requests)
         return [task.verdict for task in self.report.tasks]
@@ -254,3 +256,38 @@ def test_a_failed_model_call_is_no_difference(cluster, provider):
     provider.refuse(401)
     assert tasks.verdicts(Code("gpt-4o-mini")) == ["not_checked"]
     assert "API key" in tasks.report.summary
+
+
+def test_a_graph_runs_only_if_it_is_allowed_and_gets_its_answers(cluster):
+    @entrypoint()
+    async def graph(_):
+        CALLS.append("node")
+        return interrupt("Send it?")
+
+    agent = Agent()
+
+    @agent.task
+    async def interrupted(ctx, _):
+        return await langgraph.durable(graph).ainvoke(1)
+
+    cluster.start_agent(agent)
+    task_id = cluster.client.submit(Task("interrupted")).id
+    cluster.wait_for(task_id, "input_required")
+    cluster.client.give_input(task_id, "yes")
+    assert cluster.client.wait(task_id).result == "yes"
+    CALLS.clear()
+    assert "--allow graph" in rerun(task_id, agent, max_cost=0, client=cluster.client).summary and not CALLS
+    rerun(task_id, agent, max_cost=0, client=cluster.client, allow=["graph"]).check()
+
+
+def test_an_estimate_in_another_unit_does_not_let_a_plain_client_spend(cluster, provider):
+    async def ask():
+        async with AsyncOpenAI() as client:
+            await client.responses.create(model="gpt-4o", input="case 0")
+
+    async def program(ctx, data, code):
+        openai.durable(AsyncOpenAI())
+        await ctx.step("ask", ask, estimate={"tokens": 1000})
+
+    tasks = Recorded(cluster, provider, program, 1)
+    assert rerun(tasks.histories, tasks.agent, max_cost=0, redo=["ask"]).counts["not_checked"] == len(provider.requests) == 1

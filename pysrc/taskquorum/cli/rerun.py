@@ -67,6 +67,8 @@ def rerun(
     *named, target = arguments
     if bool(named) == bool(filters):
         raise typer.BadParameter(f"name either tasks or filters, as in {_USAGE}")
+    if any(amount.isdecimal() and amount != "0" for amount in max_cost):
+        raise typer.BadParameter("--max-cost needs a currency or a unit, as in '2 USD' or tokens=5000")
     most = read_max_cost(max_cost)
     _, currency = batch.limits_of(most)
     function = _with_agent(load_function(target), typed)
@@ -84,7 +86,7 @@ def rerun(
         progress = _Progress(len(sources), currency)
         try:
             with output_to_stderr():
-                batch.rerun(
+                report = batch.rerun(
                     sources,
                     function,
                     max_cost=most,
@@ -94,13 +96,15 @@ def rerun(
                     typed=typed,
                     on_task=progress.add,
                 )
-        finally:  # The results so far have been paid for, so they are shown after an interruption too.
-            report = RerunReport(tuple(progress.tasks), currency)
-            _write(report, html, json)
+        except BaseException:  # The results so far have been paid for, so they are shown after an interruption too.
+            problem = "the rerun was interrupted, and the report leaves out the running task and what it has spent"
+            _write(RerunReport(tuple(progress.tasks), currency, (problem,)), html, json)
+            raise
+    _write(report, html, json)
     counts = report.counts
     if counts["different"] or counts["stopped"]:
         raise typer.Exit(EXIT_CODES["different"])
-    if counts["not_checked"] or not sources:
+    if counts["not_checked"] or report.problems or not sources:
         raise typer.Exit(EXIT_CODES["incomplete"])
 
 
@@ -142,5 +146,5 @@ def _write(report: RerunReport, html: Path | None, json: bool) -> None:
         for line in report.summary.split("\n"):
             print_line(line)
         return
-    totals = {name: getattr(report, name) for name in ("counts", "currency", "old_cost", "new_cost", "spent")}
+    totals = {name: getattr(report, name) for name in ("counts", "currency", "old_cost", "new_cost", "spent", "problems")}
     print_json({**totals, "items": [vars(task) for task in report.tasks]})

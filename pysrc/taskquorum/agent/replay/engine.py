@@ -669,8 +669,8 @@ class Replay:
         else:
             self.execution.start(call)
 
-    def check_may_run(self, what: str) -> None:
-        """Adapters call this before work that no step guards. A rerun stops the task here. Thread-safe."""
+    def check_may_run(self, what: str, allowed_as: str | None = None) -> None:
+        """Adapters call this before work that no step guards. A rerun stops here, unless it allows that name. Thread-safe."""
 
     def _note_repeated_child(self, call: DurableCall) -> None:
         # This child may repeat an earlier child's effects. `may_repeat` makes it ask `verify` or a person before it runs one of

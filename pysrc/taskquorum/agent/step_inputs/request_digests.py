@@ -5,9 +5,16 @@ Only `taskquorum rerun` reads the note. It is stored, so changes to this file mu
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from types import FunctionType, MemberDescriptorType
 from typing import Any, Final, TypeVar
+from uuid import UUID
 
 from taskquorum.agent.step_inputs.fingerprint import Inputs
 
@@ -15,6 +22,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 UNKNOWN: Final = "?"
 """Takes the place of the digest of a request that could not be read."""
+PARTS_MAX: Final = 5_000
+"""The digest of arguments with more parts than this is unknown. Each kilobyte of text counts as a part."""
+_DEPTH_MAX: Final = 30
+_ATOMS: Final = (type(None), int, float, Enum, Decimal, UUID, date, time, timedelta, PurePath)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +42,9 @@ class Noted:
             return UNKNOWN
 
 
-def noted(*request: Any) -> Noted:
-    """Works like `match=None`, and notes a digest of these values."""
-    return Noted(lambda: request)
+def noted(*request: Any, match: Any = None) -> Noted:
+    """Works like `match=match`, and notes a digest of these values. They can be any objects of the user's."""
+    return Noted(lambda: _Copier().copy(request), match)
 
 
 def bookkeeping(function: F) -> F:
@@ -53,3 +64,43 @@ class _Request(Inputs):
         if isinstance(value, type) and hasattr(value, "model_json_schema"):
             return value.model_json_schema()
         return super()._plain(value)
+
+
+class _Copier:
+    """Copies the data in arguments within a limit. It reads no property, because that could load a row from a database."""
+
+    def __init__(self) -> None:
+        self._parts_left = PARTS_MAX
+
+    def copy(self, value: Any, depth: int = 0) -> Any:
+        kind = type(value)
+        is_text = issubclass(kind, str | bytes)
+        self._parts_left -= 1 + (len(value) >> 10 if is_text else 0)
+        if self._parts_left < 0 or depth > _DEPTH_MAX:
+            raise OverflowError
+        if is_text or issubclass(kind, _ATOMS):
+            return value
+        if issubclass(kind, dict):
+            return {str(self.copy(key, depth + 1)): self.copy(part, depth + 1) for key, part in dict.items(value)}
+        for container in (list, tuple, set, frozenset):
+            if issubclass(kind, container):
+                parts = [self.copy(part, depth + 1) for part in container.__iter__(value)]
+                return parts if container in (list, tuple) else sorted(parts, key=repr)
+        return self.copy(_contents(value), depth + 1)
+
+
+def _contents(value: Any) -> Any:
+    """Returns the data that a function or a record holds. Other objects, such as clients, have none."""
+    kind = type(value)
+    if kind is functools.partial:
+        return [value.func, value.args, value.keywords]
+    if kind is FunctionType:
+        captured = [cell.cell_contents for cell in value.__closure__ or ()]
+        return [value.__defaults__, [one for one in captured if type(one) is not FunctionType]]
+    if not is_dataclass(kind) and not hasattr(kind, "__pydantic_validator__"):
+        return None
+    fields = dict(object.__getattribute__(value, "__dict__")) if kind.__dictoffset__ else {}
+    for name in getattr(kind, "__dataclass_fields__", ()):
+        if type(slot := getattr(kind, name, None)) is MemberDescriptorType:
+            fields[name] = slot.__get__(value)
+    return fields

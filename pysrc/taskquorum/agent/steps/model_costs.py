@@ -48,6 +48,17 @@ def is_accounted_for(context: Context) -> bool:
     return step is not None
 
 
+def has_reserved_all_units(context: Context) -> bool:
+    """Returns whether an enclosing step has an estimate in every limited unit, and has not used it up."""
+    step = context._state.step
+    while step is not None:
+        estimate = (step.work.estimate if step.work else None) or {}
+        if all(estimate.get(unit, 0) > step.cost.get(unit, 0) for unit in context.budget_units):
+            return True
+        step = step.outer
+    return False
+
+
 def records_newer_apis(context: Context) -> bool:
     """Returns whether this task records its requests to Gemini's Interactions API and Bedrock's Converse API as steps.
 

@@ -30,6 +30,7 @@ from taskquorum.integrations.langgraph.checkpointer import (
 from taskquorum.integrations.langgraph.places import Places, observer
 from taskquorum.integrations.langgraph.questions import ask_all, ask_all_sync
 from taskquorum.integrations.langgraph.scratchpads import save_answers, separate_steps
+from taskquorum.integrations.reruns import before_graph
 
 G = TypeVar("G", bound=Pregel[Any, Any, Any, Any])
 
@@ -85,6 +86,7 @@ class _Durable:
         ctx = blocking_context()
         store = open_store_sync()
         _check_supported(self, options)
+        before_graph(ctx)
         call = _Call(ctx, Run(ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
         while True:
@@ -120,6 +122,7 @@ class _Durable:
         ctx = current()
         store = await open_store()
         _check_supported(self, options)
+        before_graph(ctx)
         call = _Call(ctx, Run(await ctx.step("graph", new_run_id, _identity(input)), store), self, config, options.get("context"))
         is_resumed = store.has_checkpoint(call.run.id)
         while True:

@@ -12,6 +12,7 @@ from pydantic_core import to_jsonable_python
 
 from taskquorum import Context
 from taskquorum.integrations.langgraph.scratchpads import interrupt_in_step
+from taskquorum.integrations.reruns import noted
 
 _PLAIN_KEYWORDS: Final = frozenset(
     {"type", "required", "minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum", "title", "description"}
@@ -42,7 +43,7 @@ def _ask(ctx: Context, interrupt: object) -> Any:
     prompt = value if isinstance(value, str) else json.dumps(to_jsonable_python(value, fallback=str), ensure_ascii=False)
     supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else None
     # The interrupt is saved in a checkpoint, so its id is the same in a replay. The id is therefore enough to match the question.
-    return ctx.ask(prompt or "Continue?", key=interrupt.id, schema=supported or None, match=interrupt.id)
+    return ctx.ask(prompt or "Continue?", key=interrupt.id, schema=supported or None, match=noted(prompt, match=interrupt.id))
 
 
 def _supported(schema: Any, definitions: dict[str, Any], depth: int) -> dict[str, Any]:

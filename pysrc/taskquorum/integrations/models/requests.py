@@ -100,7 +100,7 @@ def _check_in_rerun(ctx: Context, exchange: Exchange) -> None:
     replay = model_costs.replay_of(ctx)
     if provider_tools.lets_provider_act(exchange.body):
         replay.check_may_run(provider_tools.REASON)
-    if current_meter.get() is None and not model_costs.is_accounted_for(ctx):
+    if current_meter.get() is None and not model_costs.has_reserved_all_units(ctx):
         replay.check_may_run("a model request that neither a durable client nor a step's estimate keeps within the limit")
 
 

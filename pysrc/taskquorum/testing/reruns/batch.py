@@ -65,7 +65,7 @@ def rerun(
         ValueError: A file is not a history, or `max_cost` is invalid.
     """
     limits, currency = limits_of(max_cost)
-    permissions = Permissions(_names("allow", allow), _names("redo", redo))
+    permissions = Permissions(_names("allow", allow), _names("redo", redo), set())
     known = {history.task["id"]: history for history in map(_loaded, _listed(children))}
     functions = function.prepared_functions() if isinstance(function, Agent) else {}
 
@@ -93,7 +93,8 @@ def rerun(
         found.append(task)
         if on_task is not None:
             on_task(task)
-    return RerunReport(tuple(found), currency)
+    unmatched = sorted(permissions.redo - permissions.redone)
+    return RerunReport(tuple(found), currency, tuple(f"--redo {name} has matched no step" for name in unmatched))
 
 
 def limits_of(max_cost: MaxCost) -> tuple[dict[str, int], str]:

@@ -28,7 +28,7 @@ from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_inputs import recorded_inputs
-from taskquorum.agent.step_inputs.request_digests import is_bookkeeping
+from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
 from taskquorum.common.json_values import encode, text_of
 from taskquorum.testing.reruns.records import Records, is_model_call
 from taskquorum.testing.reruns.report import TaskRerun, Verdict, excerpt
@@ -51,6 +51,8 @@ class Permissions(NamedTuple):
 
     allow: frozenset[str]
     redo: frozenset[str]
+    redone: set[str]
+    """The names in `redo` that have matched a step so far."""
 
 
 RunChild = Callable[[DurableCall, Entry], Awaitable[TaskRerun | None]]
@@ -66,7 +68,8 @@ class RerunEngine(Replay):
         self.doubts_found: list[Finding] = []
         """The reasons for which an equal result does not show that nothing has changed."""
         self.reused_cost: Counter[str] = Counter()
-        self.model_calls = 0
+        self.omissions: list[Finding] = []
+        """What the function no longer does. An equal result would hide a missing refund or approval."""
         self._records = records
         self._permissions = permissions
         self._run_child = run_child
@@ -87,10 +90,15 @@ class RerunEngine(Replay):
             self.stop = finding
             self.end(Suspended({"await": {}}))
 
-    def check_may_run(self, what: str) -> None:
+    def check_may_run(self, what: str, allowed_as: str | None = None) -> None:
+        if allowed_as in self._permissions.allow:
+            return
+        advice = (
+            "which a rerun never runs" if allowed_as is None else f"which run for real. Pass --allow {allowed_as} if that is safe"
+        )
         if (step := running_step.get()) is not None and is_model_call(step):
             step.has_started = False  # It is then not charged its estimate.
-        call_on(self.loop, self.halt, Finding("not_checked", f"the task needs {what}, which a rerun never runs"))
+        call_on(self.loop, self.halt, Finding("not_checked", f"the task needs {what}, {advice}"))
         raise self.ledger.interruption()
 
     def _open_warnings(self) -> WarningSink:
@@ -116,7 +124,8 @@ class RerunEngine(Replay):
     # ---- new calls ------------------------------------------------------------------------------
 
     def _run(self, call: DurableCall) -> None:
-        if _is_named(call, self._permissions.redo):
+        if names := _names_of(call) & self._permissions.redo:
+            self._permissions.redone.update(names)
             self.execution.start(call)
         elif self._records.lacks_digest(call):
             advice = ". Name it in --redo to run it" if call.kind == "step" else ""
@@ -136,7 +145,7 @@ class RerunEngine(Replay):
     def _may_run(self, call: DurableCall) -> bool:
         if call.kind != "step" or call.work is None:
             return False
-        return is_model_call(call) or is_bookkeeping(call.work.function) or _is_named(call, self._permissions.allow)
+        return is_model_call(call) or is_bookkeeping(call.work.function) or bool(_names_of(call) & self._permissions.allow)
 
     def _reuse(self, call: DurableCall, entry: Entry) -> None:
         inside = list(self._records.take_inside(entry))
@@ -147,6 +156,8 @@ class RerunEngine(Replay):
             self.doubts_found.append(Finding("not_checked", f"{_title(call)} contains a model call or a child{advice}"))
         if "changed" in entry.notes and "changed_to" not in entry.notes:
             self.doubts_found.append(Finding("not_checked", f"{_title(call)} changes its arguments{advice}"))
+        if call.kind == "effect" and (question := self._records.unasked_before(entry)) is not None:
+            self.omissions.append(Finding("different", f"{_title(call)} no longer waits for a question", question.id.name))
         function: object = call.work and call.work.function
         if isinstance(function, ModelWork) and "stream_key" in entry.notes:
             for _, release in function.previews(self._records.history.details.get(entry.notes["stream_key"], b"null")):
@@ -215,7 +226,7 @@ class RerunEngine(Replay):
         if not self._sleeps:
             self._halt_at(self._unanswered[0])
         elif self._new_sleeps == NEW_SLEEPS_MAX:
-            self._halt_at(self._sleeps[0][2])
+            self.halt(Finding("stopped", f"the task has slept {NEW_SLEEPS_MAX:,} times without a record"))
         else:
             self._new_sleeps += 1
             self._slept_s += max(0, sleep_s)
@@ -267,11 +278,6 @@ class RerunEngine(Replay):
             return True
         return super().deliver(call, entry)
 
-    def on_step_ended(self, call: DurableCall) -> None:
-        was_sent = call.has_started and getattr(call.raised, "code", None) != "unknown_model_price"
-        self.model_calls += was_sent and "model" in call.extra_notes
-        super().on_step_ended(call)
-
 
 def _finding_for(call: DurableCall, entry: Entry) -> Finding | None:
     """Recognizes an error that says something about the rerun, and nothing about the code."""
@@ -286,11 +292,11 @@ def _finding_for(call: DurableCall, entry: Entry) -> Finding | None:
     return None
 
 
-def _is_named(call: DurableCall, names: frozenset[str]) -> bool:
+def _names_of(call: DurableCall) -> set[str]:
     """A tool can be named without the prefix that its adapter adds."""
     if call.kind != "step" or call.work is None or call.work.only_reads:
-        return False
-    return call.name in names or f".{call.name}".partition(".tool.")[2] in names
+        return set()
+    return {call.name, f".{call.name}".partition(".tool.")[2]}
 
 
 def _title(call: DurableCall) -> str:
@@ -303,7 +309,7 @@ def _request_of(call: DurableCall) -> str:
         request = call.request.get("question") or call.request.get("task") or {}
         shown = request.get("prompt") or request.get("task_data")
         return "" if shown is None else excerpt(shown)
-    if call.noted is not None and call.kind == "step":
+    if call.noted is not None and call.kind == "step" and call.extra_notes["request"] != UNKNOWN:
         given = recorded_inputs.of_values({"args": call.noted.request()[:1]})
     else:
         given = recorded_inputs.of_call(call.work.function, call.work.arguments, call.work.keywords)

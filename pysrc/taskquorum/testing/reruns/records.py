@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from taskquorum.agent.replay.call import DurableCall, ModelWork
+from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.step_inputs.digests import BRANCH, differing
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
@@ -71,6 +71,17 @@ class Records:
             yield inner
             yield from self.take_inside(inner)
 
+    def unasked_before(self, effect: Entry) -> Entry | None:
+        """Returns a question that the effect's branch had waited for, and has not asked now. A graph may skip its questions."""
+        for question in self._indexed["question",]:
+            if question.called_after > effect.called_after:
+                break
+            is_same_branch = question.notes.get("branch") == effect.notes.get("branch") != THREAD
+            is_plain = question.parent is None and "request" not in question.notes
+            if is_same_branch and is_plain and 0 < question.order <= effect.called_after:
+                return question
+        return None
+
     def lacks_digest(self, call: DurableCall) -> bool:
         """Returns whether a record with the step's name exists, but cannot be compared with it."""
         entry = next(iter(self._indexed[call.kind, call.name]), None)
@@ -87,8 +98,16 @@ class Records:
         return self._rows[entry.id]
 
     def _has_same_inputs(self, call: DurableCall, entry: Entry) -> bool:
-        if call.kind == "question" and "question" in self._row(entry):
-            return bool(self._row(entry)["question"].get("prompt") == call.request["question"]["prompt"])
+        row = self._row(entry)
+        if call.kind in ("question", "signal") and "question" in row:
+            before = row["question"]
+            now = call.request["question"]
+            may_be_default = "otherwise" in before and before["otherwise"] == row.get("result") and not row.get("answered_by")
+            if may_be_default and ("otherwise" not in now or now["otherwise"] != before["otherwise"]):
+                return False
+            return all((before.get(name) or None) == (now.get(name) or None) for name in ("prompt", "schema"))
+        if call.kind == "effect" and call.fingerprint != entry.notes.get("fingerprint"):
+            return False
         return is_model_call(call) or set(differing(call.inputs, entry.notes)) <= {BRANCH}
 
     def _taken(self, entry: Entry | None) -> Entry | None:
@@ -102,10 +121,11 @@ class Records:
 def _indexes_of(entry: Entry) -> list[_Index]:
     name = (entry.kind, entry.id.name)
     request = (*name, entry.notes.get("request") or entry.notes.get("fingerprint"))
-    return [name, request, (*request, entry.id.key), (*request, entry.id.key, entry.notes.get("branch", ""))]
+    return [(entry.kind,), name, request, (*request, entry.id.key), (*request, entry.id.key, entry.notes.get("branch", ""))]
 
 
 def _is_told_apart_by_key(call: DurableCall) -> bool:
     """Returns True for a step without inputs, whose key is all that says what it does."""
-    has_inputs = call.has_match or "request" in call.extra_notes or call.inputs.keys() - {BRANCH}
+    is_adapters = call.kind == "step" and "request" in call.extra_notes
+    has_inputs = is_adapters or call.has_match or call.inputs.keys() - {BRANCH}
     return call.work is not None and call.has_own_key and not has_inputs

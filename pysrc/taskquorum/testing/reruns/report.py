@@ -68,10 +68,12 @@ class RerunReport:
     Attributes:
         tasks: The tasks, in the order in which they ran.
         currency: The currency of all money in the report.
+        problems: Why the rerun has checked less than it was asked to, such as a name in `redo` that no step has.
     """
 
     tasks: tuple[TaskRerun, ...]
     currency: str
+    problems: tuple[str, ...] = ()
 
     @property
     def counts(self) -> dict[Verdict, int]:
@@ -115,11 +117,12 @@ class RerunReport:
             lines.append(f"The {_counted(len(compared), 'compared task')} cost {old}, and would now cost {new}.")
         calls = _counted(sum(task.model_calls for task in self.tasks), "model call")
         lines.append(f"This rerun sent {calls} and spent {shown_cost(self.spent, self.currency)}.")
+        lines += (f"Warning: {problem}." for problem in self.problems)
         return "\n".join(lines)
 
     def check(self) -> None:
-        """Raises ReplayMismatch, which is an AssertionError, unless there are tasks and all are `same`."""
-        if not self.tasks or self.counts["same"] < len(self.tasks):
+        """Raises ReplayMismatch, which is an AssertionError, unless there are tasks, all are `same`, and `problems` is empty."""
+        if self.problems or not self.tasks or self.counts["same"] < len(self.tasks):
             raise ReplayMismatch(self.summary)
 
     def _compared(self) -> list[TaskRerun]:

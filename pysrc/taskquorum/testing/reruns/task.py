@@ -9,7 +9,7 @@ import dataclasses
 from collections import Counter
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, Final
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.config import TaskFunction
@@ -22,13 +22,17 @@ from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.steps import state_log
 from taskquorum.common.json_values import decode
 from taskquorum.common.offloading import load
-from taskquorum.common.rewind import GENERATIONS_PER_REWIND
+from taskquorum.common.session_ranges import digest_of
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
+from taskquorum.testing.interference import Interference
 from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.reruns.engine import Finding, Permissions, RerunEngine
 from taskquorum.testing.reruns.records import Records
 from taskquorum.testing.reruns.report import TaskRerun, excerpt, reply_text, total
+from taskquorum.testing.roles import TestedAttempt
+
+_TIMEOUTS: Final = ("timeout", "deadline_exceeded", "input_timeout")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -46,6 +50,20 @@ def left_of(limits: Mapping[str, int], spent: Mapping[str, int]) -> dict[str, in
     return {unit: max(0, limit - spent.get(unit, 0)) for unit, limit in limits.items()}
 
 
+class _SentCalls(Interference):
+    """Counts the model calls that have ended, or that were cut off after they had cost something."""
+
+    count = 0
+
+    def after_write(self, attempt: TestedAttempt, body: Mapping[str, Any]) -> None:
+        for record in body.get("steps", ()):
+            code = record.get("error", {}).get("code", "")
+            was_refused = code == "unknown_model_price" or code.endswith("BudgetExhausted")
+            has_ended = record["status"] in ("completed", "failed") and not was_refused
+            if "model" in record.get("notes", {}) and (has_ended or any(record.get("cost", {}).values())):
+                self.count += 1
+
+
 class TaskRun:
     """Create it on the event loop on which it runs."""
 
@@ -56,8 +74,9 @@ class TaskRun:
         self._limits = limits
         self._records = Records(history)
         self._children: list[TaskRerun] = []
-        self._omissions: list[Finding] = []
         self._environment = _environment_for(history, limits, setting.currency)
+        self._sent = _SentCalls()
+        self._environment._task.interference = self._sent
         self._attempt = self._environment._task.begin_attempt(asyncio.get_running_loop(), caches_history=False)
         self._engine = RerunEngine(self._attempt.state, self._records, setting.permissions, self._run_child)
         vars(self._attempt).update(read=self._read, spend=self._spend)
@@ -76,26 +95,29 @@ class TaskRun:
             old_cost=total([*recorded, *(child.old_cost for child in self._children)]),
             new_cost=total([self._engine.reused_cost, self._own_spending(), *(child.new_cost for child in self._children)]),
             spent=self._spending(),
-            model_calls=self._engine.model_calls + sum(child.model_calls for child in self._children),
+            model_calls=self._sent.count + sum(child.model_calls for child in self._children),
         )
 
     def _obstacle(self) -> str | None:
         task = self._history.task
-        generation = self._records.history.generation
-        began_after_checkpoint = all(
-            "saved" in entry.notes or "resumed" in entry.notes for entry in self._records.history.entries.values()
+        journal = self._records.history
+        first = min(journal.entries.values(), key=lambda entry: entry.number, default=None)
+        begins_at_checkpoint = (
+            task.get("checkpoint") is not None if first is None else "saved" in first.notes or "resumed" in first.notes
         )
+        if task.get("join"):
+            return "the task's result comes from a graph or from ctx.expand"
         if task["task_type"] not in self._setting.functions:
             return f"there is no function for the task type {task['task_type']!r}"
         if task["status"] not in ("completed", "failed"):
             return f"the task is {task['status']}, so it has no result to compare"
         if task.get("cancel_requested"):
             return "the task was stopped before its end"
-        if task.get("join"):
-            return "the task's result comes from a graph or from ctx.expand"
+        if task["status"] == "failed" and _brief(task.get("error") or {})["code"] in _TIMEOUTS:
+            return "the task has run out of time, and no time passes in a rerun"
         if self._records.is_from_other_sdk:
             return "the steps were recorded by TypeScript or by an early release"
-        if generation % GENERATIONS_PER_REWIND or (generation and began_after_checkpoint):
+        if journal.generation and begins_at_checkpoint:
             return "forget_steps has deleted records of the task"
         if self._history.missing:
             return "the session has been edited since the turn read it"
@@ -130,11 +152,10 @@ class TaskRun:
         if self._environment.expanded:
             return Finding("stopped", "the children of ctx.expand have no records")
         self._note_omissions()
-        findings = [*self._engine.doubts_found, _difference(found), *self._omissions]
+        findings = [*self._engine.doubts_found, _difference(found), *self._engine.omissions]
         return next(filter(None, findings), Finding("same", ""))
 
     def _note_omissions(self) -> None:
-        """Finds what the function no longer does. An equal result would hide a missing refund or approval."""
         has_graph = any(step.key == state_log.KEY for step in self._records.history.entries)
         for entry in self._records.unused:
             has_happened = entry.status == "completed" and entry.cancelled_after is None
@@ -142,9 +163,9 @@ class TaskRun:
                 continue
             if entry.kind == "question" and has_graph:
                 reason = "the graph has skipped a question. If a tool asks it, name the tool in --redo"
-                self._omissions.append(Finding("not_checked", reason, entry.id.name))
+                self._engine.omissions.append(Finding("not_checked", reason, entry.id.name))
             else:
-                self._omissions.append(Finding("different", f"a recorded {entry.kind} no longer happens", entry.id.name))
+                self._engine.omissions.append(Finding("different", f"a recorded {entry.kind} no longer happens", entry.id.name))
 
     # ---- what the function asks for -------------------------------------------------------------
 
@@ -161,9 +182,10 @@ class TaskRun:
         run._environment.blobs.share(self._environment.blobs)
         child = await run.run()
         self._children.append(child)
-        self._omissions += run._omissions
         self._environment.max_cost = left_of(self._environment.max_cost, child.spent)
-        if child.verdict in ("stopped", "not_checked"):
+        if child.verdict == "different":
+            self._engine.omissions.append(Finding("different", f"in the child {call.name!r}, {child.reason}", child.detail))
+        elif child.verdict in ("stopped", "not_checked"):
             self._engine.doubts_found.append(Finding(child.verdict, f"in the child {call.name!r}, {child.reason}", child.detail))
         return child
 
@@ -191,6 +213,7 @@ def _environment_for(history: TaskHistory, limits: Mapping[str, int], currency: 
     task = environment._task
     task.memory.task_id = history.task["id"]
     task.memory.task_type = history.task["task_type"]
+    task.memory.attempt = max(0, history.task.get("attempts", 1) - 1)
     task.assigned = {**task.assigned, "currency": currency}
     return environment
 
@@ -208,7 +231,8 @@ def _difference(found: TaskRerun) -> Finding | None:
     new = excerpt(reply_text(found.new_result))
     if found.old_error is not None:
         return Finding("different", f"the task no longer fails with {old_code}", new)
-    if _comparable(found.new_result) == _comparable(found.old_result):
+    results = [_comparable(found.old_result), _comparable(found.new_result)]
+    if results[0] == results[1] and digest_of(results[:1]) == digest_of(results[1:]):  # For Python, True equals 1.
         return None
     return Finding("different", "the result has changed", f"{excerpt(reply_text(found.old_result))} is now {new}")
 
