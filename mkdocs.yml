@@ -1,6 +1,6 @@
 # The website that `make docs` builds from docs/. Set DOCS_URL to the address where you publish it.
 site_name: taskquorum
-site_description: A highly available coordinator for fleets of AI agents, with durable steps and no database or broker.
+site_description: taskquorum runs the tasks of your AI agents so that they survive crashes, stay within a budget and can wait for people.
 site_url: !ENV [DOCS_URL, "http://localhost:8000/"]
 site_dir: build/site
 
@@ -37,36 +37,43 @@ nav:
       - getting-started/tutorial.md
       - getting-started/examples.md
   - Guides:
-      - guides/tasks.md
-      - guides/agents.md
-      - guides/programs.md
-      - guides/pools.md
-      - guides/steps.md
-      - guides/replay.md
-      - guides/rerun.md
-      - guides/waiting.md
-      - guides/graphs.md
-      - guides/model-calls.md
-      - guides/budgets.md
-      - guides/approvals.md
-      - guides/handlers.md
-      - guides/streaming.md
-      - guides/conversations.md
-      - guides/types.md
-      - guides/files.md
-      - guides/schedules.md
-      - guides/unit-tests.md
-      - guides/updating-agents.md
-      - guides/keys.md
-      - guides/locks.md
-      - guides/conflicts.md
-      - guides/negotiation.md
-      - guides/web-apps.md
-      - guides/webhooks.md
-      - guides/typescript.md
-      - guides/typescript-agents.md
-      - guides/chat.md
-      - guides/http.md
+      - Writing tasks:
+          - guides/steps.md
+          - guides/model-calls.md
+          - guides/approvals.md
+          - guides/budgets.md
+          - guides/effects.md
+          - guides/waiting.md
+          - guides/conversations.md
+          - guides/streaming.md
+          - guides/unit-tests.md
+      - Managing tasks:
+          - guides/tasks.md
+          - guides/types.md
+          - guides/files.md
+          - guides/schedules.md
+          - guides/handlers.md
+          - guides/replay.md
+          - guides/rerun.md
+      - Running agents:
+          - guides/agents.md
+          - guides/updating-agents.md
+          - guides/programs.md
+          - guides/pools.md
+      - Web applications:
+          - guides/web-apps.md
+          - guides/chat.md
+          - guides/webhooks.md
+          - guides/http.md
+      - TypeScript:
+          - guides/typescript.md
+          - guides/typescript-agents.md
+      - Advanced coordination:
+          - guides/graphs.md
+          - guides/keys.md
+          - guides/locks.md
+          - guides/conflicts.md
+          - guides/negotiation.md
   - Integrations:
       - integrations/pydantic-ai.md
       - integrations/langchain.md
@@ -76,8 +83,9 @@ nav:
       - integrations/ray.md
       - integrations/kubernetes.md
   - Concepts:
-      - concepts/guarantees.md
+      - concepts/overview.md
       - concepts/choosing.md
+      - concepts/guarantees.md
       - concepts/scheduling.md
       - concepts/comparison.md
   - Operations:
@@ -107,9 +115,12 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/known-limits.md
+      - reference/tasks.md
+      - reference/agents.md
       - reference/replay.md
       - reference/model-calls.md
       - reference/chat.md
+      - reference/patches.md
       - reference/performance.md
       - reference/glossary.md
   - Internals:
