@@ -74,6 +74,7 @@ jobs:
           key: wheel-${{ matrix.platform.name }}-${{ matrix.python }}-${{ hashFiles('Cargo.lock', 'tools/build_backend/rocksdb.py') }}
       - if: runner.os == 'Linux'
         uses: mamba-org/setup-micromamba@v3
+      - run: python tools/readme_links.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_SHA"
       - if: runner.os == 'Linux'
         run: tools/manylinux.sh make release PYTHON=python${{ matrix.python }}
       - if: runner.os == 'macOS'
