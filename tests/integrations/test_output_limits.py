@@ -15,7 +15,8 @@ import pytest
 
 from taskquorum import Agent, Client, Task, TaskFailed
 from taskquorum.agent.steps import model_costs
-from taskquorum.integrations.models import estimates, record_model_calls, refusals, requests
+from taskquorum.integrations.models import record_model_calls, refusals, requests
+from taskquorum.integrations.models.apis.google import GENERATE_CONTENT
 from taskquorum.integrations.models.refusals import Objection
 from taskquorum.integrations.openai import durable
 from taskquorum.testing import TaskEnvironment
@@ -232,8 +233,8 @@ def test_only_a_smaller_maximum_makes_a_limit_unnecessary(text, objection):
 @pytest.mark.parametrize("config", ["generationConfig", "generation_config"])
 @pytest.mark.parametrize("field", [{"maxOutputTokens": 50}, {"max_output_tokens": 50}, {"maxOutputTokens": "50"}])
 def test_geminis_limit_is_read_under_every_spelling(config, field):
-    assert estimates.output_limit("gemini", {config: field}) == 50
-    assert estimates.limit_paths("gemini", {config: field}) == [(config, *field)]
+    assert GENERATE_CONTENT.output_limit({config: field}) == 50
+    assert GENERATE_CONTENT.limit_paths({config: field}) == [(config, *field)]
 
 
 @pytest.mark.parametrize("way", ["gemini", "interactions"])

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from taskquorum.integrations.models.apis.openai import CHAT
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import PIECES_MAX, fair_reads
 from taskquorum.integrations.openai.chat import ChatCompletions
@@ -55,7 +56,7 @@ def chunk(text, **choice):
 def test_the_shortcut_for_plain_text_changes_no_result(other, monkeypatch):
     def read():
         endpoint = ChatCompletions({})
-        exchange = Exchange("chat", "", {})
+        exchange = Exchange(CHAT, "", {})
         exchange.is_stream = True
         events = [chunk("a"), chunk("b" * 40), other, chunk("d")]
         texts = list(map(endpoint.add, events))

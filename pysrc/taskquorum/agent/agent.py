@@ -35,7 +35,6 @@ from taskquorum.agent.config import (
     Isolation,
     TaskFunction,
     check_isolation,
-    switch,
 )
 from taskquorum.agent.isolation import child as child_process
 from taskquorum.agent.notices.subscription import Subscription
@@ -47,6 +46,7 @@ from taskquorum.agent.worker.publishing import Publication
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.common.durations import seconds
 from taskquorum.common.greenlets import keep_loops_apart
+from taskquorum.common.switches import switch
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -137,16 +137,6 @@ class AgentConfig:
             raise ValueError(f"task_logs must be a logging level such as 'INFO', got {self.task_logs!r}")
 
 
-def switch(given: bool | None, variable: str) -> bool:
-    """Returns `given`, or the environment variable if it is None. Raises ValueError if the variable is not a boolean."""
-    if given is not None:
-        return given
-    value = os.environ.get(variable, "").strip().lower()
-    if value not in ("", "0", "false", "no", "off", "1", "true", "yes", "on"):
-        raise ValueError(f"{variable} must be 1 or 0, got {value!r}")
-    return value in ("1", "true", "yes", "on")
-
-
 def check_isolation(isolation: str) -> None:
     """Raises ValueError if the isolation mode is unknown or is not available on this platform."""
     if isolation not in ("thread", "process"):

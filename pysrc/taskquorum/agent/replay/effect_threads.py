@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.runtime.branches import running_step
+from taskquorum.common.patches import Patch
 
 WAIT_S = 30.0
 """Seconds to wait for such a function before the attempt ends, or before a person is asked about its effect."""
@@ -59,7 +60,7 @@ def observe(loop: asyncio.AbstractEventLoop) -> None:
         return future
 
     if getattr(submit, "__module__", None) != __name__:
-        vars(loop)["run_in_executor"] = run_in_executor
+        Patch.EFFECT_THREADS.replace(loop, "run_in_executor", run_in_executor)
 
 
 def names(task_id: str, like: DurableCall | None = None) -> list[str]:

@@ -12,6 +12,7 @@ import functools
 import logging
 
 from taskquorum.agent.context import current
+from taskquorum.common.patches import Patch
 
 
 class _TaskLog(logging.Handler):
@@ -65,5 +66,5 @@ def capture() -> None:
             if is_enabled_for(self, record.levelno):
                 self.callHandlers(record)
 
-    logging.Logger.isEnabledFor = is_enabled_or_captured  # type: ignore[method-assign]
-    logging.Logger.handle = copy_and_handle  # type: ignore[method-assign]
+    Patch.LOGGING.replace(logging.Logger, "isEnabledFor", is_enabled_or_captured)
+    Patch.LOGGING.replace(logging.Logger, "handle", copy_and_handle)

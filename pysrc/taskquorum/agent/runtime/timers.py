@@ -10,6 +10,8 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from taskquorum.common.patches import Patch
+
 _TIMERS_MAX: Final = 64
 
 
@@ -72,7 +74,7 @@ def observe(loop: asyncio.AbstractEventLoop, own_timers: Callable[[], list[Timer
         return observed(delay, callback, arguments, options)
 
     if getattr(schedule, "__module__", None) != __name__:
-        setattr(loop, name, call_at if is_absolute else call_later)
+        Patch.TIMERS.replace(loop, name, call_at if is_absolute else call_later)
 
 
 def _has_movable_deadline(owner: Any) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 from anthropic.lib.tools import _beta_runner
 
 from taskquorum import current, current_or_none, step
+from taskquorum.common.patches import Patch
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.models.clients import is_durable
@@ -25,7 +26,7 @@ def record_tools() -> None:
     """Wraps the runners' methods. Raises AttributeError if this version of the library lacks one."""
     for runner, wrap in ((_beta_runner.BaseSyncToolRunner, _blocking), (_beta_runner.BaseAsyncToolRunner, _awaiting)):
         for name in ("_run_tool", "_run_toolset_member"):
-            setattr(runner, name, wrap(getattr(runner, name)))
+            Patch.TOOL_RUNNER.replace(runner, name, wrap(getattr(runner, name)))
 
 
 class _ToolCall:

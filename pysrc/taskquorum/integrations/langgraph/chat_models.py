@@ -18,6 +18,7 @@ from langchain_core.runnables.config import ensure_config, merge_configs
 from pydantic_core import to_jsonable_python
 
 from taskquorum import current, current_or_none
+from taskquorum.common.patches import has_http_hooks
 from taskquorum.integrations.models import (
     Codec,
     LiveCall,
@@ -208,7 +209,7 @@ class _Call:
         if fields.get("stream_usage", False) is None:
             fields["stream_usage"] = True
         # The requests of OpenAI's and Anthropic's clients get the budget's limit on their way through httpx.
-        if fields.keys().isdisjoint(("root_client", "anthropic_api_url")):
+        if not has_http_hooks() or fields.keys().isdisjoint(("root_client", "anthropic_api_url")):
             for name in fields.keys() & {"max_tokens", "max_output_tokens", "num_predict"}:
                 fields[name] = fields[name] or live.max_output_tokens
         return model

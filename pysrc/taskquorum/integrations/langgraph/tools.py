@@ -18,6 +18,7 @@ from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 from langgraph.types import Command
 
 from taskquorum import Context, current, current_or_none
+from taskquorum.common.patches import Patch
 from taskquorum.integrations.langgraph.checkpointer import running
 from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
@@ -101,7 +102,7 @@ def _record_inner_tools() -> None:
         return execute
 
     for name, record in (("_execute_tool_sync", call_tool_sync), ("_execute_tool_async", call_tool)):
-        setattr(ToolNode, name, wrap(getattr(ToolNode, name), record))
+        Patch.TOOL_NODE.replace(ToolNode, name, wrap(getattr(ToolNode, name), record))
 
 
 class _ControlFlow(BaseException):

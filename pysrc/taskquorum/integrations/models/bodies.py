@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple, cast
 
 from taskquorum.agent.step_errors.error_keys import KeyMask
-from taskquorum.integrations.models.event_frames import CONTENT_TYPE
+from taskquorum.integrations.models.apis import binary_type_of
 from taskquorum.integrations.models.records import ModelResult
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec
@@ -43,8 +43,8 @@ def headers_of(response: Any) -> dict[str, str]:
 
 
 def encoding_of(headers: dict[str, str] | None) -> str:
-    """Returns the encoding used to store a stream as text. Bedrock's binary streams use Latin-1, which accepts any bytes."""
-    return "latin-1" if CONTENT_TYPE in (headers or {}).get("content-type", "") else "utf-8"
+    """Returns the encoding used to store a stream as text. Binary streams use Latin-1, which accepts any bytes."""
+    return "latin-1" if binary_type_of((headers or {}).get("content-type", "")) else "utf-8"
 
 
 class _Body:
@@ -109,7 +109,7 @@ def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) ->
         cast(type, type(body)), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream
     )
     headers = (body.first and body.first.headers) or {}
-    headers = headers | {"content-type": "text/event-stream" if encoding_of(headers) == "utf-8" else CONTENT_TYPE}
+    headers = headers | {"content-type": binary_type_of(headers.get("content-type", "")) or "text/event-stream"}
     return library.Response(200, headers=library.Headers(headers, "utf-8"), stream=body, request=request)
 
 

@@ -20,6 +20,7 @@ from taskquorum.agent.step_inputs.request_digests import Noted
 from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
+from taskquorum.common.patches import has_http_hooks
 from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import provider_tools
@@ -101,7 +102,8 @@ class ModelCalls:
         # The first lookup loads the price list. That takes long enough to stall an agent's event loop.
         cost_of(Usage(), ModelRequest("gpt-4o", None), None, {}, LISTED_CURRENCY)
         own_prices.update(self.prices)
-        install_hooks()
+        if has_http_hooks():
+            install_hooks()
 
     def run(
         self,

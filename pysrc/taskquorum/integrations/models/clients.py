@@ -19,10 +19,10 @@ import httpx2
 
 from taskquorum import current_or_none
 from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.integrations.models.apis import api_of, openai
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
 from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call, note_added_usage
 from taskquorum.integrations.models.endpoints import Endpoint, Json
-from taskquorum.integrations.models.exchanges import api_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
 from taskquorum.integrations.models.tapes import json_bytes
 from taskquorum.integrations.models.usage import read_usage
@@ -167,12 +167,12 @@ class _Call:
         """Whether the client validates the response. That is tried inside the step, so that a retry gets a new response."""
         body = _without_blanks({**options.json_data, **(options.extra_json or {})})
         self.endpoint = endpoint(body)
-        self._api = api_of(options.url.partition("?")[0]) or "chat"
+        self._api = api_of(options.url.partition("?")[0]) or openai.CHAT
         self.request = ModelRequest(
             model=str(body.get("model", "")),
             content=body,
             provider=client._library.module.__name__,
-            max_output_tokens=self.endpoint.max_output_tokens(0) or (0 if self._api == "embeddings" else None),
+            max_output_tokens=self.endpoint.max_output_tokens(0) or (0 if self._api.operation == "embeddings" else None),
             base_url=str(client.base_url),
             operation=self.endpoint.operation,
         )

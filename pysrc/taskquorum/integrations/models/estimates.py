@@ -10,6 +10,8 @@ import zlib
 from dataclasses import dataclass
 from typing import Any, Final
 
+from taskquorum.integrations.models.apis import google
+from taskquorum.integrations.models.apis.api import number_at
 from taskquorum.integrations.models.endpoints import Json, count
 from taskquorum.integrations.models.records import ATTACHMENT_TOKENS, BYTES_PER_TOKEN, ModelRequest, Usage
 
@@ -27,22 +29,6 @@ _OUTPUT_MAXIMA: Final = (
     (r"(?:^|/)o[134]\b", 100_000),
     (r"gemini-(?:2\.5|3)", 65_536),
 )
-_CONFIGS: Final = ("generationConfig", "generation_config")
-_LIMITS: Final[dict[str, list[tuple[str, ...]]]] = {
-    "chat": [("max_completion_tokens",), ("max_tokens",)],
-    "responses": [("max_output_tokens",)],
-    "gemini": [(config, name) for config in _CONFIGS for name in ("maxOutputTokens", "max_output_tokens")],
-    "interactions": [("generation_config", "max_output_tokens")],
-    "converse": [("inferenceConfig", "maxTokens")],
-}
-_COUNTING: Final = {
-    "responses": (
-        "/input_tokens",
-        "model input instructions tools tool_choice text reasoning conversation previous_response_id truncation",
-    ),
-    "messages": ("/count_tokens", "model messages system tools tool_choice thinking output_config"),
-}
-"""For each API that can count a request's input, the suffix of that route and the fields that it accepts."""
 _REFERENCES: Final = frozenset({"file_id", "file_url", "previous_response_id", "previous_interaction_id", "conversation"})
 _DENSE: Final = (string.digits + string.punctuation).encode()
 _UNPACKED_BYTES_MAX: Final = 16 << 20
@@ -52,49 +38,17 @@ def output_maximum(model: str) -> int | None:
     return next((tokens for pattern, tokens in _OUTPUT_MAXIMA if re.search(pattern, model)), None)
 
 
-def output_limit(api: str, body: Json) -> int:
-    """Returns the request's limit on generated tokens, or 0 if it has none."""
-    return max(_number(body, *path) for path in limit_paths(api, body))
-
-
 def with_output_limit(body: Json, path: tuple[str, ...], tokens: int) -> Json:
     name, *inner = path
     return body | {name: {**(body.get(name) or {}), inner[0]: tokens} if inner else tokens}
-
-
-def limit_paths(api: str, body: Json) -> list[tuple[str, ...]]:
-    """Returns the fields that can limit the output, in order of preference. If the request has one, returns only that field."""
-    paths = list(_LIMITS.get(api, [("max_tokens",)]))
-    # OpenAI's reasoning models reject `max_tokens`, and many other servers ignore `max_completion_tokens`.
-    if api == "chat" and not re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model"))):
-        paths.reverse()
-    if own := [path for path in paths if _number(body, *path)]:
-        return [max(own, key=lambda path: _number(body, *path))]
-    return sorted(paths, key=lambda path: path[0] not in body)[:1] if api == "gemini" else paths
-
-
-def _number(body: Json, *path: str) -> int:
-    """Returns the number at a path in the body, or 0 if there is none. Accepts digits in a string, as Google's APIs do."""
-    value: Any = body
-    for name in path:
-        value = value.get(name) if isinstance(value, dict) else None
-    return int(value) if isinstance(value, str) and re.fullmatch(r"[0-9]{1,18}", value) else count(value)
 
 
 def choices_of(body: Json) -> int:
     """Returns the number of responses that a request generates. The limit on output applies to each of them."""
     prompts = body.get("prompt")
     batch = len(prompts) if isinstance(prompts, list) and prompts and not isinstance(prompts[0], int) else 1
-    candidates = (_number(body, config, name) for config in _CONFIGS for name in ("candidateCount", "candidate_count"))
+    candidates = (number_at(body, config, name) for config in google.CONFIGS for name in ("candidateCount", "candidate_count"))
     return batch * max(1, count(body, "n"), count(body, "best_of"), *candidates)
-
-
-def counting_request(api: str, body: Json) -> tuple[str, Json] | None:
-    """Returns the suffix of the route that counts the request's input, and the body for it."""
-    if api not in _COUNTING or "model" not in body:
-        return None
-    suffix, fields = _COUNTING[api]
-    return suffix, {name: body[name] for name in fields.split() if name in body}
 
 
 @dataclass

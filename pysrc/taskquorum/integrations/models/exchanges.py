@@ -7,41 +7,18 @@ import json
 import re
 from collections.abc import Callable
 from typing import Any, Final
-from urllib.parse import unquote
 
 import orjson
 
+from taskquorum.integrations.models.apis.api import Api
 from taskquorum.integrations.models.endpoints import Json, plain_text
-from taskquorum.integrations.models.event_frames import EventFrames
 from taskquorum.integrations.models.usage import Reading, read_usage
 
-_APIS: Final = re.compile(
-    r"(?:/(?P<chat>chat/completions)|/(?P<completions>completions)|/(?P<responses>responses)|/(?P<compact>responses/compact)"
-    r"|/(?P<embeddings>embeddings)|(?P<messages>/v1/messages|:(?:streamR|r)awPredict)|:(?P<gemini>(?:streamG|g)enerateContent)"
-    r"|/v1\w*/(?:projects/[^/]+/locations/[^/]+/)?(?P<interactions>interactions)|/model/.+/(?P<converse>converse(?:-stream)?))$"
-)
-_OTHER_APIS: Final = re.compile(
-    r"(?:/images/(?:generations|edits|variations)|/audio/(?:speech|transcriptions|translations)|/v1/(?:videos|(?:messages/)?batches)"
-    r"|/model/.+/invoke(?:-with-response-stream)?|/v\d/(?:chat|embed|rerank)|/api/(?:chat|generate|embed)"
-    r"|/models/[^/]+:(?:embedContent|batchEmbedContents|batchGenerateContent|predict|predictLongRunning))$"
-)
-"""The paths of model APIs whose requests are neither recorded nor charged."""
-_MODEL_IN_PATH: Final = re.compile(r"/(?:models|deployments)/([^/:]+)|/model/(.+)/converse")
-_STREAM_IN_URL: Final = re.compile(r"[?&]alt=sse|/converse-stream")
 _CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "MAX_TOKENS", "incomplete"})
 _OUTPUTS: Final = ("choices", "candidates", "content", "data", "output", "steps")
 _ERROR_STATUSES: Final = {"server_error": 500, "rate_limit_exceeded": 429, "rate_limit_error": 429, "overloaded_error": 529}
 _NOT_GENERATED: Final = frozenset({"type", "role", "id", "signature", "thoughtSignature", "audio", "inlineData"})
 RECEIVED_BYTES_PER_TOKEN: Final = 4
-
-
-def api_of(path: str) -> str | None:
-    """Returns the name of the model API that has this path, or None for any other service."""
-    return None if (found := _APIS.search(path)) is None else found.lastgroup
-
-
-def is_model_path(path: str) -> bool:
-    return bool(api_of(path) or _OTHER_APIS.search(path))
 
 
 def parsed(text: bytes) -> Json:
@@ -58,19 +35,19 @@ def parsed(text: bytes) -> Json:
 class Exchange:
     """One request and the part of its response that the client has read."""
 
-    def __init__(self, api: str, url: str, body: Json) -> None:
+    def __init__(self, api: Api, url: str, body: Json) -> None:
         self.api = api
         self.url = url
         self.body = body
-        self.model = str(body.get("model") or unquote("".join(next(iter(_MODEL_IN_PATH.findall(url)), ()))))
-        self.provider = "aws" if api == "converse" else None
-        self.asks_for_stream = bool(body.get("stream") or _STREAM_IN_URL.search(url))
+        self.model = api.model_of(url, body)
+        self.provider = api.provider
+        self.asks_for_stream = api.asks_for_stream(url, body)
         self.response: Json = {}
         self.is_stream = self.has_ended = False
         self.stop_reasons: set[str] = set()
         self.on_end: Callable[[], None] | None = None
         self._pieces: list[bytes] = []
-        self._frames = EventFrames()
+        self._split = api.new_splitter()
         self._generated_bytes = self._deltas = 0
 
     def has_reached(self, limit: int) -> bool:
@@ -112,8 +89,8 @@ class Exchange:
         return max(self._deltas, self._generated_bytes // RECEIVED_BYTES_PER_TOKEN)
 
     def reading(self) -> Reading | None:
-        """Returns the reported usage. The streams of Anthropic and Google report a preliminary one before their end."""
-        is_preliminary = self.is_stream and self.api in ("messages", "gemini", "interactions") and not self.stop_reasons
+        """Returns the reported usage."""
+        is_preliminary = self.is_stream and self.api.has_early_usage and not self.stop_reasons
         return None if is_preliminary else read_usage(self.api, self.response, self.body)
 
     def failure(self) -> Json | None:
@@ -128,7 +105,7 @@ class Exchange:
 
     def feed(self, chunk: bytes) -> list[Json]:
         """Parses the next bytes of a streamed response, and returns the events that are now complete."""
-        events = self._frames.feed(chunk) if self.is_stream and self.api == "converse" else self._lines(chunk)
+        events = self._split(chunk) if self.is_stream and self._split is not None else self._lines(chunk)
         for event in events:
             self._add(event)
         return events
@@ -178,8 +155,8 @@ class Exchange:
                     (part.get("promptFeedback") or {}).get("blockReason"),
                 ]
                 self.stop_reasons.update(str(reason) for reason in reasons if reason)
-            if self.api == "interactions" and whole.get("status") not in (None, "queued", "in_progress"):
-                self.stop_reasons.add(str(whole["status"]))
+            if (reason := self.api.stop_reason(whole)) is not None:
+                self.stop_reasons.add(reason)
             if event.get("type") in ("response.completed", "response.incomplete") or whole.get("incomplete_details"):
                 self.stop_reasons.add(str((whole.get("incomplete_details") or {}).get("reason", "completed")))
 

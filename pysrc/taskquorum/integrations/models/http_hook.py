@@ -16,8 +16,10 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Final, Protocol
 
 from taskquorum.agent.runtime.callers import running_loop
+from taskquorum.common.patches import Patch
+from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json
-from taskquorum.integrations.models.exchanges import Exchange, api_of
+from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
 from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
@@ -95,8 +97,8 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
             if is_whole or response.is_client_error:
                 await response.aread()
 
-    library.Client.send = blocking
-    library.AsyncClient.send = awaiting
+    Patch.HTTPX.replace(library.Client, "send", blocking)
+    Patch.HTTPX.replace(library.AsyncClient, "send", awaiting)
 
 
 def with_body(request: Any, body: Json, suffix: str = "") -> Any:

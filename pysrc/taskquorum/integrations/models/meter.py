@@ -122,7 +122,7 @@ class Meter:
         is_signed = http_request.headers.get("authorization", "").startswith("AWS4")
         if self.estimate.reserved is not None:
             given = Input.of(exchange.body)
-            if given.needs_counting and (counting := estimates.counting_request(exchange.api, exchange.body)) is not None:
+            if given.needs_counting and (counting := exchange.api.counting_request(exchange.body)) is not None:
                 if http_request.content not in self._counted:
                     counted = yield with_body(http_request, counting[1], counting[0]), True
                     self._counted[http_request.content] = count(parsed(counted.content), "input_tokens")
@@ -146,7 +146,7 @@ class Meter:
         exchange, request, given, limit = sent
         self._is_under_rate = False
         body = exchange.body
-        paths = estimates.limit_paths(exchange.api, exchange.body)
+        paths = exchange.api.limit_paths(exchange.body)
         while True:
             self._is_in_transit = self._has_asked = True
             changed = body if limit is None else estimates.with_output_limit(body, paths[0], limit)
@@ -197,12 +197,11 @@ class Meter:
         body = exchange.body
         estimate = self.estimate
         assert estimate.reserved is not None and estimate.ceiling is not None
-        own = estimates.output_limit(api, body)
+        own = api.output_limit(body) or api.default_limit
         known = estimates.output_maximum(request.model)
         choices = estimates.choices_of(body)
-        own = own or (LIMIT_MIN if api == "completions" else 0)  # That is the default of this API.
-        most = choices * (0 if api == "embeddings" else own or known or OUTPUT_TOKENS_MAX)
-        is_fixed = is_signed or api in ("embeddings", "completions", "compact") or (own > 0 and self._has_own_limit)
+        most = choices * (0 if api.operation == "embeddings" else own or known or OUTPUT_TOKENS_MAX)
+        is_fixed = is_signed or not api.takes_limit or (own > 0 and self._has_own_limit)
         least = choices * (count(body, "thinking", "budget_tokens") + LIMIT_MIN)
         least = min(most, (most if own else self._expected) if is_fixed else least)
         spent = self._spent(None)

@@ -15,6 +15,7 @@ from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_errors.error_keys import KeyMask
 from taskquorum.agent.step_errors.provider_errors import STEP_ERROR
 from taskquorum.agent.steps.model_costs import expect_report, replay_of
+from taskquorum.common.patches import Patch, require_http_hooks
 from taskquorum.integrations.models import estimates, requests
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, encoding_of, headers_of, streamed_response
 from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions, note_added_usage
@@ -34,6 +35,7 @@ def record_model_calls(**options: Unpack[ModelOptions]) -> None:
     Args:
         **options: The arguments of `ModelCalls`. `retry` defaults to 1, because the library's own retries stay on.
     """
+    require_http_hooks("record_model_calls()")
     options.setdefault("retry", 1)
     requests.recorders[:] = [functools.partial(_Recording, ModelCalls(**options))]
     _send_gemini_through_httpx()
@@ -45,11 +47,19 @@ def _send_gemini_through_httpx() -> None:
     with contextlib.suppress(ImportError, AttributeError):
         client = importlib.import_module("google.genai._api_client").BaseApiClient
         uses_aiohttp = client._use_aiohttp
-        client._use_aiohttp = lambda self: not (requests.recorders and current_or_none()) and uses_aiohttp(self)
+
+        def outside_tasks(self: Any) -> Any:
+            is_recorded = requests.recorders and current_or_none()
+            return not is_recorded and uses_aiohttp(self)
+
+        Patch.GEMINI.replace(client, "_use_aiohttp", outside_tasks)
 
 
 class ProviderError(Exception):
-    """The error of a step whose request got an error status. The library receives it as a response again."""
+    """The error of a step whose request got an error status. The library receives it as a response again.
+
+    Journals store the path of this class, so it must stay in this module.
+    """
 
     def __init__(self, status_code: int, headers: dict[str, str], body: str) -> None:
         super().__init__(f"the provider has responded with the status {status_code}: {body[:500]}")
@@ -71,15 +81,15 @@ class _Recording:
         self._is_stream = exchange.asks_for_stream
         # Mistral always reports the usage and refuses the option. A signed request cannot be changed.
         is_fixed = "mistral" in request.url.host or request.headers.get("authorization", "").startswith("AWS4")
-        self._adds_usage = self._is_stream and api in ("chat", "completions") and not body.get("stream_options") and not is_fixed
-        limit = estimates.output_limit(api, body) * estimates.choices_of(body)
+        self._adds_usage = self._is_stream and api.needs_usage_option and not body.get("stream_options") and not is_fixed
+        limit = api.output_limit(body) * estimates.choices_of(body)
         self._request = ModelRequest(
             exchange.model,
             body,
             exchange.provider,
-            max_output_tokens=0 if api == "embeddings" else estimates.chosen_limit(exchange.model, limit),
+            max_output_tokens=0 if api.operation == "embeddings" else estimates.chosen_limit(exchange.model, limit),
             base_url=exchange.url.partition("?")[0],
-            operation="embeddings" if api == "embeddings" else "chat",
+            operation=api.operation,
         )
 
     async def run(self, library: Any, send: Callable[[Any], Any]) -> Any:
@@ -179,7 +189,7 @@ class _Relay:
         return bool(self._seen.stop_reasons)
 
     def add(self, text: str) -> None:
-        if self._seen.api == "converse":  # Bedrock's stream is binary, so it cannot be split into lines.
+        if self._seen.api.binary_type:  # Such a stream cannot be split into lines.
             return self._send(text)
         lines, newline, rest = text.rpartition("\n")
         if newline:

@@ -14,10 +14,12 @@ import aiohttp
 
 from taskquorum import Context, current_or_none
 from taskquorum.agent.steps import model_costs
+from taskquorum.common.patches import Patch
 from taskquorum.integrations.models import provider_tools
+from taskquorum.integrations.models.apis import api_of, google, is_model_path, openai
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
-from taskquorum.integrations.models.exchanges import Exchange, api_of, is_model_path, parsed
+from taskquorum.integrations.models.exchanges import Exchange, parsed
 from taskquorum.integrations.models.http_hook import Handling, Recorder, follow, install, is_sending
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
@@ -31,8 +33,7 @@ own_prices: Final[dict[str, Price]] = {}
 recorders: Final[list[Callable[[Context, Any, Exchange], Recorder]]] = []
 """The last one, if there is any, turns the requests outside recorded model calls into steps."""
 
-_NEWER_APIS: Final = ("interactions", "converse")
-"""The APIs that older releases did not record. A task begun under such a release keeps calling them outside steps."""
+_APIS_WITH_JOBS: Final = {"responses": openai.RESPONSES, "interactions": google.INTERACTIONS}
 _JOB: Final = re.compile(r"/(responses|interactions)/(?!input_tokens$)[^/]+(?:/cancel)?$")
 
 
@@ -53,7 +54,7 @@ def _watch(client: type, name: str) -> None:
             _warn_if_model(ctx, str(arguments[1] if arguments[1:] else options.get("url")).partition("?")[0])
         return send(self, *arguments, **options)
 
-    setattr(client, name, watched)
+    Patch.OTHER_HTTP_CLIENTS.replace(client, name, watched)
 
 
 def _warn_if_model(ctx: Context, path: str) -> None:
@@ -62,7 +63,7 @@ def _warn_if_model(ctx: Context, path: str) -> None:
         return
     reason = f"a request to …/{path.rpartition('/')[2]} looks like a model call that cannot be recorded, so it is not charged"
     advice = "Put it in a step with an estimate, and report its cost with ctx.add_cost."
-    if api_of(path) in ("gemini", "interactions") and not recorders:
+    if (api := api_of(path)) is not None and api.needs_recording and not recorders:
         advice = "Call record_model_calls() when the agent starts."
     if not model_costs.is_accounted_for(ctx):
         model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. {advice}")
@@ -80,7 +81,7 @@ def handler_for(request: Any) -> Handling | Recorder | None:
                 _check_in_rerun(ctx, exchange)
                 return meter.handle(request, exchange)
             is_recorded = recorders and exchange.model and not model_costs.is_managed_by_step(ctx)
-            if is_recorded and (api not in _NEWER_APIS or model_costs.records_newer_apis(ctx)):
+            if is_recorded and (api.was_always_recorded or model_costs.records_newer_apis(ctx)):
                 return recorders[-1](ctx, request, exchange)
             if exchange.model:
                 _check_in_rerun(ctx, exchange)
@@ -88,7 +89,7 @@ def handler_for(request: Any) -> Handling | Recorder | None:
             if not exchange.body.get("agent"):  # The request names neither a model nor a Gemini agent, so it is not a model call.
                 return None
     elif meter is None and (job := _JOB.search(path)):
-        return _observe(ctx, request, Exchange(job[1], str(request.url), {}))
+        return _observe(ctx, request, Exchange(_APIS_WITH_JOBS[job[1]], str(request.url), {}))
     if request.method == "POST":
         _warn_if_model(ctx, path)
     return None

@@ -9,6 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
 from taskquorum import current_or_none
+from taskquorum.common.patches import Patch
 
 _submitter: Final[contextvars.ContextVar[contextvars.Context | None]] = contextvars.ContextVar(
     "taskquorum_submitter", default=None
@@ -26,7 +27,7 @@ def follow_submits() -> None:
             return plain(self, function, *arguments, **keywords)
         return plain(self, _run, variables, functools.partial(function, *arguments, **keywords))
 
-    ThreadPoolExecutor.submit = submit  # type: ignore[assignment]
+    Patch.THREAD_POOLS.replace(ThreadPoolExecutor, "submit", submit)
 
 
 def _run(variables: contextvars.Context, function: Callable[[], Any]) -> Any:

@@ -29,6 +29,7 @@ from openai.types import responses
 from openai.types.responses import Response
 
 from taskquorum import current
+from taskquorum.common.patches import has_http_hooks
 from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.calls import note_added_usage
@@ -218,7 +219,8 @@ def _request(
 
 def _limited(model: Model, arguments: tuple[Any, ...], live: LiveCall) -> tuple[Any, ...]:
     """Adds the budget's limit on output, unless the model's requests get it on their way through httpx."""
-    if type(model) in (OpenAIResponsesModel, OpenAIChatCompletionsModel) or (limit := live.max_output_tokens) is None:
+    is_hooked = has_http_hooks() and type(model) in (OpenAIResponsesModel, OpenAIChatCompletionsModel)
+    if is_hooked or (limit := live.max_output_tokens) is None:
         return arguments
     return (*arguments[:2], dataclasses.replace(arguments[2], max_tokens=limit), *arguments[3:])
 

@@ -17,6 +17,7 @@ from taskquorum.agent.runtime.callers import running_loop
 from taskquorum.client.task import MaxCost, max_cost_to_wire
 from taskquorum.common.ids import is_uuid
 from taskquorum.common.money import DEFAULT_CURRENCY, MONEY, parse_amounts, split_money
+from taskquorum.common.patches import require_http_hooks
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.errors import NotFoundError
 from taskquorum.testing.loops import run_on_shared_loop
@@ -64,6 +65,7 @@ def rerun(
     Raises:
         ValueError: A file is not a history, or `max_cost` is invalid.
     """
+    require_http_hooks("a rerun")
     limits, currency = limits_of(max_cost)
     permissions = Permissions(_names("allow", allow), _names("redo", redo), set())
     known = {history.task["id"]: history for history in map(_loaded, _listed(children))}

@@ -1,17 +1,36 @@
-"""Splits a stream in the binary format of Amazon Bedrock into its events."""
+"""Amazon Bedrock's Converse API, and the binary format of its streams."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import struct
+from collections.abc import Callable
 from typing import Final
 
+from taskquorum.integrations.models.apis.api import Api
 from taskquorum.integrations.models.endpoints import Json
 
-CONTENT_TYPE: Final = "application/vnd.amazon.eventstream"
 _LENGTHS: Final = struct.Struct(">II4x")
 _CHECKSUM_BYTES: Final = 4
+
+
+class Converse(Api):
+    path = r"/model/.+/converse(?:-stream)?"
+    other_paths = r"/model/.+/invoke(?:-with-response-stream)?"
+    usage_format = ("aws", "default")
+    model_in_path = r"/model/(.+)/converse"
+    stream_in_url = "/converse-stream"
+    provider = "aws"
+    limit_fields = (("inferenceConfig", "maxTokens"),)
+    binary_type = "application/vnd.amazon.eventstream"
+    was_always_recorded = False
+
+    def new_splitter(self) -> Callable[[bytes], list[Json]]:
+        return EventFrames().feed
+
+
+APIS: Final = (Converse(),)
 
 
 class EventFrames:

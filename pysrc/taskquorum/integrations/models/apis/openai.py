@@ -1,0 +1,73 @@
+"""The APIs of OpenAI, which many other servers offer too."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from taskquorum.integrations.models.apis.api import Api, FieldPath
+from taskquorum.integrations.models.endpoints import Json, count
+
+
+class _Choices(Api):
+    usage_format = ("openai", "chat")
+    needs_usage_option = True
+
+    def corrected(self, counts: dict[str, int], usage: Json) -> dict[str, int]:
+        """Some servers count reasoning tokens only in the total."""
+        rest = count(usage, "total_tokens") - counts.get("input_tokens", 0)
+        return counts | {"output_tokens": max(counts.get("output_tokens", 0), rest)}
+
+
+class Chat(_Choices):
+    path = "/chat/completions"
+    other_paths = r"/images/(?:generations|edits|variations)|/audio/(?:speech|transcriptions|translations)|/v1/(?:videos|batches)"
+    limit_fields = (("max_completion_tokens",), ("max_tokens",))
+
+    def preferred_limit_fields(self, body: Json) -> list[FieldPath]:
+        """OpenAI's reasoning models reject `max_tokens`, and many other servers ignore `max_completion_tokens`."""
+        is_openai_model = re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model")))
+        return list(self.limit_fields if is_openai_model else reversed(self.limit_fields))
+
+
+class Completions(_Choices):
+    path = "/completions"
+    default_limit = 16
+    takes_limit = False
+
+
+class Responses(Api):
+    path = "/responses"
+    usage_format = ("openai", "responses")
+    limit_fields = (("max_output_tokens",),)
+    counting_path = "/input_tokens"
+    counted_fields = (
+        "model",
+        "input",
+        "instructions",
+        "tools",
+        "tool_choice",
+        "text",
+        "reasoning",
+        "conversation",
+        "previous_response_id",
+        "truncation",
+    )
+
+
+class Compaction(Api):
+    path = "/responses/compact"
+    usage_format = ("openai", "responses")
+    takes_limit = False
+
+
+class Embeddings(Api):
+    path = "/embeddings"
+    usage_format = ("openai", "embeddings")
+    operation = "embeddings"
+    takes_limit = False
+
+
+CHAT: Final = Chat()
+RESPONSES: Final = Responses()
+APIS: Final = (CHAT, Completions(), RESPONSES, Compaction(), Embeddings())
