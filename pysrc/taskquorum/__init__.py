@@ -17,17 +17,17 @@ if TYPE_CHECKING:
     from taskquorum.agent.bidding import Call as Call
     from taskquorum.agent.config import Counts as Counts
     from taskquorum.agent.context import Context as Context
+    from taskquorum.agent.decorator import current as current
+    from taskquorum.agent.decorator import current_or_none as current_or_none
+    from taskquorum.agent.decorator import step as step
     from taskquorum.agent.exceptions import BudgetExhausted as BudgetExhausted
     from taskquorum.agent.exceptions import Cancelled as Cancelled
     from taskquorum.agent.exceptions import LeaseLost as LeaseLost
     from taskquorum.agent.exceptions import StepFailed as StepFailed
     from taskquorum.agent.exceptions import Suspended as Suspended
     from taskquorum.agent.exceptions import TaskFailed as TaskFailed
-    from taskquorum.agent.steps.decorator import current as current
-    from taskquorum.agent.steps.decorator import current_or_none as current_or_none
-    from taskquorum.agent.steps.decorator import step as step
+    from taskquorum.agent.retry import Retry as Retry
     from taskquorum.agent.steps.open_step import OpenStep as OpenStep
-    from taskquorum.agent.steps.retry import Retry as Retry
     from taskquorum.agent.steps.session import Session as Session
     from taskquorum.agent.steps.state_log import StateLog as StateLog
     from taskquorum.agent.sync_context import SyncContext as SyncContext
@@ -107,7 +107,7 @@ _HOMES = {
     "TaskFilter": "client.search",
     "PreconditionFailedError": "errors",
     "ProblemError": "errors",
-    "Retry": "agent.steps.retry",
+    "Retry": "agent.retry",
     "ServerUnreachableError": "errors",
     "Session": "agent.steps.session",
     "SessionItems": "common.session_items",
@@ -133,9 +133,9 @@ _HOMES = {
     "UnavailableError": "errors",
     "Value": "client.task",
     "WatchEvent": "client.task",
-    "current": "agent.steps.decorator",
-    "current_or_none": "agent.steps.decorator",
-    "step": "agent.steps.decorator",
+    "current": "agent.decorator",
+    "current_or_none": "agent.decorator",
+    "step": "agent.decorator",
 }
 
 __all__ = [

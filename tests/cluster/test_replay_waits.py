@@ -67,7 +67,7 @@ def test_a_child_that_ends_after_it_has_lost_a_race_does_not_win_the_replay(site
 
 @pytest.mark.parametrize("pause", ["asyncio.sleep", "thread", "blob", "checkpoint", "lock"])
 def test_a_long_timer_does_not_stop_a_branch_that_is_working(site, pause, monkeypatch):
-    for module in ("runtime.branches", "replay.waits"):  # A request to a busy node can outlast the default of 1 s.
+    for module in ("replay.branches", "replay.waits"):  # A request to a busy node can outlast the default of 1 s.
         monkeypatch.setattr(f"taskquorum.agent.{module}.UNCLEAR_S", 10.0)
 
     async def work(ctx, data):

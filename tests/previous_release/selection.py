@@ -86,6 +86,7 @@ RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/test_examples.py")
 """
 
 NOT_BLACK_BOX = (
+    "tests/sdk/test_timers.py::test_a_suspension_that_cuts_off_work_outside_a_step_warns",
     "tests/integrations/test_framework_state.py::test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool",
     "tests/integrations/test_tool_variables.py::test_a_replay_that_lacks_a_change_to_a_module_variable_warns",
 )

@@ -16,7 +16,7 @@ from unittest import mock
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.replay import call as calls
-from taskquorum.agent.replay import recording, reopening
+from taskquorum.agent.replay import lineage, recording, reopening
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery, Event
 from taskquorum.agent.replay.engine import Replay
@@ -26,7 +26,7 @@ from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.replay.waits import Waits
-from taskquorum.agent.runtime import lineage, persistence
+from taskquorum.agent.runtime import persistence
 from taskquorum.agent.step_errors import failures
 from taskquorum.agent.steps import entries
 from taskquorum.client.lock_hold import Hold

@@ -20,7 +20,7 @@ import pytest
 import taskquorum
 from taskquorum import Agent, AsyncClient, Client, Task
 from taskquorum.agent import mistakes
-from taskquorum.agent.runtime import branches
+from taskquorum.agent.replay import branches
 from taskquorum.testing import TaskEnvironment
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from taskquorum.agent.attempt.outbox import Batch, Outbox, OutboxItem
 from taskquorum.agent.attempt.progress import Progress
-from taskquorum.agent.worker.outbox import Batch, Outbox, OutboxItem
 from taskquorum.common.lease import Lease
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import NoReturn
 
+from taskquorum.agent.attempt.outbox import Answers, Batch, Outbox
 from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
-from taskquorum.agent.worker.outbox import Answers, Batch, Outbox
 from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.common.lease import Lease, lease_clock
 

@@ -95,7 +95,7 @@ def test_finished_timeouts_and_other_timers_do_not_count():
 
 
 def test_a_suspension_that_cuts_off_work_outside_a_step_warns(monkeypatch):
-    for module in ("runtime.branches", "replay.waits"):
+    for module in ("replay.branches", "replay.waits"):
         monkeypatch.setattr(f"taskquorum.agent.{module}.WORKING_S", 0.05)
 
     async def job(ctx, data):

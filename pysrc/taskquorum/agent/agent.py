@@ -38,7 +38,7 @@ from taskquorum.agent.config import (
 )
 from taskquorum.agent.isolation import child as child_process
 from taskquorum.agent.notices.subscription import Subscription
-from taskquorum.agent.steps.retry import Retry
+from taskquorum.agent.retry import Retry
 from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.agent.worker import collector, forks
 from taskquorum.agent.worker.environment import apply_environment, apply_pool_environment

@@ -27,13 +27,13 @@ from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, O
 from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
+from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps import entries, key_reads
 from taskquorum.agent.steps.open_step import OpenStep
-from taskquorum.agent.steps.retry import Retry
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
@@ -427,7 +427,7 @@ class Context:
 
         The start of the effect is recorded before the function is called, and its outcome is recorded afterwards. After a crash,
         a timeout or another unknown outcome, the effect is not called again until `verify` or a person has found out whether it
-        happened (see docs/guides/steps.md).
+        happened (see docs/guides/effects.md).
 
         Args:
             name: The name of the effect.

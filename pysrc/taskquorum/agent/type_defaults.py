@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Self
 
-from taskquorum.agent.steps.retry import Retry
+from taskquorum.agent.retry import Retry
 from taskquorum.common.durations import seconds
 
 

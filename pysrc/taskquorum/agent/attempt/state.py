@@ -18,6 +18,7 @@ from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.attempt.release import release_steps
 from taskquorum.agent.attempt.session_changes import SessionChanges
 from taskquorum.agent.exceptions import Cancelled, Suspended, is_budget_exhausted
+from taskquorum.agent.replay.branches import Branches, running_step
 from taskquorum.agent.replay.call import Activity, Stage
 from taskquorum.agent.replay.checkpoints import Checkpoints
 from taskquorum.agent.replay.costs import Costs
@@ -26,7 +27,6 @@ from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Requests
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.warnings import WarningSink
-from taskquorum.agent.runtime.branches import Branches, running_step
 from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key, Lease

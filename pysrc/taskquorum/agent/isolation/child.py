@@ -147,11 +147,11 @@ class _Child:
         return loaded
 
     def run(self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool) -> None:
+        from taskquorum.agent.attempt.outbox import OutboxItem
         from taskquorum.agent.context import Context
         from taskquorum.agent.runner.executor import Executor, TaskType
         from taskquorum.agent.runner.outcome import ended_by
         from taskquorum.agent.runner.running_attempt import Attempt
-        from taskquorum.agent.worker.outbox import OutboxItem
 
         self._requests.has_free_slot = lambda: has_free_slot
         context = Context(assignment, inputs, self._lease, self._wake, self._requests, self._strict_replay)

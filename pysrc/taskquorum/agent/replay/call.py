@@ -14,12 +14,12 @@ from typing import Any, Final, Literal, NamedTuple, cast
 
 from taskquorum.agent.replay.history import Entry, Group, StepId
 from taskquorum.agent.replay.records import Doubt, Kind, Mark, Notes, Status
+from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.callers import Caller
 from taskquorum.agent.step_inputs.digests import BRANCH, Value, differing
 from taskquorum.agent.step_inputs.fingerprint import Stable
 from taskquorum.agent.step_inputs.recorded_inputs import RecordedInput
 from taskquorum.agent.step_inputs.request_digests import Noted
-from taskquorum.agent.steps.retry import Retry
 from taskquorum.common.json_values import printable
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 

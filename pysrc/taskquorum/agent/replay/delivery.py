@@ -19,9 +19,9 @@ from taskquorum.agent.replay.history import Entry, Group
 from taskquorum.agent.replay.host import Function
 from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.replay.pace import Pace
+from taskquorum.agent.replay.semaphores import queueing
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.warnings import WarningSink
-from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_inputs.digests import BRANCH
 
 CALL_SLACK_S: Final = 10.0

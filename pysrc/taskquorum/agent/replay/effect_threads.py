@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, Final, cast
 
+from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import DurableCall
-from taskquorum.agent.runtime.branches import running_step
 from taskquorum.common.patches import Patch
 
 WAIT_S = 30.0

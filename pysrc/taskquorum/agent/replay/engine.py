@@ -30,6 +30,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, TaskFailed
+from taskquorum.agent.replay.branches import Turn
 from taskquorum.agent.replay.call import (
     THREAD,
     Activity,
@@ -59,12 +60,11 @@ from taskquorum.agent.replay.matching import Match, Matcher
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.recording import Recording
 from taskquorum.agent.replay.records import Notes
+from taskquorum.agent.replay.semaphores import queueing
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.replay.warnings import Warnings, WarningSink
 from taskquorum.agent.replay.watching import Watching
-from taskquorum.agent.runtime.branches import Turn
 from taskquorum.agent.runtime.callers import EngineFuture, call_on
-from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_errors.error_details import CUT
 
 UNWINDING_S: Final = 1.0

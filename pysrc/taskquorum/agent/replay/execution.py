@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
 from taskquorum.agent.replay import doubt_prompts, doubts, effect_threads, values
+from taskquorum.agent.replay.branches import Branch, running_step
 from taskquorum.agent.replay.call import (
     Activity,
     CallCounts,
@@ -40,7 +41,6 @@ from taskquorum.agent.replay.short_waits import ShortWaits
 from taskquorum.agent.replay.spans import TRACING, step_span
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import Watching
-from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import Caller, ThreadCaller, is_async, spawn
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.common.json_values import decode

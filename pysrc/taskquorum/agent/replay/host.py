@@ -12,9 +12,9 @@ from concurrent.futures import Future
 from typing import Any, Protocol
 
 from taskquorum.agent.exceptions import Suspended
+from taskquorum.agent.replay.branches import Branches
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import HistoryCache
-from taskquorum.agent.runtime.branches import Branches
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import BlobAccess
 

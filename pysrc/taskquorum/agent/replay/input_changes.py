@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from taskquorum.agent.replay.branches import Branches
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import reporter
-from taskquorum.agent.runtime.branches import Branches
 from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, shown
 from taskquorum.agent.step_inputs.value_walk import ATOMS
 

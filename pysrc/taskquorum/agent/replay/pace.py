@@ -7,10 +7,10 @@ import contextvars
 from collections.abc import Callable
 from typing import Final
 
+from taskquorum.agent.replay.branches import QUIET_TURNS, Blocked, Branch
 from taskquorum.agent.replay.call import THREAD
 from taskquorum.agent.replay.host import Function
 from taskquorum.agent.replay.ledger import Ledger, Life, Phase
-from taskquorum.agent.runtime.branches import QUIET_TURNS, Blocked, Branch
 from taskquorum.agent.runtime.callers import EngineFuture, StreamFuture, call_on, replies
 from taskquorum.agent.runtime.timers import Timer
 

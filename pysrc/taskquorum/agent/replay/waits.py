@@ -11,6 +11,7 @@ import sys
 from typing import Any, Final, Protocol
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.replay.branches import UNCLEAR_S, WORKING_S
 from taskquorum.agent.replay.call import THREAD, DurableCall, Outcome, Stage, Waiter
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.history import Entry
@@ -19,11 +20,10 @@ from taskquorum.agent.replay.journal import for_function
 from taskquorum.agent.replay.ledger import Ledger, Phase
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Mark, Status
+from taskquorum.agent.replay.semaphores import queueing
 from taskquorum.agent.replay.warnings import WarningSink
-from taskquorum.agent.runtime.branches import UNCLEAR_S, WORKING_S
 from taskquorum.agent.runtime.interpreter import broken_probes
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.runtime.semaphores import queueing
 from taskquorum.agent.step_errors import failures
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member

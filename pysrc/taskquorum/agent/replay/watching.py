@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import orjson
 
+from taskquorum.agent.replay.branches import Branch, Branches
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.warnings import Report, WarningSink
-from taskquorum.agent.runtime.branches import Branch, Branches
 from taskquorum.agent.step_inputs import snapshots
 from taskquorum.agent.step_inputs.object_parts import is_scalar
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot

@@ -19,12 +19,12 @@ from taskquorum.agent.context import Context, current
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, LeaseSuspended, Suspended, TaskFailed, is_budget_exhausted
 from taskquorum.agent.mistakes import add_advice
 from taskquorum.agent.replay import effect_threads, reopening
+from taskquorum.agent.replay.branches import Branch, running_step
 from taskquorum.agent.replay.call import scope, title_of
 from taskquorum.agent.replay.engine import UNWINDING_S, Replay
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runner.outcome import ended_by
-from taskquorum.agent.runtime.branches import Branch, running_step
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.common.json_values import text_of

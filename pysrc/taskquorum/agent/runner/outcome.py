@@ -14,9 +14,9 @@ from taskquorum.agent.exceptions import (
     Suspended,
     TaskFailed,
 )
+from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
-from taskquorum.agent.steps.retry import Retry
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
 from taskquorum.errors import StaleEpochError
 

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from taskquorum.agent.attempt.outbox import OutboxItem
 from taskquorum.agent.context import Context
 from taskquorum.agent.runner.outcome import Stop
-from taskquorum.agent.worker.outbox import OutboxItem
 from taskquorum.common.lease import Key
 
 

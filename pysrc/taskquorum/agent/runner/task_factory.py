@@ -1,6 +1,6 @@
 """Installs an asyncio task factory that wraps the asyncio tasks started by task functions.
 
-The wrapper makes those asyncio tasks visible to the replay engine (runtime/branches.py). It also confines `sys.exit()` to the
+The wrapper makes those asyncio tasks visible to the replay engine (replay/branches.py). It also confines `sys.exit()` to the
 asyncio task that called it. Otherwise SystemExit and KeyboardInterrupt would reach the event loop and stop the agent.
 """
 
@@ -11,8 +11,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from taskquorum.agent.context import current
+from taskquorum.agent.replay.branches import Branch
 from taskquorum.agent.runtime import timers
-from taskquorum.agent.runtime.branches import Branch
 
 
 def guard(loop: asyncio.AbstractEventLoop) -> Callable[[], None]:

@@ -9,10 +9,10 @@ from collections.abc import Coroutine, Generator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
+from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import DurableCall, Outcome, Stage, Waiter, scope
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.spans import inside_step
-from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import Caller, EngineFuture
 from taskquorum.agent.steps import entries
 

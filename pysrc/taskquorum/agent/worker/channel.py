@@ -21,8 +21,8 @@ from typing import Any, NamedTuple, Protocol
 import aiohttp
 import orjson
 
+from taskquorum.agent.attempt.outbox import Answers, Batch, OutboxItem
 from taskquorum.agent.attempt.progress import Report
-from taskquorum.agent.worker.outbox import Answers, Batch, OutboxItem
 from taskquorum.client.transport import (
     CONNECT_S,
     Link,

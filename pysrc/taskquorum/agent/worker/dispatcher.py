@@ -1,6 +1,6 @@
 """Follows each attempt of an agent from its assignment to its outcome.
 
-runner/executor.py calls the task functions, and outbox.py holds the outcomes until reporter.py has sent them.
+runner/executor.py calls the task functions, and attempt/outbox.py holds the outcomes until reporter.py has sent them.
 
 A server may assign one more task than the agent has slots. That task waits in `_prefetched` and starts as soon as one of the
 preceding attempts finishes on this agent.
@@ -26,6 +26,7 @@ from typing import Any
 
 import orjson
 
+from taskquorum.agent.attempt.outbox import Outbox, OutboxItem
 from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.agent.attempt.requests import AgentRequests
 from taskquorum.agent.bidding import Bidding, BidFunction
@@ -42,7 +43,6 @@ from taskquorum.agent.runner.tracing import delivering
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.worker.channel import HeldAttempts
 from taskquorum.agent.worker.departure import Departure
-from taskquorum.agent.worker.outbox import Outbox, OutboxItem
 from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.agent.worker.stop_confirmations import StopConfirmations

@@ -15,18 +15,18 @@ from typing import Any, Protocol
 import aiohttp
 import orjson
 
+from taskquorum.agent.attempt.outbox import (
+    Answers,
+    Batch,
+    Outbox,
+    OutboxItem,
+)
 from taskquorum.agent.attempt.session_changes import shrink_update
 from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.runner.outcome import failure
 from taskquorum.agent.worker.channel import ends_registration
-from taskquorum.agent.worker.outbox import (
-    Answers,
-    Batch,
-    Outbox,
-    OutboxItem,
-)
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.transport import backoff_s, may_repeat
 from taskquorum.common.json_values import TooLargeError

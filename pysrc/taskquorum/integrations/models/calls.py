@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Cancelled, Context, Retry, TaskFailed, current, step
+from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import Default, ModelWork, Preview
-from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.step_inputs.request_digests import Noted

@@ -21,11 +21,11 @@ import orjson
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.exceptions import BudgetExhausted, Suspended, TaskFailed
+from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import DurableCall, ModelWork, Stage
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.warnings import WarningSink
-from taskquorum.agent.runtime.branches import running_step
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping

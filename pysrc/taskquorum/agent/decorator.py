@@ -15,11 +15,11 @@ from typing import Any, TypeVar, cast, overload
 from taskquorum.agent import context
 from taskquorum.agent.context import Context
 from taskquorum.agent.replay.call import Default
+from taskquorum.agent.retry import Retry
 from taskquorum.agent.runner import invocation
 from taskquorum.agent.runtime.callers import is_async, running_loop
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.steps.entries import make_work
-from taskquorum.agent.steps.retry import Retry
 
 F = TypeVar("F", bound=Callable[..., Any])
 _UNCHANGED = contextlib.nullcontext()

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_about_blocking
+from taskquorum.agent.replay.lineage import Lineage
 from taskquorum.agent.runtime import interpreter
 from taskquorum.agent.runtime.callers import EngineFuture, running_loop
 from taskquorum.agent.runtime.interpreter import Awaited
-from taskquorum.agent.runtime.lineage import Lineage
 from taskquorum.agent.runtime.timers import Timer
 from taskquorum.agent.step_inputs.digests import Digests
 

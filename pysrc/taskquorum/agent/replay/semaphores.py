@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, NamedTuple
 
+from taskquorum.agent.replay.branches import Branch, Branches
 from taskquorum.agent.runtime import interpreter
-from taskquorum.agent.runtime.branches import Branch, Branches
 
 
 class Queueing(NamedTuple):
