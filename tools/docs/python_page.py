@@ -18,6 +18,11 @@ INTRODUCTION: Final = """# Python reference
 This page describes every name that you can import from `taskquorum` and `taskquorum.testing`. For an introduction, read the
 guides to [tasks](../guides/tasks.md), [agents](../guides/agents.md) and [steps](../guides/steps.md). Durations whose names end in
 `_s` are in seconds, and those that end in `_ms` are in milliseconds.
+
+Most programs need only the core of [`Client`](#client-core), [`Context`](#context-core) and [`Task`](#task-core).
+
+Responses are dictionaries. Your type checker knows their keys from `taskquorum.responses`, whose types have the names and fields
+of the [HTTP API's](api.md) schemas.
 """
 FIRST: Final = {
     "Clients": ("Client", "AsyncClient"),
@@ -38,6 +43,8 @@ CLIENT_TOPICS: Final = {
     "reports": "Reports",
     "human_input": "Questions, signals and bids",
     "budgets": "Budgets and quotas",
+    "sessions": "Sessions",
+    "schedules": "Schedules",
     "blobs": "Blobs",
     "state": "Keys, leases and transactions",
     "lock_calls": "Locks",
@@ -46,6 +53,24 @@ CLIENT_TOPICS: Final = {
     "operations": "Administration",
 }
 """Groups the client's methods by the module that defines them for `AsyncClient`."""
+CORE: Final = {
+    "Client": {
+        "submit", "submit_many", "get", "wait", "follow", "cancel", "retry", "search", "steps", "cost", "inbox", "give_input",
+        "signal", "put_budget", "budget", "put_quota", "session", "session_items", "put_schedule", "close",
+    },
+    "Context": {
+        "task_id", "attempt", "session", "step", "effect", "ask", "wait_for_signal", "sleep", "call", "gather", "now", "uuid",
+        "random", "emit", "log", "add_cost",
+    },
+    "Task": {"task_type", "data", "id", "max_cost", "budget", "session", "retry", "run_ms", "priority", "labels"},
+}  # fmt: skip
+"""The members that most programs need. They come first, and the others are marked as advanced."""
+FOR_ADAPTERS: Final = {
+    "Context": {
+        "budget_units", "currency", "enforce_budget", "is_on_event_loop", "note_model", "note_retry", "state_log",
+        "step_identity", "step_position", "warn_of_lost_state", "watching",
+    },
+}  # fmt: skip
 CREATED_BY_SDK: Final = {
     "Call", "Context", "Counts", "Lock", "OpenStep", "OutputChunk", "Page", "Submitted", "SyncContext", "SyncTransaction",
     "TaskState", "Transaction", "Value", "WatchEvent",
@@ -92,11 +117,11 @@ def _members(item: Any) -> dict[str, Any]:
     }
 
 
-def _attributes(item: Any) -> Iterator[str]:
+def _attributes(item: Any, members: dict[str, Any]) -> Iterator[str]:
     """Yields a table of the fields, properties and documented instance attributes of a class."""
     rows = [
         (f"`{name}`", f"`{member.annotation}`" if member.annotation else "", linked(_docstring(member)))
-        for name, member in _members(item).items()
+        for name, member in members.items()
         if member.is_attribute and (member.docstring or "property" in member.labels or "dataclass" in item.labels)
     ]
     if any(row[2] for row in rows):
@@ -105,11 +130,11 @@ def _attributes(item: Any) -> Iterator[str]:
         yield table(("Attribute", "Type"), [row[:2] for row in rows])
 
 
-def _methods(item: Any) -> Iterator[str]:
+def _methods(item: Any, members: dict[str, Any], heading: str = "####") -> Iterator[str]:
     """Yields a section for each method of a class, after an index if there are many."""
-    methods = {name: member for name, member in _members(item).items() if member.is_function}
+    methods = {name: member for name, member in members.items() if member.is_function}
     topics = {"Methods": list(methods)}
-    if item.name == "Client":
+    if item.name == "Client" and methods.keys().isdisjoint(CORE["Client"]):
         modules = {name: getattr(taskquorum.AsyncClient, name).__module__.rpartition(".")[2] for name in methods}
         topics = {title: [] for title in CLIENT_TOPICS.values()}
         for name, module in modules.items():
@@ -119,8 +144,18 @@ def _methods(item: Any) -> Iterator[str]:
             yield wrapped(f"**{title}:** " + ", ".join(f"[`{name}`](#{item.name.lower()}{name})" for name in names))
     for names in topics.values():
         for name in names:
-            yield f"#### `{item.name}.{name}`"
+            yield f"{heading} `{item.name}.{name}`"
             yield _render(methods[name])
+
+
+def _tiers(item: Any) -> dict[str, dict[str, Any]]:
+    members = _members(item)
+    core = CORE[item.name]
+    for_adapters = FOR_ADAPTERS.get(item.name, set())
+    if unknown := (core | for_adapters) - members.keys():
+        raise ValueError(f"{item.name} has no member {min(unknown)}. Remove it from CORE or FOR_ADAPTERS")
+    tiers = {"core": core, "advanced": members.keys() - core - for_adapters, "for adapter authors": for_adapters}
+    return {title: {name: member for name, member in members.items() if name in names} for title, names in tiers.items()}
 
 
 def _section(item: Any) -> Iterator[str]:
@@ -129,10 +164,16 @@ def _section(item: Any) -> Iterator[str]:
     yield _render(item, merge_init_into_class=item.name not in CREATED_BY_SDK, show_bases=_is_exception(item))
     if item.name in SAME_METHODS:
         yield SAME_METHODS[item.name]
+    elif item.name in CORE:
+        for title, members in _tiers(item).items():
+            if members:
+                yield f"#### {item.name}: {title}"
+                yield from _attributes(item, members)
+                yield from _methods(item, members, "#####")
     elif item.is_class:
         if item.name != "Agent":  # Its attributes are internal, and are set through the constructor and `task`.
-            yield from _attributes(item)
-        yield from _methods(item)
+            yield from _attributes(item, _members(item))
+        yield from _methods(item, _members(item))
 
 
 def _is_exception(item: Any) -> bool:

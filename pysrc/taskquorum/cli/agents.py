@@ -35,8 +35,8 @@ def listing(context: typer.Context, server: ServerOption = SERVER, json: JsonOpt
         return
     print_rows(_COLUMNS, [_row(agent) for agent in items])
     for agent in items:
-        if agent.get("cordoned_ms"):
-            say(cordoned(agent["agent_id"], agent["cordoned_ms"]))
+        if cordoned_ms := agent.get("cordoned_ms"):
+            say(cordoned(agent["agent_id"], cordoned_ms))
 
 
 @app.command()
@@ -59,7 +59,7 @@ def versions(server: ServerOption = SERVER, json: JsonOption = False) -> None:
         print_json(found)
         return
     columns = ("version", "tasks", "bound")
-    print_rows(columns, [[one[name] for name in columns] for one in found["items"]])
+    print_rows(columns, [[one.get(name) for name in columns] for one in found["items"]])
     if not found["is_complete"]:
         say("There are too many unfinished tasks to count them all.")
 

@@ -129,7 +129,7 @@ def spending(name: NameArgument, server: ServerOption = SERVER, json: JsonOption
     currency = budget.get("currency", "")
     rows = []
     for period in ("current", "previous"):
-        other = {"task_type": "(other)", "model": None, "spent": periods[period]["other"]}
+        other: Any = {"task_type": "(other)", "model": None, "spent": periods[period]["other"]}
         for line in (*periods[period]["lines"], other):
             for unit, amount in line["spent"].items():
                 if amount:

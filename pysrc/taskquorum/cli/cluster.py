@@ -43,7 +43,7 @@ def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
     else:
         print_fields({name: value for name, value in answer.items() if name != "nodes"})
         _print_nodes(answer.get("nodes") or [])
-    if not answer.get("leader") or not (answer.get("quorum") or {}).get("has_quorum", True):
+    if not answer.get("leader") or not answer.get("quorum", {}).get("has_quorum", True):
         raise typer.Exit(1)
 
 

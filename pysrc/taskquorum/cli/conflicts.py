@@ -33,7 +33,7 @@ def listing(
     if json:
         print_json({"items": page.items, "next_cursor": page.next_cursor, "revision": page.revision})
     else:
-        print_rows(_COLUMNS, [[item[column] for column in _COLUMNS] for item in page.items])
+        print_rows(_COLUMNS, [[item.get(column) for column in _COLUMNS] for item in page.items])
 
 
 @app.command()
@@ -65,7 +65,7 @@ def watch(server: ServerOption = SERVER, json: JsonOption = False) -> None:
             if json:
                 print_json({"type": event.type, "conflict": found})
             else:
-                print_line(event.type, *(text(found[column]) for column in _COLUMNS))
+                print_line(event.type, *(text(found.get(column)) for column in _COLUMNS))
 
 
 def _print(conflict: Mapping[str, Any], json: bool) -> None:

@@ -238,7 +238,7 @@ def runs(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = F
         print_json({"items": items})
     else:
         columns = ("id", "status", "created_at", "completed_at")
-        print_rows(columns, [[item[column] for column in columns] for item in items])
+        print_rows(columns, [[item.get(column) for column in columns] for item in items])
 
 
 def _print(document: Mapping[str, Any], json: bool, readable: Callable[[Any], Any] = _as_given) -> None:

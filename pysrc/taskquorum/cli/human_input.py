@@ -56,9 +56,9 @@ def inbox(
         asked = item["question"]
         rows.append([item["task_id"], item["task_type"], asked["id"], asked["asked_at"], asked["prompt"], asked["schema"]])
     for budget in budgets:
-        asked = budget["question"]
-        missing = amounts_text({asked["unit"]: asked["missing"]}, budget.get("currency"))
-        rows.append([budget["id"], "(budget)", asked["id"], asked["asked_at"], f"Raise the limit by {missing}?", None])
+        request = budget["question"]
+        missing = amounts_text({request["unit"]: request["missing"]}, budget.get("currency"))
+        rows.append([budget["id"], "(budget)", request["id"], request["asked_at"], f"Raise the limit by {missing}?", None])
     print_rows(["task or budget", "type", "question", "asked", "prompt", "schema"], rows)
 
 

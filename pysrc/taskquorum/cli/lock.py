@@ -102,7 +102,7 @@ def show(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = F
     if json:
         print_json(lock)
         return
-    rows = [("holds", hold["token"], hold["mode"], _who(hold)) for hold in lock["holders"]]
+    rows: list[tuple[object, ...]] = [("holds", hold["token"], hold["mode"], _who(hold)) for hold in lock["holders"]]
     rows += [("waits", "", wait["mode"], _who(wait)) for wait in lock["queue"]]
     print_rows(("", "token", "mode", "owner"), rows)
 

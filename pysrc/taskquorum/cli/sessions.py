@@ -41,7 +41,7 @@ def listing(
         columns = ["id", "turns", "unfinished_turns", "item_count", "bytes", "used_at"]
         if any(session.get("title") for session in sessions):
             columns.append("title")
-        print_rows(columns, [[session[column] for column in columns] for session in sessions])
+        print_rows(columns, [[session.get(column) for column in columns] for session in sessions])
 
 
 @app.command()

@@ -43,7 +43,7 @@ def steps(task_id: TaskArgument, number: NumberArgument = None, server: ServerOp
     """List a task's recorded steps, with their results and costs, or show one in full."""
     with Client(server) as client:
         task_id = whole_id(client, task_id)
-        items = client.steps(task_id)
+        items: list[Mapping[str, Any]] = list(client.steps(task_id))
         if number is not None:
             items = [_whole(client, items, number)]
         has_money = not json and any(MONEY in step.get("cost", ()) for step in items)

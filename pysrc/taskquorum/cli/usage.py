@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any
 
 import typer
 
@@ -27,13 +28,14 @@ def usage(
     if json:
         print_json(today)
         return
+    rows: Sequence[Mapping[str, Any]]
     if by_model:
         rows = today["models"]
         fields = ["model", "calls", "failed", "retries", "mean_duration_ms"]
     else:
         rows = [*today["task_types"], {**today["total"], "task_type": "(total)"}]
         fields = ["task_type", "completed", "failed", "cancelled", "retries", "mean_duration_ms", "mean_wait_ms"]
-    cells = [[*(row[name] for name in fields), amounts_text(row["cost"], today["currency"])] for row in rows]
+    cells = [[*(row.get(name) for name in fields), amounts_text(row["cost"], today["currency"])] for row in rows]
     print_rows([*(name.replace("_", " ") for name in fields), "cost"], cells)
     if not today["complete"]:
         say("This node did not see the whole day, so the real totals may be higher. Try another node with --server.")

@@ -13,10 +13,11 @@ from contextlib import aclosing
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, cast, overload
 
 import aiohttp
 
+from taskquorum import responses
 from taskquorum.client.base import page
 from taskquorum.client.batches import BatchCalls, log_warnings
 from taskquorum.client.blobs import BlobCalls
@@ -85,7 +86,7 @@ class AsyncClient(
     """An asynchronous connection to a cluster.
 
     If a node fails, the client retries the request on the other addresses that it was given. Methods that wait without a timeout
-    keep waiting through an outage (docs/guides/tasks.md).
+    keep waiting through an outage (docs/reference/tasks.md).
 
     Every method can raise ProblemError or one of its subclasses when the cluster rejects the request, and ServerUnreachableError
     when no node responds in time. A request that is still rejected with 429 or 503 after `timeout_s` raises an error of both
@@ -240,7 +241,7 @@ class AsyncClient(
             headers["Idempotency-Key"] = key or uuid7()
         return await self.link.call("POST", "/tasks/distributed", body=body, headers=headers, safe=single)
 
-    async def plan(self, spec: Task | Dag | bytes) -> Mapping[str, Any]:
+    async def plan(self, spec: Task | Dag | bytes) -> responses.DryRun:
         """Validates a task or graph and estimates how it would run, without submitting it.
 
         Args:
@@ -254,7 +255,7 @@ class AsyncClient(
             answer = await self.link.call("POST", "/tasks/distributed", params=params, body=spec, safe=True)
         else:
             answer = await self._post_tasks(self._with_tenant(spec_to_wire(spec, "plan")), "the task", params=params)
-        shown: Mapping[str, Any] = answer.body
+        shown: responses.DryRun = answer.body
         return shown
 
     # ---- one task -------------------------------------------------------------------------------
@@ -339,7 +340,7 @@ class AsyncClient(
         answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/result")
         return await self._loaded(answer, answer.body)
 
-    async def events(self, task_id: str) -> list[Mapping[str, Any]]:
+    async def events(self, task_id: str) -> list[responses.TimelineEvent]:
         """Returns the events in a task's history, oldest first."""
         body = (await self.link.call("GET", f"/tasks/{segment(task_id)}/events")).body
         return list(body["items"] if "items" in body else body["events"]) if isinstance(body, dict) else list(body)
@@ -396,11 +397,11 @@ class AsyncClient(
             async for event in events:
                 yield event
 
-    async def graph(self, task_id: str) -> Mapping[str, Any]:
+    async def graph(self, task_id: str) -> responses.Graph:
         """Returns the `nodes` and `edges` of the graph that a task belongs to."""
-        return await whole_graph(self._get_loaded, f"/tasks/{segment(task_id)}/graph")
+        return cast("responses.Graph", await whole_graph(self._get_loaded, f"/tasks/{segment(task_id)}/graph"))
 
-    async def explain(self, task_id: str, *, agents: int | None = None) -> Mapping[str, Any]:
+    async def explain(self, task_id: str, *, agents: int | None = None) -> responses.Explanation:
         """Explains why a task has its current status, and what would make it run.
 
         Args:
@@ -409,10 +410,10 @@ class AsyncClient(
                 default is 20.
         """
         params = {} if agents is None else {"agents": str(agents)}
-        body: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/explain", params=params)).body
+        body: responses.Explanation = (await self.link.call("GET", f"/tasks/{segment(task_id)}/explain", params=params)).body
         return body
 
-    async def cancel(self, task_id: str, *, kill: bool = False, grace_ms: int | None = None) -> Mapping[str, Any]:
+    async def cancel(self, task_id: str, *, kill: bool = False, grace_ms: int | None = None) -> responses.TaskState:
         """Cancels a task and its children.
 
         Args:
@@ -423,7 +424,7 @@ class AsyncClient(
         body: dict[str, Any] = {"mode": "kill" if kill else "cooperative"}
         if grace_ms is not None:
             body["grace_ms"] = grace_ms
-        return await self._post(f"/tasks/{segment(task_id)}/cancel", body, safe=True)
+        return cast("responses.TaskState", await self._post(f"/tasks/{segment(task_id)}/cancel", body, safe=True))
 
     async def delete_task(self, task_id: str) -> None:
         """Deletes a finished task and its descendants, with their data, results, steps and output.
@@ -444,7 +445,7 @@ class AsyncClient(
         exclude_agents: Sequence[str] = (),
         priority: int | None = None,
         not_before: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskState:
         """Puts an unfinished task back into the queue, and revokes its attempt if it is running.
 
         A task that is blocked, parked or waiting can only get a new priority, and keeps its status. It passes the priority on to
@@ -466,7 +467,7 @@ class AsyncClient(
             body["priority"] = priority
         if not_before is not None:
             body["not_before"] = not_before
-        return await self._post(f"/tasks/{segment(task_id)}/reschedule", body)
+        return cast("responses.TaskState", await self._post(f"/tasks/{segment(task_id)}/reschedule", body))
 
     # ---- lists ----------------------------------------------------------------------------------
 
@@ -493,7 +494,7 @@ class AsyncClient(
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
-    ) -> Page:
+    ) -> Page[responses.Task]:
         """Returns one page of tasks, newest first.
 
         A request searches for a limited time, so a page can be short or empty and still have a `next_cursor`. `search` follows
@@ -545,33 +546,35 @@ class AsyncClient(
         answer = await self.link.call("GET", "/tasks/distributed", params=params)
         return page(answer)
 
-    async def agents(self, *, cursor: str | None = None) -> Page:
+    async def agents(self, *, cursor: str | None = None) -> Page[responses.Agent]:
         """Returns one page of agents, each with its capabilities, load and status."""
         params = {"limit": "1000"} if cursor is None else {"limit": "1000", "cursor": cursor}
         return page(await self.link.call("GET", "/agents", params=params))
 
-    async def agent(self, agent_id: str) -> Mapping[str, Any]:
+    async def agent(self, agent_id: str) -> responses.AgentLearned:
         """Returns one agent with its capabilities, load and status. Raises NotFoundError if it does not exist."""
-        body: Mapping[str, Any] = (await self.link.call("GET", f"/agents/{segment(agent_id)}")).body
+        body: responses.AgentLearned = (await self.link.call("GET", f"/agents/{segment(agent_id)}")).body
         return body
 
-    async def drain_agent(self, agent_id: str, *, drain: bool = True) -> Mapping[str, Any]:
+    async def drain_agent(self, agent_id: str, *, drain: bool = True) -> responses.AgentState:
         """Stops assigning tasks to an agent, which still finishes the tasks that it has. Pass `drain=False` to undo this."""
         method = "POST" if drain else "DELETE"
         answer = await self.link.call(method, f"/agents/{segment(agent_id)}/drain", safe=True)
-        return dict(answer.body or {})
+        return cast("responses.AgentState", dict(answer.body or {}))
 
     async def remove_agent(self, agent_id: str) -> None:
         """Deregisters an agent. Its tasks return to the queue immediately."""
         await self.link.call("DELETE", f"/agents/{segment(agent_id)}", safe=True)
 
-    async def versions(self) -> Mapping[str, Any]:
+    async def versions(self) -> responses.Versions:
         """Returns the number of unfinished tasks that depend on each `version` of the agents, as a list in `items`."""
-        return dict((await self.link.call("GET", "/versions", params=self._of_tenant())).body)
+        return cast("responses.Versions", dict((await self.link.call("GET", "/versions", params=self._of_tenant())).body))
 
-    async def reset_agent(self, agent_id: str) -> Mapping[str, Any]:
+    async def reset_agent(self, agent_id: str) -> responses.AgentReset:
         """Clears an agent's statistics and penalties. An agent that was cordoned for losing leases receives tasks again."""
-        return dict((await self.link.call("POST", f"/agents/{segment(agent_id)}/reset", safe=True)).body)
+        return cast(
+            "responses.AgentReset", dict((await self.link.call("POST", f"/agents/{segment(agent_id)}/reset", safe=True)).body)
+        )
 
     # ---- watch ----------------------------------------------------------------------------------
 

@@ -82,7 +82,7 @@ class ClientBase:
         return Patience(self.link, timeout_s, needs_contact=True, waits_for_limits=False).outlast
 
 
-def page(answer: Answer) -> Page:
+def page(answer: Answer) -> Page[Any]:
     """Converts the response of a list endpoint into a `Page`."""
     body = answer.body
     return Page(

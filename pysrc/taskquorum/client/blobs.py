@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase, page
 from taskquorum.client.task import Page
 from taskquorum.common import offloading
@@ -48,7 +49,7 @@ class BlobCalls(ClientBase):
         """
         return await offloading.load(self._blobs(), value)
 
-    async def blobs(self, *, limit: int = 100, cursor: str | None = None) -> Page:
+    async def blobs(self, *, limit: int = 100, cursor: str | None = None) -> Page[responses.BlobShown]:
         """Returns one page of the tenant's blobs, each with its `status`, `references` and `copies`."""
         given = {"tenant": self.tenant, "limit": str(limit), "cursor": cursor}
         return page(await self.link.call("GET", "/blobs", params={name: one for name, one in given.items() if one is not None}))

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.common.urls import segment
 
@@ -12,7 +13,7 @@ from taskquorum.common.urls import segment
 class BudgetCalls(ClientBase):
     """Methods for budgets and quotas. To list or delete them, pass `budgets` or `quotas` to `documents` or `delete_document`."""
 
-    async def cost(self, task_id: str) -> Mapping[str, Any]:
+    async def cost(self, task_id: str) -> responses.TaskCost:
         """Returns the cost of a task so far, including all of its attempts and steps.
 
         Returns:
@@ -23,10 +24,10 @@ class BudgetCalls(ClientBase):
         Raises:
             NotFoundError: The task does not exist.
         """
-        shown: Mapping[str, Any] = (await self.link.call("GET", f"/tasks/{segment(task_id)}/cost")).body
+        shown: responses.TaskCost = (await self.link.call("GET", f"/tasks/{segment(task_id)}/cost")).body
         return shown
 
-    async def budget(self, budget_id: str, *, split: bool = False) -> Mapping[str, Any]:
+    async def budget(self, budget_id: str, *, split: bool = False) -> responses.BudgetShown:
         """Returns a budget. Its `units` field has the `limit`, `reserved`, `spent` and `left` amounts of each unit.
 
         Args:
@@ -38,9 +39,9 @@ class BudgetCalls(ClientBase):
             NotFoundError: The budget does not exist.
         """
         if not split:
-            return await self._documents().get("budgets", budget_id)
+            return cast("responses.BudgetShown", await self._documents().get("budgets", budget_id))
         params = self._tenant_params(None) | {"include": "split"}
-        shown: Mapping[str, Any] = (await self.link.call("GET", f"/budgets/{segment(budget_id)}", params=params)).body
+        shown: responses.BudgetShown = (await self.link.call("GET", f"/budgets/{segment(budget_id)}", params=params)).body
         return shown
 
     async def put_budget(
@@ -54,7 +55,7 @@ class BudgetCalls(ClientBase):
         timezone: str | None = None,
         each: Mapping[str, int | str] | None = None,
         split: bool = False,
-    ) -> Mapping[str, Any]:
+    ) -> responses.BudgetShown:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
         Args:
@@ -74,11 +75,14 @@ class BudgetCalls(ClientBase):
         body: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         if split:
             body["split"] = True
-        return await self._documents().put(
-            "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
+        return cast(
+            "responses.BudgetShown",
+            await self._documents().put(
+                "budgets", budget_id, body | ({} if when_exhausted == "fail" else {"when_exhausted": when_exhausted})
+            ),
         )
 
-    async def reset_budget(self, budget_id: str) -> Mapping[str, Any]:
+    async def reset_budget(self, budget_id: str) -> responses.BudgetShown:
         """Sets a budget's spent amounts to zero, and returns the budget. Its `previous_spent` has the amounts from before.
 
         Raises:
@@ -86,10 +90,12 @@ class BudgetCalls(ClientBase):
         """
         path = f"/budgets/{segment(budget_id)}/reset"
         params = self._documents().tenant_params("budgets")
-        shown: Mapping[str, Any] = (await self.link.call("POST", path, params=params)).body
+        shown: responses.BudgetShown = (await self.link.call("POST", path, params=params)).body
         return shown
 
-    async def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> Mapping[str, Any]:
+    async def answer_budget(
+        self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0
+    ) -> responses.BudgetShown:
         """Answers the question of an exhausted budget by raising its limits, which resumes the waiting tasks.
 
         Args:
@@ -103,16 +109,18 @@ class BudgetCalls(ClientBase):
         path = f"/budgets/{segment(budget_id)}/answer"
         body = {"raise_by": dict(raise_by), "question": question}
         params = self._documents().tenant_params("budgets")
-        shown: Mapping[str, Any] = (await self.link.call("POST", path, json=body, params=params)).body
+        shown: responses.BudgetShown = (await self.link.call("POST", path, json=body, params=params)).body
         return shown
 
-    async def quota(self, quota_id: str) -> Mapping[str, Any]:
+    async def quota(self, quota_id: str) -> responses.QuotaShown:
         """Returns a quota with its current usage. Raises NotFoundError if it does not exist."""
-        return await self._documents().get("quotas", quota_id)
+        return cast("responses.QuotaShown", await self._documents().get("quotas", quota_id))
 
     async def put_quota(
         self, quota_id: str, *, requests_per_minute: int = 0, tokens_per_minute: int = 0, concurrency: int = 0
-    ) -> Mapping[str, Any]:
+    ) -> responses.QuotaShown:
         """Creates or replaces a quota, which limits the use of a provider by all agents together. A limit of 0 means no limit."""
         rates = {"requests_per_minute": requests_per_minute, "tokens_per_minute": tokens_per_minute}
-        return await self._documents().put("quotas", quota_id, {**rates, "concurrency": concurrency})
+        return cast(
+            "responses.QuotaShown", await self._documents().put("quotas", quota_id, {**rates, "concurrency": concurrency})
+        )

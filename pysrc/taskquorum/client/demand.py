@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.common.json_values import encode
 from taskquorum.common.urls import segment
@@ -31,7 +32,7 @@ class DemandCalls(ClientBase):
         pool: str | None = None,
         wait_s: float = 0,
         above: int = 0,
-    ) -> Mapping[str, Any]:
+    ) -> responses.Demand:
         """Returns how many tasks an agent of this description could start now (docs/operations/autoscaling.md).
 
         Args:
@@ -56,7 +57,7 @@ class DemandCalls(ClientBase):
         while True:
             wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
             answer = await self.link.call("GET", "/demand", params={**params, "wait_ms": str(wait_ms)}, wait_ms=wait_ms)
-            shown: Mapping[str, Any] = answer.body
+            shown: responses.Demand = answer.body
             if shown["ready"] > above or time.monotonic() + 0.01 >= deadline:
                 return shown
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.client.task import rfc3339
 from taskquorum.common.ids import uuid7
@@ -18,7 +19,7 @@ class HumanInputCalls(ClientBase):
 
     async def give_input(
         self, task_id: str, value: Any, *, epoch: int | None = None, question: int | None = None, by: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskState:
         """Answers a question that a task has asked with `ctx.ask`.
 
         Args:
@@ -37,10 +38,10 @@ class HumanInputCalls(ClientBase):
         options = {"epoch": epoch, "question": question, "by": by or None}
         params = {name: str(given) for name, given in options.items() if given is not None}
         call = self.link.call("POST", f"/tasks/{segment(task_id)}/input", params=params, body=encode(value, "the answer"))
-        body: Mapping[str, Any] = (await call).body
+        body: responses.TaskState = (await call).body
         return body
 
-    async def inbox(self, *, tenant: str | None = None, limit: int = 100, cursor: str | None = None) -> Mapping[str, Any]:
+    async def inbox(self, *, tenant: str | None = None, limit: int = 100, cursor: str | None = None) -> responses.Inbox:
         """Returns a page of the open questions, with the oldest task first, and the open budget requests.
 
         Args:
@@ -53,7 +54,7 @@ class HumanInputCalls(ClientBase):
             and the `question`. `budget_requests` lists the budgets that ask for more, up to 1,000 on each page.
         """
         params = self._tenant_params(tenant) | {"limit": str(limit)} | ({"cursor": cursor} if cursor else {})
-        body: Mapping[str, Any] = (await self.link.call("GET", "/inbox", params=params)).body
+        body: responses.Inbox = (await self.link.call("GET", "/inbox", params=params)).body
         return body
 
     async def signal(
@@ -86,17 +87,17 @@ class HumanInputCalls(ClientBase):
         body: Mapping[str, Any] = (await call).body
         return body
 
-    async def negotiation(self, task_id: str) -> Mapping[str, Any]:
+    async def negotiation(self, task_id: str) -> responses.Negotiation:
         """Returns the calls for bids, the bids and the award of a task's latest negotiation.
 
         Raises:
             NotFoundError: The task has had no negotiation.
         """
-        body: Mapping[str, Any] = (await self.link.call("GET", f"/negotiations/{segment(task_id)}")).body
+        body: responses.Negotiation = (await self.link.call("GET", f"/negotiations/{segment(task_id)}")).body
         return body
 
-    async def offer_deadline(self, task_id: str, deadline: datetime | str) -> Mapping[str, Any]:
+    async def offer_deadline(self, task_id: str, deadline: datetime | str) -> responses.TaskState:
         """Offers a new deadline while agents are bidding for a task. This starts the next round, of at most three."""
         path = f"/negotiations/{segment(task_id)}/offer"
-        body: Mapping[str, Any] = (await self.link.call("POST", path, json={"deadline": rfc3339(deadline)})).body
+        body: responses.TaskState = (await self.link.call("POST", path, json={"deadline": rfc3339(deadline)})).body
         return body

@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase, page
 from taskquorum.client.locks import Hold, Lock
 from taskquorum.client.task import Page
@@ -58,7 +59,7 @@ class LockCalls(ClientBase):
 
     async def acquire_lock(
         self, name: str, owner: str, *, ttl: float | timedelta = 30.0, wait_ms: int = 0, **more: Any
-    ) -> Mapping[str, Any]:
+    ) -> responses.LockGranted:
         """Acquires a lock that you renew and release yourself.
 
         Args:
@@ -77,7 +78,7 @@ class LockCalls(ClientBase):
             try:
                 async with self.link.long_polls.turn(wait_ms, is_first=is_first) as held_ms:
                     body = {"owner": owner, "ttl_ms": round(seconds(ttl) * 1000), "wait_ms": held_ms, **more}
-                    return await self._on_lock(name, "acquire", body, held_ms)
+                    return cast("responses.LockGranted", await self._on_lock(name, "acquire", body, held_ms))
             except ConflictError as error:
                 # The request may have waited for less than `wait_ms`, to stay below a proxy's idle timeout or to save a
                 # connection. If so, send another request for the remaining time.
@@ -87,7 +88,7 @@ class LockCalls(ClientBase):
                 if error.code != "lock_held" or not was_shortened or wait_ms <= 0:
                     raise
 
-    async def renew_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
+    async def renew_lock(self, name: str, token: int, *, owner: str | None = None) -> responses.LockGranted:
         """Resets a lock's time to live.
 
         Holders of a shared lock can have the same token. In that case, pass `owner` to identify the holder.
@@ -95,15 +96,15 @@ class LockCalls(ClientBase):
         Raises:
             ConflictError: With the code `stale_token`, if the lock is no longer held with this token.
         """
-        return await self._on_lock(name, "renew", _held(token, owner))
+        return cast("responses.LockGranted", await self._on_lock(name, "renew", _held(token, owner)))
 
-    async def release_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
+    async def release_lock(self, name: str, token: int, *, owner: str | None = None) -> responses.LockReleased:
         """Releases a lock. For a shared lock, `owner` identifies the holder.
 
         Raises:
             ConflictError: With the code `stale_token`, if the lock is no longer held with this token.
         """
-        return await self._on_lock(name, "release", _held(token, owner))
+        return cast("responses.LockReleased", await self._on_lock(name, "release", _held(token, owner)))
 
     async def _on_lock(self, name: str, verb: str, body: Mapping[str, Any], wait_ms: int = 0) -> Mapping[str, Any]:
         path = f"/locks/{segment(name)}/{verb}"
@@ -111,12 +112,12 @@ class LockCalls(ClientBase):
         shown: Mapping[str, Any] = answer.body
         return shown
 
-    async def show_lock(self, name: str) -> Mapping[str, Any]:
+    async def show_lock(self, name: str) -> responses.Lock:
         """Returns a lock's `holders` and its `queue` of waiters. Both are empty if the lock is free."""
-        shown: Mapping[str, Any] = (await self.link.call("GET", f"/locks/{segment(name)}", params=self._tenant())).body
+        shown: responses.Lock = (await self.link.call("GET", f"/locks/{segment(name)}", params=self._tenant())).body
         return shown
 
-    async def locks(self, *, cursor: str | None = None) -> Page:
+    async def locks(self, *, cursor: str | None = None) -> Page[responses.Lock]:
         """Returns one page of the locks that are currently held, sorted by name."""
         params = self._tenant() | ({} if cursor is None else {"cursor": cursor})
         return page(await self.link.call("GET", "/locks", params=params))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase, page
 from taskquorum.client.task import Dag, Page
 from taskquorum.client.transport import ATTEMPT_S
@@ -57,7 +58,7 @@ class OperatorCalls(ClientBase):
 
     async def put_template(
         self, name: str, graph: Dag | Mapping[str, Any], *, parameters: Mapping[str, Mapping[str, Any]] | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.TemplateShown:
         """Creates or replaces a template, which `Task.from_template` turns into a graph.
 
         Args:
@@ -66,7 +67,7 @@ class OperatorCalls(ClientBase):
             parameters: The `type`, `default` and `description` of each parameter, as in `{"week": {"type": "integer"}}`.
         """
         body = {"graph": graph.to_wire() if isinstance(graph, Dag) else graph, "parameters": dict(parameters or {})}
-        return await self._documents().put("templates", name, body)
+        return cast("responses.TemplateShown", await self._documents().put("templates", name, body))
 
     async def delete_document(self, kind: str, name: str) -> None:
         """Deletes a configuration document. Raises NotFoundError if it does not exist."""
@@ -77,7 +78,7 @@ class OperatorCalls(ClientBase):
     async def create_token(
         self, scopes: Sequence[str], *, tenant: str = DEFAULT_TENANT, expires_at: datetime | None = None,
         requests_per_s: int | None = None, note: str = "", task_types: Sequence[str] = (), fleet: str | None = None,
-    ) -> Mapping[str, Any]:  # fmt: skip
+    ) -> responses.TokenCreated:  # fmt: skip
         """Creates an API token (docs/operations/access.md).
 
         Args:
@@ -97,11 +98,11 @@ class OperatorCalls(ClientBase):
         body |= {} if requests_per_s is None else {"requests_per_s": requests_per_s}
         body |= {"task_types": [task_types] if isinstance(task_types, str) else list(task_types)} if task_types else {}
         body |= {} if fleet is None else {"fleet": fleet}
-        return await self._post("/tokens", body)
+        return cast("responses.TokenCreated", await self._post("/tokens", body))
 
-    async def tokens(self) -> Sequence[Mapping[str, Any]]:
+    async def tokens(self) -> Sequence[responses.TokenShown]:
         """Returns all tokens with their permissions, but without their secrets."""
-        items: list[Mapping[str, Any]] = []
+        items: list[responses.TokenShown] = []
         cursor: str | None = None
         while True:
             found = page(await self.link.call("GET", "/tokens", params={"cursor": cursor} if cursor else None))
@@ -118,7 +119,7 @@ class OperatorCalls(ClientBase):
     async def conflicts(
         self, *, kind: str | None = None, task: str | None = None, open: bool | None = None, limit: int = 100,
         cursor: str | None = None,
-    ) -> Page:  # fmt: skip
+    ) -> Page[responses.Conflict]:  # fmt: skip
         """Returns one page of conflicts, newest first.
 
         Args:
@@ -134,16 +135,16 @@ class OperatorCalls(ClientBase):
             params["open"] = str(open).lower()
         return page(await self.link.call("GET", "/conflicts", params=params))
 
-    async def conflict(self, conflict_id: str) -> Mapping[str, Any]:
+    async def conflict(self, conflict_id: str) -> responses.Conflict:
         """Returns a conflict with its parties, its subject, the winner and the reason.
 
         Raises NotFoundError if it does not exist.
         """
         params = None if self.tenant is None else {"tenant": self.tenant}
-        body: Mapping[str, Any] = (await self.link.call("GET", f"/conflicts/{segment(conflict_id)}", params=params)).body
+        body: responses.Conflict = (await self.link.call("GET", f"/conflicts/{segment(conflict_id)}", params=params)).body
         return body
 
-    async def resolve_conflict(self, conflict_id: str, winner: str, *, loser: str = "wait") -> Mapping[str, Any]:
+    async def resolve_conflict(self, conflict_id: str, winner: str, *, loser: str = "wait") -> responses.Conflict:
         """Resolves an open conflict in favor of one task.
 
         Args:
@@ -156,38 +157,38 @@ class OperatorCalls(ClientBase):
         """
         params = None if self.tenant is None else {"tenant": self.tenant}
         path = f"/conflicts/{segment(conflict_id)}/resolve"
-        body: Mapping[str, Any] = (
+        body: responses.Conflict = (
             await self.link.call("POST", path, json={"winner": winner, "loser": loser}, params=params)
         ).body
         return body
 
     # ---- cluster --------------------------------------------------------------------------------
 
-    async def cluster_status(self) -> Mapping[str, Any]:
+    async def cluster_status(self) -> responses.ClusterStatus:
         """Returns the cluster's status as the responding node sees it, without waiting for a leader. Unknown values are None."""
-        return await self._get("/cluster/status")
+        return cast("responses.ClusterStatus", await self._get("/cluster/status"))
 
-    async def nodes(self) -> Sequence[Mapping[str, Any]]:
+    async def nodes(self) -> Sequence[responses.Node]:
         """Returns the cluster's nodes, each with its role, status, replication lag and load."""
-        nodes: Sequence[Mapping[str, Any]] = (await self._get("/cluster/nodes"))["nodes"]
+        nodes: Sequence[responses.Node] = (await self._get("/cluster/nodes"))["nodes"]
         return nodes
 
-    async def stats(self) -> Mapping[str, Any]:
+    async def stats(self) -> responses.Stats:
         """Returns the cluster's counters, rates and latency percentiles."""
-        return await self._get("/coordination/stats")
+        return cast("responses.Stats", await self._get("/coordination/stats"))
 
-    async def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> Mapping[str, Any]:
+    async def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> responses.NodeDrain:
         """Moves leadership and work away from a node.
 
         Its agents have `deadline_ms` to finish their tasks, by default one hour. The response lists the types of the tasks that
         no other agent can run in `stranded_task_types`.
         """
         body = {} if deadline_ms is None else {"deadline_ms": deadline_ms}
-        return await self._post(f"/cluster/nodes/{segment(node_id)}/drain", body, safe=True)
+        return cast("responses.NodeDrain", await self._post(f"/cluster/nodes/{segment(node_id)}/drain", body, safe=True))
 
-    async def drain_progress(self, node_id: str) -> Mapping[str, Any]:
+    async def drain_progress(self, node_id: str) -> responses.DrainProgress:
         """Returns the `state` of a node's drain, the number of tasks `remaining` on its agents, and the `deadline`."""
-        return await self._get(f"/cluster/nodes/{segment(node_id)}/drain")
+        return cast("responses.DrainProgress", await self._get(f"/cluster/nodes/{segment(node_id)}/drain"))
 
     async def undrain_node(self, node_id: str) -> None:
         """Stops draining a node, so that it receives work again."""
@@ -195,7 +196,7 @@ class OperatorCalls(ClientBase):
 
     async def add_member(
         self, node_id: str, address: str | None = None, role: str = "voter", *, wait_ms: int | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.MemberChange:
         """Adds a node to the cluster, or changes a member's role or address.
 
         Args:
@@ -209,42 +210,44 @@ class OperatorCalls(ClientBase):
         """
         return await self._member({"node_id": node_id, "role": role}, address, wait_ms)
 
-    async def replace_member(self, node_id: str, address: str | None = None, *, wait_ms: int | None = None) -> Mapping[str, Any]:
+    async def replace_member(
+        self, node_id: str, address: str | None = None, *, wait_ms: int | None = None
+    ) -> responses.MemberChange:
         """Replaces a permanently lost node with a new one that has the same id and an empty data directory."""
         return await self._member({"node_id": node_id, "replace": node_id}, address, wait_ms)
 
-    async def _member(self, body: dict[str, Any], address: str | None, wait_ms: int | None) -> Mapping[str, Any]:
+    async def _member(self, body: dict[str, Any], address: str | None, wait_ms: int | None) -> responses.MemberChange:
         body |= {} if address is None else {"address": address}
         body |= {} if wait_ms is None else {"wait_ms": wait_ms}
         wait = 0 if wait_ms is None else wait_ms
         answer = await self.link.call("POST", "/cluster/members", json=body, safe=True, wait_ms=wait)
-        shown: Mapping[str, Any] = answer.body
+        shown: responses.MemberChange = answer.body
         return shown
 
-    async def remove_member(self, node_id: str, *, wait_ms: int | None = None) -> Mapping[str, Any]:
+    async def remove_member(self, node_id: str, *, wait_ms: int | None = None) -> responses.MemberChange:
         """Removes a node, after transferring leadership if necessary. The request is rejected if the cluster would lose its
         quorum.
         """
         params = None if wait_ms is None else {"wait_ms": str(wait_ms)}
         path = f"/cluster/members/{segment(node_id)}"
         answer = await self.link.call("DELETE", path, params=params, safe=True, wait_ms=wait_ms or 0)
-        body: Mapping[str, Any] = answer.body
+        body: responses.MemberChange = answer.body
         return body
 
-    async def transfer_leader(self, to: str | None = None) -> Mapping[str, Any]:
+    async def transfer_leader(self, to: str | None = None) -> responses.Done:
         """Transfers leadership to the node `to`, or by default to the most up-to-date follower."""
-        return await self._post("/cluster/transfer-leader", {} if to is None else {"to": to})
+        return cast("responses.Done", await self._post("/cluster/transfer-leader", {} if to is None else {"to": to}))
 
-    async def snapshot(self) -> Mapping[str, Any]:
+    async def snapshot(self) -> responses.Done:
         """Makes the responding node take a snapshot of its state."""
-        return await self._post("/cluster/snapshot", {}, safe=True)
+        return cast("responses.Done", await self._post("/cluster/snapshot", {}, safe=True))
 
-    async def verify(self, *, timeout_ms: int = 60_000) -> Mapping[str, Any]:
+    async def verify(self, *, timeout_ms: int = 60_000) -> responses.Verification:
         """Makes every node recompute its state hash from all rows.
 
         Returns whether the hashes match in `agrees`, and the `nodes`.
         """
-        return await self._post("/cluster/verify", {"timeout_ms": timeout_ms}, safe=True)
+        return cast("responses.Verification", await self._post("/cluster/verify", {"timeout_ms": timeout_ms}, safe=True))
 
     async def _get(self, path: str) -> Mapping[str, Any]:
         body: Mapping[str, Any] = (await self.link.call("GET", path, timeout_s=min(ATTEMPT_S, self.link.timeout_s))).body

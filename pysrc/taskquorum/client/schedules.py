@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.client.mistakes import spec_to_wire
 from taskquorum.client.task import Dag, Submitted, Task, rfc3339
@@ -28,7 +29,7 @@ class ScheduleCalls(ClientBase):
         timezone: str = "UTC",
         overlap: Literal["skip", "queue", "cancel"] = "skip",
         catch_up: float | timedelta = 60,
-    ) -> Mapping[str, Any]:
+    ) -> responses.ScheduleShown:
         """Creates or replaces a schedule, and returns it. A paused schedule stays paused.
 
         Args:
@@ -44,19 +45,22 @@ class ScheduleCalls(ClientBase):
             raise TypeError('put_schedule() needs either cron or every, as in cron="30 2 * * *" or every=timedelta(minutes=5)')
         times = {"cron": cron} if every is None else {"every_ms": _to_ms(every, "every")}
         options = {"timezone": str(timezone), "overlap": overlap, "catch_up_ms": _to_ms(catch_up, "catch_up")}
-        return await self._documents().put("schedules", name, {"task": spec_to_wire(spec, "put_schedule"), **times, **options})
+        return cast(
+            "responses.ScheduleShown",
+            await self._documents().put("schedules", name, {"task": spec_to_wire(spec, "put_schedule"), **times, **options}),
+        )
 
-    async def schedule(self, name: str) -> Mapping[str, Any]:
+    async def schedule(self, name: str) -> responses.ScheduleShown:
         """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id` and `last_error`.
 
         Raises:
             NotFoundError: The schedule does not exist.
         """
-        return await self._documents().get("schedules", name)
+        return cast("responses.ScheduleShown", await self._documents().get("schedules", name))
 
-    async def schedules(self) -> Sequence[Mapping[str, Any]]:
+    async def schedules(self) -> Sequence[responses.ScheduleShown]:
         """Returns all schedules of the tenant, sorted by name."""
-        items: list[Mapping[str, Any]] = []
+        items: list[responses.ScheduleShown] = []
         cursor: str | None = None
         while True:
             body = (await self._documents().list("schedules", cursor)).body
@@ -68,14 +72,14 @@ class ScheduleCalls(ClientBase):
         """Deletes a schedule. Its unfinished runs continue. Raises NotFoundError if it does not exist."""
         await self._documents().delete("schedules", name)
 
-    async def pause_schedule(self, name: str) -> Mapping[str, Any]:
+    async def pause_schedule(self, name: str) -> responses.ScheduleShown:
         """Stops a schedule from submitting tasks, and returns it. Its unfinished runs continue."""
-        shown: Mapping[str, Any] = (await self._on_schedule(name, "pause")).body
+        shown: responses.ScheduleShown = (await self._on_schedule(name, "pause")).body
         return shown
 
-    async def resume_schedule(self, name: str) -> Mapping[str, Any]:
+    async def resume_schedule(self, name: str) -> responses.ScheduleShown:
         """Resumes a paused schedule at its next due time, and returns it. The due times in between are skipped."""
-        shown: Mapping[str, Any] = (await self._on_schedule(name, "resume")).body
+        shown: responses.ScheduleShown = (await self._on_schedule(name, "resume")).body
         return shown
 
     async def run_schedule(self, name: str, *, due_at: datetime | str | None = None) -> Submitted:

@@ -9,6 +9,7 @@ from typing import Any, TypedDict, Unpack
 
 import orjson
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.client.task import TaskState
 from taskquorum.client.transport import parse_problem
@@ -84,7 +85,7 @@ class SearchCalls(ClientBase):
             for item in body["items"]:
                 yield TaskState(item)
 
-    async def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[Mapping[str, Any]]:
+    async def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[responses.FailureGroup]:
         """Groups failed and parked tasks by their errors, and returns the groups with the largest first.
 
         Args:
@@ -94,7 +95,7 @@ class SearchCalls(ClientBase):
             Groups with a `count`, up to five `task_types`, and an `example` with a task's `id` and `message`. Their `error_code`
             and `error_message` are the filters that select the group. Ids and numbers in the message are replaced by `*`.
         """
-        groups: dict[tuple[str, str], dict[str, Any]] = {}
+        groups: dict[tuple[str, str], responses.FailureGroup] = {}
         async for body in self._pages("/tasks/failures", filters, {}):
             for item in body["items"]:
                 group = groups.setdefault((item["error_code"], item["error_message"]), item | {"count": 0})

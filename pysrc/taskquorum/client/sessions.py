@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.common.ids import uuid7
 from taskquorum.common.protocol import FORCED_DELETE_WAIT_MS, LIST_LIMIT_MAX
@@ -17,13 +18,13 @@ from taskquorum.errors import NotFoundError
 class SessionCalls(ClientBase):
     """Methods that read, change and delete sessions (docs/guides/conversations.md)."""
 
-    async def session(self, session_id: str) -> Mapping[str, Any]:
+    async def session(self, session_id: str) -> responses.SessionShown:
         """Returns a session with its `state`, its `item_count`, and the id of its `current_turn`, which is None while it is idle.
 
         Raises:
             NotFoundError: The session does not exist.
         """
-        return await self._read_session(f"/sessions/{segment(session_id)}", {})
+        return cast("responses.SessionShown", await self._read_session(f"/sessions/{segment(session_id)}", {}))
 
     async def session_items(
         self, session_id: str, *, last: int | None = None, after: int = 0, before: int | None = None
@@ -45,7 +46,7 @@ class SessionCalls(ClientBase):
         before = None if before is None else item_count(before, "before")
         return await read_items(lambda query: self._read_session(path, query), last, item_count(after, "after"), before)
 
-    async def wait_for_session(self, session_id: str, after: int, *, wait_s: float = 20.0) -> Mapping[str, Any] | None:
+    async def wait_for_session(self, session_id: str, after: int, *, wait_s: float = 20.0) -> responses.SessionShown | None:
         """Waits until a session changes, and returns it. Returns None if it does not exist.
 
         Args:
@@ -66,7 +67,7 @@ class SessionCalls(ClientBase):
                 session = None
             revision = 0 if session is None else session["revision"]
             if revision != after or time.monotonic() >= deadline:
-                return session
+                return cast("responses.SessionShown | None", session)
             is_first = False
 
     async def update_session(
@@ -80,7 +81,7 @@ class SessionCalls(ClientBase):
         title: str | None = None,
         create: bool = True,
         idempotency_key: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.SessionWritten:
         """Changes a session without a turn. Items that arrive during a turn are held, and follow that turn's own.
 
         Args:
@@ -109,10 +110,12 @@ class SessionCalls(ClientBase):
         path = f"/sessions/{segment(session_id)}/updates"
         headers = {"Idempotency-Key": idempotency_key or uuid7()}
         answer = await self.link.call("POST", path, json=body, params=self._tenant_params(None), headers=headers, safe=True)
-        written: Mapping[str, Any] = answer.body
+        written: responses.SessionWritten = answer.body
         return written
 
-    async def sessions(self, *, prefix: str = "", order: Literal["name", "used"] = "name") -> AsyncIterator[Mapping[str, Any]]:
+    async def sessions(
+        self, *, prefix: str = "", order: Literal["name", "used"] = "name"
+    ) -> AsyncIterator[responses.SessionShown]:
         """Yields sessions without their states. Pages are requested as they are needed.
 
         Args:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import orjson
 
+from taskquorum import responses
 from taskquorum.client.base import page
 from taskquorum.client.blobs import BlobCalls
 from taskquorum.client.body_limits import send_fitted
@@ -42,7 +43,7 @@ class StateCalls(BlobCalls):
 
     async def kv_put(
         self, key: str, value: Any, *, if_match: int | None = None, if_absent: bool = False, lease: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.KeyWritten:
         """Writes a key. The write is applied once, even if it has to be retried on another node.
 
         Args:
@@ -60,7 +61,7 @@ class StateCalls(BlobCalls):
             raise InvalidError("if_match and if_absent cannot be combined. Pass only one of them", field="if_absent")
         step = {"key": key, "value": orjson.Fragment(encode(value, f"the value of {key!r}"))}
         step |= {} if lease is None else {"lease": lease}
-        return await self._alone("put", step, 0 if if_absent else if_match)
+        return cast("responses.KeyWritten", await self._alone("put", step, 0 if if_absent else if_match))
 
     async def kv_get(self, key: str, *, local: bool = False, revision: int | None = None) -> Value:
         """Reads a key. By default, the read is linearizable: it sees every write that was acknowledged before it.
@@ -87,7 +88,7 @@ class StateCalls(BlobCalls):
 
     async def kv_list(
         self, prefix: str = "", *, revision: int | None = None, limit: int = 100, cursor: str | None = None
-    ) -> Page:
+    ) -> Page[responses.Key]:
         """Returns one page of the keys that start with `prefix`, sorted by name. Each item has the same fields as a `Value`."""
         at = None if revision is None else str(revision)
         params = self._of_tenant(prefix=prefix or None, revision=at, limit=str(limit), cursor=cursor)
@@ -134,9 +135,9 @@ class StateCalls(BlobCalls):
         """Resets a lease's time to live. Raises NotFoundError if the lease has expired."""
         await self.link.call("POST", f"/leases/{segment(lease)}/renew", json={}, params=self._of_tenant(), safe=True)
 
-    async def lease(self, lease: str) -> Mapping[str, Any]:
+    async def lease(self, lease: str) -> responses.LeaseShown:
         """Returns a lease's remaining time and its keys. Raises NotFoundError if the lease has expired."""
-        shown: Mapping[str, Any] = (await self.link.call("GET", f"/leases/{segment(lease)}", params=self._of_tenant())).body
+        shown: responses.LeaseShown = (await self.link.call("GET", f"/leases/{segment(lease)}", params=self._of_tenant())).body
         return shown
 
     async def revoke_lease(self, lease: str) -> None:
@@ -145,7 +146,7 @@ class StateCalls(BlobCalls):
 
     # ---- transactions ---------------------------------------------------------------------------
 
-    async def txn(self, body: Mapping[str, Any], *, idempotency_key: str | None = None) -> Mapping[str, Any]:
+    async def txn(self, body: Mapping[str, Any], *, idempotency_key: str | None = None) -> responses.TransactionDone:
         """Runs an atomic transaction. It is applied once, even if it has to be retried on another node.
 
         Args:
@@ -171,7 +172,7 @@ class StateCalls(BlobCalls):
             return await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
 
         answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
-        shown: Mapping[str, Any] = await self._loaded(answer, answer.body)
+        shown: responses.TransactionDone = await self._loaded(answer, answer.body)
         return shown
 
     async def _offloaded(self, operation: Mapping[str, Any], tenant: str | None) -> Mapping[str, Any]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.task import MaxCost, max_cost_to_wire
@@ -43,7 +44,7 @@ class StepCalls(ClientBase):
         from_step: int | None = None,
         max_cost: MaxCost | None = None,
         result: Any = ...,
-    ) -> Mapping[str, Any]:
+    ) -> responses.Retried:
         """Runs a parked or failed task again. The task keeps its recorded steps.
 
         For a graph that has finished, the tasks that did not complete run again. Pass the id of the graph or of one of those
@@ -69,7 +70,7 @@ class StepCalls(ClientBase):
 
     async def fork(
         self, task_id: str, *, from_step: int, data: Any = None, idempotency_key: str | None = None, result: Any = ...
-    ) -> Mapping[str, Any]:
+    ) -> responses.Retried:
         """Creates a new task that starts with this task's recorded steps and runs again from one of them.
 
         The original task is not changed, and may be in any status.
@@ -92,7 +93,7 @@ class StepCalls(ClientBase):
 
     async def _post_with_data(
         self, task_id: str, verb: str, options: Mapping[str, Any], result: Any, idempotency_key: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.Retried:
         """Sends a retry or fork request with the options that are not None.
 
         The task's new data is moved into a blob if it is too large for the Raft log or for a proxy.
@@ -117,11 +118,11 @@ class StepCalls(ClientBase):
             if not is_too_large_for_proxy(error) or (smaller := await shrink(await blobs_of_task(), body)) is None:
                 raise
             answer = await post(json=smaller)
-        return answer.body or {}
+        return cast("responses.Retried", answer.body or {})
 
     async def preview_retry(
         self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False
-    ) -> Mapping[str, Any]:
+    ) -> responses.Preview:
         """Shows what `retry` or `fork` would do with each recorded step. Nothing is changed.
 
         Args:
@@ -140,9 +141,12 @@ class StepCalls(ClientBase):
         """
         params = {name: "true" for name, is_set in (("fork", fork), ("replace", replace)) if is_set}
         params |= {} if from_step is None else {"from_step": str(from_step)}
-        return (await self.link.call("GET", f"/tasks/{segment(task_id)}/steps/preview", params=params)).body or {}
+        return cast(
+            "responses.Preview",
+            (await self.link.call("GET", f"/tasks/{segment(task_id)}/steps/preview", params=params)).body or {},
+        )
 
-    async def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
+    async def steps(self, task_id: str) -> Sequence[responses.StepShown]:
         """Returns a task's recorded steps in order, each with its `name`, `status`, and `result` or `error`.
 
         A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded.
@@ -155,7 +159,7 @@ class StepCalls(ClientBase):
         for item in items:
             if (key := item.get("notes", {}).get("input_key")) in inputs:
                 item["notes"]["input"] = inputs[key]
-        return [item for item in items if not is_input_row(item)]
+        return [cast("responses.StepShown", item) for item in items if not is_input_row(item)]
 
     async def _journal(self, task_id: str) -> dict[str, Any]:
         """Returns all pages of a task's steps as one page. A row that has changed between two pages appears once."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from datetime import datetime, timedelta
 from typing import Any, Literal, Unpack, overload
 
+from taskquorum import responses
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.follow import TaskEvent
 from taskquorum.client.lock_calls import LockMode, LockPolicy
@@ -126,13 +127,13 @@ class Client(SyncBase):
         """
         return self._run(self.aio.load(value))
 
-    def blobs(self, *, limit: int = 100, cursor: str | None = None) -> Page:
+    def blobs(self, *, limit: int = 100, cursor: str | None = None) -> Page[responses.BlobShown]:
         """Returns one page of the tenant's blobs, each with its `status`, `references` and `copies`."""
         return self._run(self.aio.blobs(limit=limit, cursor=cursor))
 
     def kv_put(
         self, key: str, value: Any, *, if_match: int | None = None, if_absent: bool = False, lease: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.KeyWritten:
         """Writes a key. The write is applied once, even if it has to be retried on another node.
 
         Args:
@@ -162,7 +163,9 @@ class Client(SyncBase):
         """
         return self._run(self.aio.kv_get(key, local=local, revision=revision))
 
-    def kv_list(self, prefix: str = "", *, revision: int | None = None, limit: int = 100, cursor: str | None = None) -> Page:
+    def kv_list(
+        self, prefix: str = "", *, revision: int | None = None, limit: int = 100, cursor: str | None = None
+    ) -> Page[responses.Key]:
         """Returns one page of the keys that start with `prefix`, sorted by name. Each item has the same fields as a `Value`."""
         return self._run(self.aio.kv_list(prefix, revision=revision, limit=limit, cursor=cursor))
 
@@ -186,7 +189,7 @@ class Client(SyncBase):
         """Resets a lease's time to live. Raises NotFoundError if the lease has expired."""
         self._run(self.aio.renew_lease(lease))
 
-    def lease(self, lease: str) -> Mapping[str, Any]:
+    def lease(self, lease: str) -> responses.LeaseShown:
         """Returns a lease's remaining time and its keys. Raises NotFoundError if the lease has expired."""
         return self._run(self.aio.lease(lease))
 
@@ -194,7 +197,7 @@ class Client(SyncBase):
         """Ends a lease immediately and deletes its keys."""
         self._run(self.aio.revoke_lease(lease))
 
-    def txn(self, body: Mapping[str, Any], *, idempotency_key: str | None = None) -> Mapping[str, Any]:
+    def txn(self, body: Mapping[str, Any], *, idempotency_key: str | None = None) -> responses.TransactionDone:
         """Runs an atomic transaction. It is applied once, even if it has to be retried on another node.
 
         Args:
@@ -269,7 +272,7 @@ class Client(SyncBase):
 
     def acquire_lock(
         self, name: str, owner: str, *, ttl: float | timedelta = 30.0, wait_ms: int = 0, **more: Any
-    ) -> Mapping[str, Any]:
+    ) -> responses.LockGranted:
         """Acquires a lock that you renew and release yourself.
 
         Args:
@@ -284,7 +287,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.acquire_lock(name, owner, ttl=ttl, wait_ms=wait_ms, **more))
 
-    def renew_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
+    def renew_lock(self, name: str, token: int, *, owner: str | None = None) -> responses.LockGranted:
         """Resets a lock's time to live.
 
         Holders of a shared lock can have the same token. In that case, pass `owner` to identify the holder.
@@ -294,7 +297,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.renew_lock(name, token, owner=owner))
 
-    def release_lock(self, name: str, token: int, *, owner: str | None = None) -> Mapping[str, Any]:
+    def release_lock(self, name: str, token: int, *, owner: str | None = None) -> responses.LockReleased:
         """Releases a lock. For a shared lock, `owner` identifies the holder.
 
         Raises:
@@ -302,17 +305,17 @@ class Client(SyncBase):
         """
         return self._run(self.aio.release_lock(name, token, owner=owner))
 
-    def show_lock(self, name: str) -> Mapping[str, Any]:
+    def show_lock(self, name: str) -> responses.Lock:
         """Returns a lock's `holders` and its `queue` of waiters. Both are empty if the lock is free."""
         return self._run(self.aio.show_lock(name))
 
-    def locks(self, *, cursor: str | None = None) -> Page:
+    def locks(self, *, cursor: str | None = None) -> Page[responses.Lock]:
         """Returns one page of the locks that are currently held, sorted by name."""
         return self._run(self.aio.locks(cursor=cursor))
 
     def give_input(
         self, task_id: str, value: Any, *, epoch: int | None = None, question: int | None = None, by: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskState:
         """Answers a question that a task has asked with `ctx.ask`.
 
         Args:
@@ -330,7 +333,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.give_input(task_id, value, epoch=epoch, question=question, by=by))
 
-    def inbox(self, *, tenant: str | None = None, limit: int = 100, cursor: str | None = None) -> Mapping[str, Any]:
+    def inbox(self, *, tenant: str | None = None, limit: int = 100, cursor: str | None = None) -> responses.Inbox:
         """Returns a page of the open questions, with the oldest task first, and the open budget requests.
 
         Args:
@@ -363,7 +366,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.signal(name, value, task_id=task_id, idempotency_key=idempotency_key))
 
-    def negotiation(self, task_id: str) -> Mapping[str, Any]:
+    def negotiation(self, task_id: str) -> responses.Negotiation:
         """Returns the calls for bids, the bids and the award of a task's latest negotiation.
 
         Raises:
@@ -371,7 +374,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.negotiation(task_id))
 
-    def offer_deadline(self, task_id: str, deadline: datetime | str) -> Mapping[str, Any]:
+    def offer_deadline(self, task_id: str, deadline: datetime | str) -> responses.TaskState:
         """Offers a new deadline while agents are bidding for a task. This starts the next round, of at most three."""
         return self._run(self.aio.offer_deadline(task_id, deadline))
 
@@ -384,7 +387,7 @@ class Client(SyncBase):
         from_step: int | None = None,
         max_cost: MaxCost | None = None,
         result: Any = ...,
-    ) -> Mapping[str, Any]:
+    ) -> responses.Retried:
         """Runs a parked or failed task again. The task keeps its recorded steps.
 
         For a graph that has finished, the tasks that did not complete run again. Pass the id of the graph or of one of those
@@ -409,7 +412,7 @@ class Client(SyncBase):
 
     def fork(
         self, task_id: str, *, from_step: int, data: Any = None, idempotency_key: str | None = None, result: Any = ...
-    ) -> Mapping[str, Any]:
+    ) -> responses.Retried:
         """Creates a new task that starts with this task's recorded steps and runs again from one of them.
 
         The original task is not changed, and may be in any status.
@@ -431,7 +434,7 @@ class Client(SyncBase):
 
     def preview_retry(
         self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False
-    ) -> Mapping[str, Any]:
+    ) -> responses.Preview:
         """Shows what `retry` or `fork` would do with each recorded step. Nothing is changed.
 
         Args:
@@ -450,7 +453,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.preview_retry(task_id, from_step=from_step, fork=fork, replace=replace))
 
-    def steps(self, task_id: str) -> Sequence[Mapping[str, Any]]:
+    def steps(self, task_id: str) -> Sequence[responses.StepShown]:
         """Returns a task's recorded steps in order, each with its `name`, `status`, and `result` or `error`.
 
         A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded.
@@ -524,7 +527,7 @@ class Client(SyncBase):
         """
         return self._iterate(self.aio.search(**filters))
 
-    def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[Mapping[str, Any]]:
+    def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[responses.FailureGroup]:
         """Groups failed and parked tasks by their errors, and returns the groups with the largest first.
 
         Args:
@@ -591,7 +594,7 @@ class Client(SyncBase):
 
     def put_template(
         self, name: str, graph: Dag | Mapping[str, Any], *, parameters: Mapping[str, Mapping[str, Any]] | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.TemplateShown:
         """Creates or replaces a template, which `Task.from_template` turns into a graph.
 
         Args:
@@ -615,7 +618,7 @@ class Client(SyncBase):
         note: str = "",
         task_types: Sequence[str] = (),
         fleet: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.TokenCreated:
         """Creates an API token (docs/operations/access.md).
 
         Args:
@@ -642,7 +645,7 @@ class Client(SyncBase):
             )
         )
 
-    def tokens(self) -> Sequence[Mapping[str, Any]]:
+    def tokens(self) -> Sequence[responses.TokenShown]:
         """Returns all tokens with their permissions, but without their secrets."""
         return self._run(self.aio.tokens())
 
@@ -658,7 +661,7 @@ class Client(SyncBase):
         open: bool | None = None,
         limit: int = 100,
         cursor: str | None = None,
-    ) -> Page:
+    ) -> Page[responses.Conflict]:
         """Returns one page of conflicts, newest first.
 
         Args:
@@ -670,14 +673,14 @@ class Client(SyncBase):
         """
         return self._run(self.aio.conflicts(kind=kind, task=task, open=open, limit=limit, cursor=cursor))
 
-    def conflict(self, conflict_id: str) -> Mapping[str, Any]:
+    def conflict(self, conflict_id: str) -> responses.Conflict:
         """Returns a conflict with its parties, its subject, the winner and the reason.
 
         Raises NotFoundError if it does not exist.
         """
         return self._run(self.aio.conflict(conflict_id))
 
-    def resolve_conflict(self, conflict_id: str, winner: str, *, loser: str = "wait") -> Mapping[str, Any]:
+    def resolve_conflict(self, conflict_id: str, winner: str, *, loser: str = "wait") -> responses.Conflict:
         """Resolves an open conflict in favor of one task.
 
         Args:
@@ -690,19 +693,19 @@ class Client(SyncBase):
         """
         return self._run(self.aio.resolve_conflict(conflict_id, winner, loser=loser))
 
-    def cluster_status(self) -> Mapping[str, Any]:
+    def cluster_status(self) -> responses.ClusterStatus:
         """Returns the cluster's status as the responding node sees it, without waiting for a leader. Unknown values are None."""
         return self._run(self.aio.cluster_status())
 
-    def nodes(self) -> Sequence[Mapping[str, Any]]:
+    def nodes(self) -> Sequence[responses.Node]:
         """Returns the cluster's nodes, each with its role, status, replication lag and load."""
         return self._run(self.aio.nodes())
 
-    def stats(self) -> Mapping[str, Any]:
+    def stats(self) -> responses.Stats:
         """Returns the cluster's counters, rates and latency percentiles."""
         return self._run(self.aio.stats())
 
-    def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> Mapping[str, Any]:
+    def drain_node(self, node_id: str, *, deadline_ms: int | None = None) -> responses.NodeDrain:
         """Moves leadership and work away from a node.
 
         Its agents have `deadline_ms` to finish their tasks, by default one hour. The response lists the types of the tasks that
@@ -710,7 +713,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.drain_node(node_id, deadline_ms=deadline_ms))
 
-    def drain_progress(self, node_id: str) -> Mapping[str, Any]:
+    def drain_progress(self, node_id: str) -> responses.DrainProgress:
         """Returns the `state` of a node's drain, the number of tasks `remaining` on its agents, and the `deadline`."""
         return self._run(self.aio.drain_progress(node_id))
 
@@ -720,7 +723,7 @@ class Client(SyncBase):
 
     def add_member(
         self, node_id: str, address: str | None = None, role: str = "voter", *, wait_ms: int | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.MemberChange:
         """Adds a node to the cluster, or changes a member's role or address.
 
         Args:
@@ -734,32 +737,32 @@ class Client(SyncBase):
         """
         return self._run(self.aio.add_member(node_id, address, role, wait_ms=wait_ms))
 
-    def replace_member(self, node_id: str, address: str | None = None, *, wait_ms: int | None = None) -> Mapping[str, Any]:
+    def replace_member(self, node_id: str, address: str | None = None, *, wait_ms: int | None = None) -> responses.MemberChange:
         """Replaces a permanently lost node with a new one that has the same id and an empty data directory."""
         return self._run(self.aio.replace_member(node_id, address, wait_ms=wait_ms))
 
-    def remove_member(self, node_id: str, *, wait_ms: int | None = None) -> Mapping[str, Any]:
+    def remove_member(self, node_id: str, *, wait_ms: int | None = None) -> responses.MemberChange:
         """Removes a node, after transferring leadership if necessary. The request is rejected if the cluster would lose its
         quorum.
         """
         return self._run(self.aio.remove_member(node_id, wait_ms=wait_ms))
 
-    def transfer_leader(self, to: str | None = None) -> Mapping[str, Any]:
+    def transfer_leader(self, to: str | None = None) -> responses.Done:
         """Transfers leadership to the node `to`, or by default to the most up-to-date follower."""
         return self._run(self.aio.transfer_leader(to))
 
-    def snapshot(self) -> Mapping[str, Any]:
+    def snapshot(self) -> responses.Done:
         """Makes the responding node take a snapshot of its state."""
         return self._run(self.aio.snapshot())
 
-    def verify(self, *, timeout_ms: int = 60000) -> Mapping[str, Any]:
+    def verify(self, *, timeout_ms: int = 60000) -> responses.Verification:
         """Makes every node recompute its state hash from all rows.
 
         Returns whether the hashes match in `agrees`, and the `nodes`.
         """
         return self._run(self.aio.verify(timeout_ms=timeout_ms))
 
-    def cost(self, task_id: str) -> Mapping[str, Any]:
+    def cost(self, task_id: str) -> responses.TaskCost:
         """Returns the cost of a task so far, including all of its attempts and steps.
 
         Returns:
@@ -772,7 +775,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.cost(task_id))
 
-    def budget(self, budget_id: str, *, split: bool = False) -> Mapping[str, Any]:
+    def budget(self, budget_id: str, *, split: bool = False) -> responses.BudgetShown:
         """Returns a budget. Its `units` field has the `limit`, `reserved`, `spent` and `left` amounts of each unit.
 
         Args:
@@ -796,7 +799,7 @@ class Client(SyncBase):
         timezone: str | None = None,
         each: Mapping[str, int | str] | None = None,
         split: bool = False,
-    ) -> Mapping[str, Any]:
+    ) -> responses.BudgetShown:
         """Creates a budget or replaces its limits. Amounts that were already spent still count.
 
         Args:
@@ -824,7 +827,7 @@ class Client(SyncBase):
             )
         )
 
-    def reset_budget(self, budget_id: str) -> Mapping[str, Any]:
+    def reset_budget(self, budget_id: str) -> responses.BudgetShown:
         """Sets a budget's spent amounts to zero, and returns the budget. Its `previous_spent` has the amounts from before.
 
         Raises:
@@ -832,7 +835,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.reset_budget(budget_id))
 
-    def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> Mapping[str, Any]:
+    def answer_budget(self, budget_id: str, raise_by: Mapping[str, int | str], *, question: int = 0) -> responses.BudgetShown:
         """Answers the question of an exhausted budget by raising its limits, which resumes the waiting tasks.
 
         Args:
@@ -845,13 +848,13 @@ class Client(SyncBase):
         """
         return self._run(self.aio.answer_budget(budget_id, raise_by, question=question))
 
-    def quota(self, quota_id: str) -> Mapping[str, Any]:
+    def quota(self, quota_id: str) -> responses.QuotaShown:
         """Returns a quota with its current usage. Raises NotFoundError if it does not exist."""
         return self._run(self.aio.quota(quota_id))
 
     def put_quota(
         self, quota_id: str, *, requests_per_minute: int = 0, tokens_per_minute: int = 0, concurrency: int = 0
-    ) -> Mapping[str, Any]:
+    ) -> responses.QuotaShown:
         """Creates or replaces a quota, which limits the use of a provider by all agents together. A limit of 0 means no limit."""
         return self._run(
             self.aio.put_quota(
@@ -869,7 +872,7 @@ class Client(SyncBase):
         timezone: str = "UTC",
         overlap: Literal["skip", "queue", "cancel"] = "skip",
         catch_up: float | timedelta = 60,
-    ) -> Mapping[str, Any]:
+    ) -> responses.ScheduleShown:
         """Creates or replaces a schedule, and returns it. A paused schedule stays paused.
 
         Args:
@@ -885,7 +888,7 @@ class Client(SyncBase):
             self.aio.put_schedule(name, spec, cron=cron, every=every, timezone=timezone, overlap=overlap, catch_up=catch_up)
         )
 
-    def schedule(self, name: str) -> Mapping[str, Any]:
+    def schedule(self, name: str) -> responses.ScheduleShown:
         """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id` and `last_error`.
 
         Raises:
@@ -893,7 +896,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.schedule(name))
 
-    def schedules(self) -> Sequence[Mapping[str, Any]]:
+    def schedules(self) -> Sequence[responses.ScheduleShown]:
         """Returns all schedules of the tenant, sorted by name."""
         return self._run(self.aio.schedules())
 
@@ -901,11 +904,11 @@ class Client(SyncBase):
         """Deletes a schedule. Its unfinished runs continue. Raises NotFoundError if it does not exist."""
         self._run(self.aio.delete_schedule(name))
 
-    def pause_schedule(self, name: str) -> Mapping[str, Any]:
+    def pause_schedule(self, name: str) -> responses.ScheduleShown:
         """Stops a schedule from submitting tasks, and returns it. Its unfinished runs continue."""
         return self._run(self.aio.pause_schedule(name))
 
-    def resume_schedule(self, name: str) -> Mapping[str, Any]:
+    def resume_schedule(self, name: str) -> responses.ScheduleShown:
         """Resumes a paused schedule at its next due time, and returns it. The due times in between are skipped."""
         return self._run(self.aio.resume_schedule(name))
 
@@ -918,7 +921,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.run_schedule(name, due_at=due_at))
 
-    def session(self, session_id: str) -> Mapping[str, Any]:
+    def session(self, session_id: str) -> responses.SessionShown:
         """Returns a session with its `state`, its `item_count`, and the id of its `current_turn`, which is None while it is idle.
 
         Raises:
@@ -943,7 +946,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.session_items(session_id, last=last, after=after, before=before))
 
-    def wait_for_session(self, session_id: str, after: int, *, wait_s: float = 20.0) -> Mapping[str, Any] | None:
+    def wait_for_session(self, session_id: str, after: int, *, wait_s: float = 20.0) -> responses.SessionShown | None:
         """Waits until a session changes, and returns it. Returns None if it does not exist.
 
         Args:
@@ -964,7 +967,7 @@ class Client(SyncBase):
         title: str | None = None,
         create: bool = True,
         idempotency_key: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.SessionWritten:
         """Changes a session without a turn. Items that arrive during a turn are held, and follow that turn's own.
 
         Args:
@@ -997,7 +1000,7 @@ class Client(SyncBase):
             )
         )
 
-    def sessions(self, *, prefix: str = "", order: Literal["name", "used"] = "name") -> Iterator[Mapping[str, Any]]:
+    def sessions(self, *, prefix: str = "", order: Literal["name", "used"] = "name") -> Iterator[responses.SessionShown]:
         """Yields sessions without their states. Pages are requested as they are needed.
 
         Args:
@@ -1020,7 +1023,7 @@ class Client(SyncBase):
         """
         self._run(self.aio.delete_session(session_id, force=force))
 
-    def usage(self, *, tenant: str | None = None) -> Mapping[str, Any]:
+    def usage(self, *, tenant: str | None = None) -> responses.Usage:
         """Returns a tenant's outcomes, times and costs since midnight UTC (docs/reference/metrics.md).
 
         Returns:
@@ -1029,7 +1032,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.usage(tenant=tenant))
 
-    def schedule_runs(self, name: str, *, tenant: str | None = None) -> Sequence[Mapping[str, Any]]:
+    def schedule_runs(self, name: str, *, tenant: str | None = None) -> Sequence[responses.ScheduleRun]:
         """Returns the tasks of a schedule's last 20 due times, newest first.
 
         Returns:
@@ -1051,7 +1054,7 @@ class Client(SyncBase):
         pool: str | None = None,
         wait_s: float = 0,
         above: int = 0,
-    ) -> Mapping[str, Any]:
+    ) -> responses.Demand:
         """Returns how many tasks an agent of this description could start now (docs/operations/autoscaling.md).
 
         Args:
@@ -1116,7 +1119,7 @@ class Client(SyncBase):
         """Withdraws a pool's problem report, if there is one."""
         self._run(self.aio.clear_pool_problem(pool, tenant=tenant))
 
-    def task_types(self, *, tenant: str | None = None) -> Sequence[Mapping[str, Any]]:
+    def task_types(self, *, tenant: str | None = None) -> Sequence[responses.TaskTypeShown]:
         """Returns the task types that are published for a tenant or accepted by its live agents, sorted by name.
 
         Each has `name`, `published`, `description`, `input_schema`, `output_schema`, the number of live `agents` that accept it,
@@ -1132,7 +1135,7 @@ class Client(SyncBase):
         input_schema: Mapping[str, Any] | None = None,
         output_schema: Mapping[str, Any] | None = None,
         tenant: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskTypePublished:
         """Publishes a task type, or replaces its publication. It stays published when its agents are gone.
 
         Args:
@@ -1216,7 +1219,7 @@ class Client(SyncBase):
         """
         return dict(self._run(self.aio.submit_raw(body, content_type, key)).body)
 
-    def plan(self, spec: Task | Dag | bytes) -> Mapping[str, Any]:
+    def plan(self, spec: Task | Dag | bytes) -> responses.DryRun:
         """Validates a task or graph and estimates how it would run, without submitting it.
 
         Args:
@@ -1262,7 +1265,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.result(task_id))
 
-    def events(self, task_id: str) -> list[Mapping[str, Any]]:
+    def events(self, task_id: str) -> list[responses.TimelineEvent]:
         """Returns the events in a task's history, oldest first."""
         return self._run(self.aio.events(task_id))
 
@@ -1308,11 +1311,11 @@ class Client(SyncBase):
         """
         return self._iterate(self.aio.follow(task_id, after=after, descendants=descendants))
 
-    def graph(self, task_id: str) -> Mapping[str, Any]:
+    def graph(self, task_id: str) -> responses.Graph:
         """Returns the `nodes` and `edges` of the graph that a task belongs to."""
         return self._run(self.aio.graph(task_id))
 
-    def explain(self, task_id: str, *, agents: int | None = None) -> Mapping[str, Any]:
+    def explain(self, task_id: str, *, agents: int | None = None) -> responses.Explanation:
         """Explains why a task has its current status, and what would make it run.
 
         Args:
@@ -1322,7 +1325,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.explain(task_id, agents=agents))
 
-    def cancel(self, task_id: str, *, kill: bool = False, grace_ms: int | None = None) -> Mapping[str, Any]:
+    def cancel(self, task_id: str, *, kill: bool = False, grace_ms: int | None = None) -> responses.TaskState:
         """Cancels a task and its children.
 
         Args:
@@ -1346,7 +1349,7 @@ class Client(SyncBase):
 
     def reschedule(
         self, task_id: str, *, exclude_agents: Sequence[str] = (), priority: int | None = None, not_before: str | None = None
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskState:
         """Puts an unfinished task back into the queue, and revokes its attempt if it is running.
 
         A task that is blocked, parked or waiting can only get a new priority, and keeps its status. It passes the priority on to
@@ -1386,7 +1389,7 @@ class Client(SyncBase):
         limit: int = 100,
         cursor: str | None = None,
         count: bool = False,
-    ) -> Page:
+    ) -> Page[responses.Task]:
         """Returns one page of tasks, newest first.
 
         A request searches for a limited time, so a page can be short or empty and still have a `next_cursor`. `search` follows
@@ -1439,15 +1442,15 @@ class Client(SyncBase):
             )
         )
 
-    def agents(self, *, cursor: str | None = None) -> Page:
+    def agents(self, *, cursor: str | None = None) -> Page[responses.Agent]:
         """Returns one page of agents, each with its capabilities, load and status."""
         return self._run(self.aio.agents(cursor=cursor))
 
-    def agent(self, agent_id: str) -> Mapping[str, Any]:
+    def agent(self, agent_id: str) -> responses.AgentLearned:
         """Returns one agent with its capabilities, load and status. Raises NotFoundError if it does not exist."""
         return self._run(self.aio.agent(agent_id))
 
-    def drain_agent(self, agent_id: str, *, drain: bool = True) -> Mapping[str, Any]:
+    def drain_agent(self, agent_id: str, *, drain: bool = True) -> responses.AgentState:
         """Stops assigning tasks to an agent, which still finishes the tasks that it has. Pass `drain=False` to undo this."""
         return self._run(self.aio.drain_agent(agent_id, drain=drain))
 
@@ -1455,11 +1458,11 @@ class Client(SyncBase):
         """Deregisters an agent. Its tasks return to the queue immediately."""
         self._run(self.aio.remove_agent(agent_id))
 
-    def versions(self) -> Mapping[str, Any]:
+    def versions(self) -> responses.Versions:
         """Returns the number of unfinished tasks that depend on each `version` of the agents, as a list in `items`."""
         return self._run(self.aio.versions())
 
-    def reset_agent(self, agent_id: str) -> Mapping[str, Any]:
+    def reset_agent(self, agent_id: str) -> responses.AgentReset:
         """Clears an agent's statistics and penalties. An agent that was cordoned for losing leases receives tasks again."""
         return self._run(self.aio.reset_agent(agent_id))
 

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, overload
 
+from taskquorum import responses
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
 from taskquorum.common.protocol import END_STATUSES, WhenBusy
@@ -512,18 +513,18 @@ class TaskState:
         return convert(self.result, kind, "result")
 
     @property
-    def error(self) -> Mapping[str, Any] | None:
+    def error(self) -> responses.TaskError | None:
         """The task's latest error, with `code`, `message` and `retryable`. It is None if the task has not failed."""
-        error: Mapping[str, Any] | None = self.raw.get("error")
+        error: responses.TaskError | None = self.raw.get("error")
         return error
 
     @property
-    def warnings(self) -> Sequence[Mapping[str, Any]]:
+    def warnings(self) -> Sequence[responses.TaskWarning]:
         """The warnings that were attached to the task while it ran, each with a `code` and a `message`."""
         return list(self.raw.get("warnings") or ())
 
     @property
-    def questions(self) -> Sequence[Mapping[str, Any]]:
+    def questions(self) -> Sequence[responses.Question]:
         """The open questions and signal waits, oldest first. Pass a question's `id` to `give_input` to answer that one."""
         shown = self.raw.get("waits_for")  # Older servers return only `waits_for`, which has no id.
         return list(self.raw.get("questions") or ([shown] if shown and self.status == "input_required" else ()))
@@ -615,11 +616,19 @@ def warned(found: Iterable[tuple[Sequence[str], Sequence[Mapping[str, Any]]]]) -
     return [one_line(first) + more * (count > 1) for first, count in lines.values()]
 
 
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Item_co = typing_extensions.TypeVar("Item_co", bound=Mapping[str, Any], covariant=True, default=Mapping[str, Any])
+else:  # Python 3.11 has no defaults for type variables.
+    Item_co = TypeVar("Item_co", bound=Mapping[str, Any], covariant=True)
+
+
 @dataclass(frozen=True, slots=True)
-class Page:
+class Page(Generic[Item_co]):
     """One page of a list. To get the next page, pass `next_cursor` as `cursor`. It is None on the last page."""
 
-    items: Sequence[Mapping[str, Any]]
+    items: Sequence[Item_co]
     """The objects on this page."""
     next_cursor: str | None
     """The cursor of the next page, or None if this is the last one."""

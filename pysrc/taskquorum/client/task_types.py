@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.common.urls import segment
 
@@ -12,14 +13,14 @@ from taskquorum.common.urls import segment
 class TaskTypeCalls(ClientBase):
     """Methods for the catalog of task types (docs/integrations/mcp.md)."""
 
-    async def task_types(self, *, tenant: str | None = None) -> Sequence[Mapping[str, Any]]:
+    async def task_types(self, *, tenant: str | None = None) -> Sequence[responses.TaskTypeShown]:
         """Returns the task types that are published for a tenant or accepted by its live agents, sorted by name.
 
         Each has `name`, `published`, `description`, `input_schema`, `output_schema`, the number of live `agents` that accept it,
         and its usual durations `p50_ms` and `p90_ms`.
         """
         answer = await self.link.call("GET", "/task-types", params=self._tenant_params(tenant))
-        items: Sequence[Mapping[str, Any]] = answer.body["items"]
+        items: Sequence[responses.TaskTypeShown] = answer.body["items"]
         return items
 
     async def publish_task_type(
@@ -30,7 +31,7 @@ class TaskTypeCalls(ClientBase):
         input_schema: Mapping[str, Any] | None = None,
         output_schema: Mapping[str, Any] | None = None,
         tenant: str | None = None,
-    ) -> Mapping[str, Any]:
+    ) -> responses.TaskTypePublished:
         """Publishes a task type, or replaces its publication. It stays published when its agents are gone.
 
         Args:
@@ -47,7 +48,7 @@ class TaskTypeCalls(ClientBase):
         }
         path = f"/task-types/{segment(task_type)}"
         params = self._tenant_params(tenant)
-        shown: Mapping[str, Any] = (await self.link.call("PUT", path, json=body, params=params, safe=True)).body
+        shown: responses.TaskTypePublished = (await self.link.call("PUT", path, json=body, params=params, safe=True)).body
         return shown
 
     async def unpublish_task_type(self, task_type: str, *, tenant: str | None = None) -> None:

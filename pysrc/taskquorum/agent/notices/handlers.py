@@ -7,7 +7,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.notices.announcer import HANDLER_LABEL, Announcer
@@ -128,7 +128,7 @@ class _Handler:
         cursor = None
         while True:
             page = await self._client.inbox(limit=1_000, cursor=cursor)
-            entries = []
+            entries: list[tuple[str, Mapping[str, Any], Callable[[Mapping[str, Any]], Awaitable[None]]]] = []
             if "question" in self._kinds:
                 entries += [(item["task_id"], item, self._announcer.question) for item in page["questions"]]
             if "budget" in self._kinds:

@@ -319,7 +319,7 @@ class Course:
         for name in self.fleet.nodes:
             await self.fleet.ready(name)
         status = await self.client.cluster_status()
-        self.findings.state_hash = status.get("state_hash") or {}
+        self.findings.state_hash = dict(status["state_hash"])
         self.findings.rejoined_s = time.monotonic() - started
         self.findings.write_latencies = list(self.probe.latencies)
 

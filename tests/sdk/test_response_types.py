@@ -1,0 +1,59 @@
+"""Checks what a user's type checker knows about the client's responses."""
+
+import re
+import subprocess
+import sys
+import typing
+from collections.abc import Mapping
+from pathlib import Path
+
+from taskquorum import Client, TaskState
+from tools import response_types
+
+ROOT = Path(__file__).resolve().parents[2]
+TYPED = {
+    "call_model(prompt):": "call_model(prompt: str) -> str:",
+    "call_model(messages):": "call_model(messages: list[str]) -> str:",
+    "(ctx, complaint):": "(ctx: Context, complaint: str) -> str | None:",
+    "(ctx, text):": "(ctx: Context, text: str) -> str:",
+    "import Agent": "import Agent, Context",
+}
+# With --strict, mypy reports a `type: ignore` that is not needed, so each one asserts an error.
+SAMPLE = """
+from collections.abc import Mapping
+from typing import Any, assert_type
+
+from taskquorum import AsyncClient, Client, Page, responses
+
+def keys(client: Client) -> responses.Question:
+    assert_type(client.inbox()["questions"][0]["task_id"], str)
+    client.inbox()["qestions"]  # type: ignore[typeddict-item]
+    client.list().items[0]["stauts"]  # type: ignore[typeddict-item]
+    client.get("id").questions[0]["promt"]  # type: ignore[typeddict-item]
+    return client.get("id").questions[0]
+
+async def earlier_annotations(client: AsyncClient) -> tuple[Mapping[str, Any], Page]:
+    return await client.budget("team"), await client.list()
+"""
+
+
+def test_the_generated_types_are_current():
+    assert response_types.TARGET.read_text() == response_types.generate(), "run `make reference`"
+
+
+def test_annotations_are_plain_mappings_at_run_time():
+    assert typing.get_type_hints(Client.inbox)["return"] == typing.get_type_hints(TaskState)["raw"] == Mapping[str, typing.Any]
+
+
+def test_mypy_accepts_the_readme_and_reports_a_misspelt_key(tmp_path):
+    readme = (ROOT / "README.md").read_text()
+    for plain, typed in TYPED.items():
+        readme = readme.replace(plain, typed)
+    examples = re.findall(r"```python[^\n]*\n(.*?)```", readme, re.DOTALL)
+    assert len(examples) >= 4
+    for number, program in enumerate([SAMPLE, *examples]):
+        (tmp_path / f"example_{number}.py").write_text(program)
+    (tmp_path / "mypy.ini").write_text(f"[mypy]\nmypy_path = {ROOT / 'pysrc'}\nfollow_imports = silent\n")
+    command = [sys.executable, "-m", "mypy", "--strict", "."]
+    checked = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=110, check=False)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
