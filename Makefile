@@ -41,9 +41,14 @@ pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml) $(if
 WORKERS := --numprocesses $(shell echo $$(( $(CORES) > 4 ? 8 : 2 * $(CORES) ))) --dist loadfile
 
 ##: help	List the targets
+EVERYDAY := run dev quick test precheck fix lint reference docs clean
+PRINT_TARGET = { printf "make %-24s %s\n", $$1, $$2 }
 .PHONY: help
 help:
-	@sed -n 's/^##: //p' Makefile | awk -F'\t' '{ printf "make %-19s %s\n", $$1, $$2 }'
+	@echo 'Everyday targets:'
+	@for name in $(EVERYDAY); do sed -n 's/^##: //p' Makefile | awk -F'\t' -v name=$$name '$$1 == name $(PRINT_TARGET)'; done
+	@printf '\nOther targets:\n'
+	@sed -n 's/^##: //p' Makefile | awk -F'\t' '!index(" $(EVERYDAY) ", " " $$1 " ") $(PRINT_TARGET)'
 
 # ---- building ----------------------------------------------------------------------------------------------------
 
@@ -167,7 +172,7 @@ baseline: build
 ##: lossyfs	Build the file system that drops unsynced writes, for the fault suites `power` and `disk`
 .PHONY: lossyfs
 lossyfs: tools
-	@CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo build --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
+	@CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo build --release --locked --quiet --manifest-path rust/testing/lossyfs/Cargo.toml
 
 ##: seaweedfs	Install the S3-compatible server that the bucket tests use, from conda-forge (needs micromamba)
 .PHONY: seaweedfs
@@ -231,7 +236,7 @@ test:
 	@$(MAKE) --no-print-directory -o build test-rust test-typescript
 
 # Optimising the test programs would take longer than it saves. Dependencies keep the wheel's settings.
-OWN_CRATES := $(filter-out lossyfs,$(notdir $(wildcard rust/*)))
+OWN_CRATES := $(filter-out lossyfs testing,$(notdir $(wildcard rust/* rust/testing/*)))
 TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=0 debug=false,--config profile.release.package.$(crate).$(set)))
 RUST_TESTS := --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests
 
@@ -249,7 +254,7 @@ test-rust: prepare
 	else \
 		echo "make: cargo test runs the same tests as cargo-nextest, only slower. 'make nextest' installs it."; \
 		$(IN_COPY) tests cargo test $(RUST_TESTS); fi
-	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/lossyfs/Cargo.toml
+	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/testing/lossyfs/Cargo.toml
 
 ORDINARY := -m "not (long or install or compatibility or external)"
 
@@ -403,14 +408,14 @@ verify: gates test
 .PHONY: gates
 gates: lint lint-javascript docs build
 	@$(IN_COPY) tests cargo clippy --release $(TEST_PROFILE) --workspace --all-targets --locked -- -D warnings
-	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/lossyfs/Cargo.toml -- -D warnings
+	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo clippy --release --all-targets --locked --manifest-path rust/testing/lossyfs/Cargo.toml -- -D warnings
 	$(WITH_MYPY_CACHE) MYPYPATH=pysrc $(BIN)/stubtest --mypy-config-file mypy.ini taskquorum_server._native taskquorum_server._http
 
 ##: lint	Check formatting, lint rules, imports and types. This needs no build
 .PHONY: lint
 lint: .venv/.installed
 	cargo fmt --all --check
-	cargo fmt --check --manifest-path rust/lossyfs/Cargo.toml
+	cargo fmt --check --manifest-path rust/testing/lossyfs/Cargo.toml
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	PYTHONPATH=pysrc $(BIN)/lint-imports --no-cache --no-logo
@@ -448,6 +453,7 @@ docs: .venv/.installed
 ##: reference	Regenerate the pages in docs/reference that are made from the code, and the wire types of the TypeScript SDK
 .PHONY: reference
 reference: dev javascript
+	$(BIN)/python -m tools.response_types
 	$(BIN)/python -m tools.docs
 	$(BIN)/python -m tools.docs.openapi | $(WITH_NODE) node typescript/scripts/wire-types.ts
 	$(WITH_NODE) node typescript/scripts/reference.ts

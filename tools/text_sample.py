@@ -24,7 +24,6 @@ _RUST_ERROR: Final = re.compile(rf"(?:#\[error\(|\bErr\((?:[\w:]+!?\(\s*)*){_STR
 _RUST_TESTS: Final = re.compile(r"^( *)#\[cfg\(test\)\]\n(?: *#.*\n)*.*(?:;$|\{\n(?s:.*?)^\1\})", re.MULTILINE)
 _RUST_ENUM: Final = re.compile(r"^pub(?:\(\w+\))? enum (\w+) \{\n(.*?)^\}", re.MULTILINE | re.DOTALL)
 _RUST_VARIANT: Final = re.compile(r'#\[error\(\s*("(?:[^"\\]|\\.)*").*?\)\]\s*(\w+)(.*?),\n', re.DOTALL)
-_TEST_CRATES: Final = ("sim", "linear", "lossyfs", "mutant")
 
 
 def sources() -> Iterator[Path]:
@@ -64,7 +63,7 @@ def _with_wrappers(code: str) -> str:
 
 
 def _rust_errors(path: Path, text: str) -> list[str]:
-    if path.suffix == ".rs" and (path.relative_to(ROOT).parts[1] in _TEST_CRATES or path.stem == "tests"):
+    if path.suffix == ".rs" and (path.relative_to(ROOT).parts[1] == "testing" or path.stem == "tests"):
         return []
     return [_with_wrappers(code) for code in _RUST_ERROR.findall(_RUST_TESTS.sub("", text))]
 

@@ -121,7 +121,7 @@ class Refusal(IntEnum):
     CYCLE = 9
     INVALID = 10
     LIMIT_EXCEEDED = 11
-    SESSION_UNKNOWN = 12
+    PROPOSER_UNKNOWN = 12
     STALE_TERM = 13
     INTERNAL_INVARIANT = 14
     STALE_READ = 15
@@ -519,7 +519,9 @@ class StateReader:
         """
     def events(self, from_revision: int, limit: int) -> tuple[int, int, list[tuple[int, bytes]]]:
         """Returns (latest revision, oldest readable revision, list of (revision, JSON array of events))."""
-    def events_with_status(self, statuses: list[str], or_warning: str | None, from_revision: int, limit: int) -> tuple[int, int, list[tuple[int, bytes]]]:
+    def events_with_status(
+        self, statuses: list[str], or_warning: str | None, from_revision: int, limit: int
+    ) -> tuple[int, int, list[tuple[int, bytes]]]:
         """Works like `events` for some task events. The last revision that was read is listed even if none matches."""
     def raft_log(self, from_index: int, limit: int) -> tuple[int, int, list[bytes]]:
         """Returns (first log index, last committed index, log entries as JSON objects)."""

@@ -1,4 +1,4 @@
-"""Tests that the wheel contains none of the deliberate bugs from `rust/mutant`, and that their Cargo feature is off."""
+"""Tests that the wheel contains none of the deliberate bugs from `rust/testing/mutant`, and that their Cargo feature is off."""
 
 import re
 import tomllib
@@ -7,7 +7,7 @@ from pathlib import Path
 import taskquorum_server._native as native
 
 ROOT = Path(__file__).resolve().parents[2]
-NAMES = re.findall(r'^    mutant\("([a-z-]+)"', (ROOT / "rust/mutant/src/list.rs").read_text(), re.MULTILINE)
+NAMES = re.findall(r'^    mutant\("([a-z-]+)"', (ROOT / "rust/testing/mutant/src/list.rs").read_text(), re.MULTILINE)
 
 
 def test_the_extension_contains_no_mutant_names() -> None:
@@ -18,7 +18,7 @@ def test_the_extension_contains_no_mutant_names() -> None:
 
 
 def test_only_the_mutants_workspace_turns_the_feature_on() -> None:
-    manifests = [ROOT / "Cargo.toml", *(ROOT / "rust").glob("*/Cargo.toml")]
+    manifests = [ROOT / "Cargo.toml", *(ROOT / "rust").rglob("Cargo.toml")]
     for manifest in manifests:
         table = tomllib.loads(manifest.read_text())
         kinds = (table, table.get("workspace", {}))

@@ -11,8 +11,8 @@ from tests.fault_suites.suite import Skip
 from tests.support.cluster import Node
 
 BUILD = ROOT / "build" / "failpoints"
-NAMES = re.findall(r'"([a-z_]+::[a-z_:]+)"', (ROOT / "rust" / "failpoint" / "src" / "names.rs").read_text())
-# Exit code of a process that crashed at a failpoint (rust/failpoint).
+NAMES = re.findall(r'"([a-z_]+::[a-z_:]+)"', (ROOT / "rust" / "testing" / "failpoint" / "src" / "names.rs").read_text())
+# Exit code of a process that crashed at a failpoint (rust/testing/failpoint).
 CRASH_CODE = 86
 CRASH = "return(crash)"
 

@@ -1,4 +1,4 @@
-"""Mounts rust/lossyfs, a file system that can lose unsynced data, fail or slow down on command. Each node gets one mount."""
+"""Mounts rust/testing/lossyfs, a file system that can lose unsynced data, fail or slow down on command. Each node gets one."""
 
 import os
 import socket
@@ -60,7 +60,7 @@ class LossyDisk:
         self._process.stdout.close()
 
     def obey(self, command: str) -> dict[str, int]:
-        """Sends a command (rust/lossyfs/src/control.rs) and returns the numbers in the response. May raise RuntimeError."""
+        """Sends a command (rust/testing/lossyfs/src/control.rs) and returns the response's numbers. May raise RuntimeError."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(ANSWER_S)
             connection.connect(str(self._socket))
@@ -72,7 +72,7 @@ class LossyDisk:
         return {name: int(value) for name, _, value in (word.partition("=") for word in rest.split())}
 
     def rule(self, operation: str, action: str, path: str = "", skip: int = 0, count: int | None = None) -> None:
-        """Adds a fault injection rule (rust/lossyfs/src/rules.rs)."""
+        """Adds a fault injection rule (rust/testing/lossyfs/src/rules.rs)."""
         words = ["rule", operation, action, f"skip={skip}"]
         words += [f"path={path}"] if path else []
         words += [f"count={count}"] if count is not None else []

@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "internals" / "invariants.md"
-MUTANTS = ROOT / "rust" / "mutant" / "src" / "list.rs"
+MUTANTS = ROOT / "rust" / "testing" / "mutant" / "src" / "list.rs"
 
 SUFFIXES = frozenset({"", ".js", ".md", ".patch", ".pxi", ".py", ".pyi", ".pyx", ".rs", ".sh", ".toml", ".txt", ".yaml", ".yml"})
 GENERATED = frozenset({"__pycache__", "artifacts", "build", "corpus", "dist", "node_modules", "out", "site", "target"})

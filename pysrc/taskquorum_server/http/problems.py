@@ -267,7 +267,7 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
                 field=where,
                 retry_after_s=5,
             )
-        case Refusal.SESSION_UNKNOWN | Refusal.FORGOTTEN:
+        case Refusal.PROPOSER_UNKNOWN | Refusal.FORGOTTEN:
             return OutcomeUnknownError(
                 "the node's session ended, so the command may or may not have been applied. Check the state, or retry "
                 "with the same id or idempotency key"

@@ -14,7 +14,7 @@ const COMMANDS_AN_ENTRY: u64 = 64;
 fn command(sequence: u64) -> Command {
     let spec = TaskSpec { id: vec![7; 16], task_type: "summarize".into(), payload: vec![b'x'; 100], ..TaskSpec::default() };
     let body = Submit { tenant: "default".into(), body_hash: vec![1; 16], tasks: vec![spec], ..Submit::default() };
-    Command { session: 1, sequence, resolved_below: sequence, term: 0, body: Some(Body::Submit(body)) }
+    Command { proposer: 1, sequence, resolved_below: sequence, term: 0, body: Some(Body::Submit(body)) }
 }
 
 fn say(what: &str, entries: u64, bytes: usize, spent: Duration) {

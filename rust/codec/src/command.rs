@@ -80,13 +80,13 @@ pub struct EntryPayload {
     pub commands: Vec<Command>,
 }
 
-/// A command together with the session and sequence number that ensure it is applied only once.
+/// A command together with the proposer and sequence number that ensure it is applied only once.
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
-    /// The id of the session through which a node proposed this command, or 0 if the leader created the command itself.
+    /// The id of the proposer through which a node proposed this command, or 0 if the leader created the command itself.
     #[prost(fixed64, tag = "1")]
-    pub session: u64,
-    /// The command's sequence number within its session. Numbers start at 1 and have no gaps.
+    pub proposer: u64,
+    /// The command's sequence number within its proposer. Numbers start at 1 and have no gaps.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
     /// The node that proposed this command has received the results of all its commands with a sequence number below this value.
@@ -108,7 +108,7 @@ pub struct Command {
 pub enum Body {
     #[prost(message, tag = "10")]
     #[serde(skip_deserializing)]
-    OpenSession(OpenSession),
+    OpenProposer(OpenProposer),
     #[prost(message, tag = "11")]
     Submit(Submit),
     #[prost(message, tag = "12")]
@@ -145,7 +145,7 @@ pub enum Body {
     ResetAgent(ResetAgent),
     #[prost(message, tag = "29")]
     Audit(Audit),
-    // Tags from 40 are leader-only commands. The node creates them itself, and they carry a term instead of a session.
+    // Tags from 40 are leader-only commands. The node creates them itself, and they carry a term instead of a proposer.
     #[prost(message, tag = "40")]
     #[serde(skip_deserializing)]
     Assign(Assign),
@@ -463,7 +463,7 @@ impl Body {
     /// Returns the command's name as used in logs, metrics and `/cluster/raft-log`.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::OpenSession(_) => "open_session",
+            Self::OpenProposer(_) => "open_session",
             Self::Submit(_) => "submit",
             Self::Cancel(_) => "cancel",
             Self::Reschedule(_) => "reschedule",
@@ -540,10 +540,10 @@ impl Body {
     }
 }
 
-/// Opens a session for a node and closes the node's earlier sessions. A session numbers the node's commands so that each is
-/// applied only once. The session's id is `Command::session`.
+/// Opens a proposer for a node and closes the node's earlier proposers. A proposer numbers the node's commands so that each is
+/// applied only once. The proposer's id is `Command::proposer`.
 #[derive(Clone, PartialEq, Message)]
-pub struct OpenSession {
+pub struct OpenProposer {
     #[prost(string, tag = "1")]
     pub node_id: String,
 }

@@ -1,4 +1,4 @@
-//! The outcome of a command, which is stored with its session and returned to the node that proposed it.
+//! The outcome of a command, which is stored with its proposer and returned to the node that proposed it.
 
 use std::fmt::Display;
 
@@ -35,8 +35,8 @@ pub enum Refusal {
     Invalid = 10,
     /// 429 `too_many_live_tasks` for live tasks, and `limit_exceeded` for any other limit.
     LimitExceeded = 11,
-    /// The session is unknown or retired. The node must open a new one and propose the command again.
-    SessionUnknown = 12,
+    /// The proposer is unknown or retired. The node must open a new one and propose the command again.
+    ProposerUnknown = 12,
     /// A leader-only command was proposed in a different term.
     StaleTerm = 13,
     /// 500 `internal_invariant`: the command would have broken an invariant. Its bytes are saved for analysis.

@@ -87,7 +87,7 @@ pub trait ApplyHost {
 pub struct ApplyLoop {
     /// `None` while the node belongs to no cluster, and while its state is damaged.
     driver: Option<ApplyDriver>,
-    session: u64,
+    proposer: u64,
     batch_bytes_max: usize,
     /// The term in which this node was elected leader, until the first entry of that term has been applied.
     coming_term: Option<u64>,
@@ -100,8 +100,8 @@ pub struct ApplyLoop {
 impl ApplyLoop {
     /// Creates the loop. Requests are added to a batch until it reaches `batch_bytes_max`, so the last request can exceed that
     /// limit.
-    pub fn new(driver: Option<ApplyDriver>, session: u64, damaged: bool, batch_bytes_max: usize) -> Self {
-        Self { driver, session, batch_bytes_max, coming_term: None, damaged, next: None }
+    pub fn new(driver: Option<ApplyDriver>, proposer: u64, damaged: bool, batch_bytes_max: usize) -> Self {
+        Self { driver, proposer, batch_bytes_max, coming_term: None, damaged, next: None }
     }
 
     /// Returns the state machine, or `None` if no state is loaded.
@@ -162,8 +162,8 @@ impl ApplyLoop {
     /// Applies one input, writes the changes and notifies the host. If the batch had to end early, for example to verify the
     /// state hash, returns the entries that are still to be applied.
     fn step(&mut self, input: ApplyInput, host: &mut impl ApplyHost) -> Result<Option<ApplyInput>, String> {
-        if let ApplyInput::Session { session } = input {
-            self.session = session;
+        if let ApplyInput::Proposer { proposer } = input {
+            self.proposer = proposer;
         }
         let Some(driver) = &mut self.driver else {
             return match input {
@@ -205,7 +205,7 @@ impl ApplyLoop {
         let established = self.coming_term.take_if(|term| batch.report.term >= *term);
         host.applied(&batch, driver.machine(), established);
         if answered {
-            if batch.report.session_opened {
+            if batch.report.proposer_opened {
                 failpoint::point!("runtime::apply_thread::session_opened");
             }
             host.notify(Event::Applied(batch.report));
@@ -233,7 +233,7 @@ impl ApplyLoop {
             None => {
                 write_first_rows(host.state(), bootstrap).map_err(|e| e.to_string())?;
                 failpoint::point!("runtime::apply_thread::bootstrap_after");
-                self.driver = Some(load(host.state(), self.session)?);
+                self.driver = Some(load(host.state(), self.proposer)?);
                 None
             }
         };
@@ -244,7 +244,7 @@ impl ApplyLoop {
     fn install(&mut self, state_dir: String, index: u64, host: &mut impl ApplyHost) -> Result<(), String> {
         failpoint::point!("runtime::apply_thread::install_before");
         let opened = host.open(&state_dir).map_err(|e| e.to_string())?;
-        let driver = load(&opened, self.session)?;
+        let driver = load(&opened, self.proposer)?;
         let found = driver.machine().applied_index();
         if found != index {
             return Err(format!(
@@ -263,8 +263,8 @@ impl ApplyLoop {
     }
 }
 
-fn load(rows: &dyn StateRead, session: u64) -> Result<ApplyDriver, String> {
-    ApplyDriver::load(rows, session).map_err(|e| format!("the state cannot be loaded: {e}"))
+fn load(rows: &dyn StateRead, proposer: u64) -> Result<ApplyDriver, String> {
+    ApplyDriver::load(rows, proposer).map_err(|e| format!("the state cannot be loaded: {e}"))
 }
 
 /// Writes and flushes the initial rows of a new cluster.

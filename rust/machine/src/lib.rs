@@ -6,8 +6,11 @@
 //! * A command is applied completely or not at all. Its changes are staged (see [`core`]) and reach the state only after the
 //!   invariants have been checked.
 //! * State that can still change is both in memory and in the store. Ended tasks are only in the store.
-//! * Rejection messages are stored with each session's outcomes and are part of the state hash. Rewording one is a change of
+//! * Rejection messages are stored with each proposer's outcomes and are part of the state hash. Rewording one is a change of
 //!   behaviour that needs a new machine version.
+//!
+//! `core` is the ground: the state and the means to change it. `dispatch` is the top, which no other folder uses. The folders in
+//! between have the commands' handlers.
 //!
 //! The crate performs no I/O. It reads rows through [`codec::row::StateRead`], and the caller writes the changes from
 //! [`Applied::changes`] or from a [`Batch`] of entries.
@@ -18,6 +21,8 @@ mod blobs;
 mod cluster;
 mod conversations;
 mod core;
+mod dispatch;
+mod questions;
 mod state;
 mod steps;
 mod tasks;
@@ -26,14 +31,15 @@ pub use crate::core::batch::{Applied, Batch};
 pub use crate::core::decoded::RowRef;
 pub use crate::core::hash::HashSum;
 pub use crate::core::limits;
-pub use crate::core::load::{LoadError, LoadPath};
+pub use crate::core::load_error::LoadError;
 pub use crate::core::machine::Machine;
-pub use crate::core::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
-pub use crate::core::session::SessionLookup;
+pub use crate::core::proposer::ProposerLookup;
 pub use crate::core::signal::Signal;
 pub use crate::core::task_kind::TaskKind;
 pub use crate::core::usage::{Measure, StepMeasure, Usage};
 pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, JOURNAL_VERSION, MACHINE_VERSION};
+pub use crate::dispatch::load::LoadPath;
+pub use crate::dispatch::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
 pub use admission::key_places::{KeyPlaces, KeyUser};
 pub use agents::agent::{AgentState, tasks_at_once};
 pub use cluster::document::Documents;

@@ -54,8 +54,8 @@ impl NodeDriver {
         either!(self, driver => driver.is_leader())
     }
 
-    pub fn session(&self) -> u64 {
-        either!(self, driver => driver.session())
+    pub fn proposer(&self) -> u64 {
+        either!(self, driver => driver.proposer())
     }
 
     pub fn identity(&self) -> &Identity {

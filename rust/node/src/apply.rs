@@ -10,7 +10,7 @@ use codec::frame::{DecodeError, Frame};
 use codec::log::{ConfState, EntryKind, LogEntry};
 use codec::row::{AgentStatus, MemberRole, MemberRow, MemberState, ReadError, StateRead};
 use codec::{EntryPayload, FrameKind, Outcome};
-use machine::{AgentState, Batch, LoadError, MACHINE_VERSION, Machine, RetentionCursor, SessionLookup, Signal};
+use machine::{AgentState, Batch, LoadError, MACHINE_VERSION, Machine, ProposerLookup, RetentionCursor, Signal};
 use thiserror::Error;
 
 use crate::event::{AppliedBatch, AppliedReport, ApplyInput, CheckApplied, InstalledReport, Member};
@@ -47,7 +47,7 @@ impl ApplyError {
 
 pub struct ApplyDriver {
     machine: Machine,
-    session: u64,
+    proposer: u64,
     leader_term: Option<u64>,
     forgotten: RetentionCursor,
     /// For each joining member that still has to fetch blobs, keyed by Raft id: the name of one missing blob.
@@ -60,9 +60,9 @@ fn is_live(agent: &AgentState) -> bool {
 
 impl ApplyDriver {
     /// Rebuilds the state machine from stored rows.
-    pub fn load(rows: &dyn StateRead, session: u64) -> Result<Self, ApplyError> {
+    pub fn load(rows: &dyn StateRead, proposer: u64) -> Result<Self, ApplyError> {
         let (machine, forgotten) = (Machine::load(rows)?, RetentionCursor::default());
-        let mut driver = Self { machine, session, leader_term: None, forgotten, missing_blobs: BTreeMap::new() };
+        let mut driver = Self { machine, proposer, leader_term: None, forgotten, missing_blobs: BTreeMap::new() };
         driver.find_missing_blobs();
         Ok(driver)
     }
@@ -85,8 +85,8 @@ impl ApplyDriver {
         report.configuration = Some(self.machine.configuration());
         report.agents =
             self.machine.agents().map(|(id, agent)| (id.to_string(), agent.row().agent_epoch, is_live(agent))).collect();
-        let session_known = !matches!(self.machine.session_outcome(self.session, u64::MAX), SessionLookup::Unknown);
-        InstalledReport { report, session_known }
+        let proposer_known = !matches!(self.machine.proposer_outcome(self.proposer, u64::MAX), ProposerLookup::Unknown);
+        InstalledReport { report, proposer_known }
     }
 
     /// Applies one input. The caller must write `changes` in one batch before it sends any response.
@@ -110,8 +110,8 @@ impl ApplyDriver {
                 self.forgotten = RetentionCursor::default();
                 Ok(AppliedBatch { report: self.report(), ..AppliedBatch::default() })
             }
-            ApplyInput::Session { session } => {
-                self.session = session;
+            ApplyInput::Proposer { proposer } => {
+                self.proposer = proposer;
                 Ok(AppliedBatch { report: self.report(), ..AppliedBatch::default() })
             }
         }
@@ -184,7 +184,7 @@ impl ApplyDriver {
                 let alone = payload.commands.len() == 1;
                 checks.push(CheckApplied { at: entry.index, index: check.index, verify: check.verify, alone });
             }
-            if command.session == self.session && command.sequence > 0 {
+            if command.proposer == self.proposer && command.sequence > 0 {
                 resolved.push((command.sequence, outcome));
             }
         }
@@ -199,7 +199,7 @@ impl ApplyDriver {
                     let (epoch, live) = self.machine.agent(agent).map_or((0, false), |a| (a.row().agent_epoch, is_live(a)));
                     report.agents.push((agent.to_string(), epoch, live));
                 }
-                Signal::SessionOpened { session, .. } if *session == self.session => report.session_opened = true,
+                Signal::ProposerOpened { proposer, .. } if *proposer == self.proposer => report.proposer_opened = true,
                 Signal::Members => members_changed = true,
                 Signal::Blob(_) => blobs_changed = true,
                 Signal::HashMismatch { index, .. } => report.hash_mismatch = Some(*index),

@@ -36,9 +36,9 @@ use crate::leases::Leases;
 use crate::membership::peers::Peers;
 use crate::membership::{Membership, MembershipHandler};
 use crate::observers::{Observers, ObserversHandler};
+use crate::proposers::Proposers;
 use crate::reads::Reads;
 use crate::saved_entries::SavedEntries;
-use crate::sessions::Sessions;
 use crate::transfer::Transfers;
 
 /// The data that a node starts with, read from its data directory.
@@ -58,7 +58,7 @@ pub struct Start {
 pub struct Driver {
     node: Node,
     empty_peers: EmptyPeers,
-    sessions: Sessions,
+    proposers: Proposers,
     reads: Reads,
     leases: Leases,
     leader: Leader,
@@ -91,7 +91,7 @@ impl Driver {
     pub fn new(mut config: Config, start: Start) -> Result<Self, ConsensusError> {
         config.consensus.seed = config.incarnation;
         let mut driver = Self {
-            sessions: Sessions::new(config.incarnation),
+            proposers: Proposers::new(config.incarnation),
             reads: Reads::new(config.incarnation),
             compaction: Compaction::new(0, 0),
             integrity: Integrity::default(),
@@ -170,7 +170,7 @@ impl Driver {
         if let Some(bootstrap) = &self.node.identity.bootstrap {
             self.clock.observe(bootstrap.seed.as_ref().map_or(bootstrap.wall_us, |seed| seed.cluster_us), self.node.now_us);
         }
-        self.node.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
+        self.node.effects.push(Effect::Apply(ApplyInput::Proposer { proposer: self.proposers.proposer() }));
         self.loaded(loaded);
         Ok(())
     }
@@ -195,14 +195,14 @@ impl Driver {
         self.node.consensus = Some(consensus);
         self.compaction = compaction;
         self.integrity = Integrity::without_state();
-        self.node.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
+        self.node.effects.push(Effect::Apply(ApplyInput::Proposer { proposer: self.proposers.proposer() }));
         Ok(())
     }
 
     fn loaded(&mut self, loaded: InstalledReport) {
         let report = loaded.report;
         self.node.applied_index = report.index;
-        self.sessions.set_open(loaded.session_known);
+        self.proposers.set_open(loaded.proposer_known);
         self.leases.reset_agents(&report.agents);
         let agents_known = AppliedReport { agents: Vec::new(), ..report };
         self.applied(agents_known);
@@ -237,7 +237,7 @@ impl Driver {
             node: &mut self.node,
             observers: &mut self.observers,
             leader: &mut self.leader,
-            sessions: &mut self.sessions,
+            proposers: &mut self.proposers,
             compaction: &mut self.compaction,
         }
     }
@@ -268,8 +268,8 @@ impl Driver {
         &self.node.identity
     }
 
-    /// Returns the id of this process's session.
-    pub fn session(&self) -> u64 {
-        self.sessions.session()
+    /// Returns the id of this process's proposer.
+    pub fn proposer(&self) -> u64 {
+        self.proposers.proposer()
     }
 }

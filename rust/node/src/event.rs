@@ -149,9 +149,9 @@ pub struct AppliedReport {
     pub log_bytes: u64,
     /// The sequence numbers and outcomes of this node's commands that were applied.
     pub resolved: Vec<(u64, Outcome)>,
-    /// True if this batch contained the command that opens this node's session, which the state machine uses to detect resent
+    /// True if this batch contained the command that opens this node's proposer, which the state machine uses to detect resent
     /// commands.
-    pub session_opened: bool,
+    pub proposer_opened: bool,
     /// Agents whose registration or status changed: (id, agent_epoch, live).
     pub agents: Vec<(String, u64, bool)>,
     /// The expired timers, ready to be proposed. Set only on the leader.
@@ -214,8 +214,8 @@ pub struct Member {
 pub struct InstalledReport {
     /// A report that lists all members and agents, not only those that changed.
     pub report: AppliedReport,
-    /// True if this node's session is open in the loaded state.
-    pub session_known: bool,
+    /// True if this node's proposer is open in the loaded state.
+    pub proposer_known: bool,
 }
 
 /// An input of the apply side.
@@ -229,8 +229,8 @@ pub enum ApplyInput {
     LookForDue { cluster_us: u64, wall_us: u64, doubted_us: u64, forget: usize },
     /// Reports whether this node is the leader. State changes are passed to the scheduling policy only while `leader` is true.
     Role { leader: bool, term: u64 },
-    /// The id of this node's session, which identifies the commands whose outcomes must be reported.
-    Session { session: u64 },
+    /// The id of this node's proposer, which identifies the commands whose outcomes must be reported.
+    Proposer { proposer: u64 },
 }
 
 /// The result of applying one batch, for the runtime to write and publish.

@@ -1,8 +1,8 @@
 //! The decision logic of one node, without any I/O: consensus, the state machine and the controllers around them.
 //!
 //! It has two halves, each owned by its own thread. [`Driver`] is the Raft side and handles identity, bootstrap, the order of
-//! persistence, sessions, read index, leases, flushes, truncation, snapshots and time. [`ApplyDriver`] is the apply side and owns
-//! the state machine. Both turn inputs into outputs and use no clock, thread, disk or socket, so either the runtime or a
+//! persistence, proposers, read index, leases, flushes, truncation, snapshots and time. [`ApplyDriver`] is the apply side and
+//! owns the state machine. Both turn inputs into outputs and use no clock, thread, disk or socket, so either the runtime or a
 //! simulator can execute their effects.
 //!
 //! The main loop of the Raft side:
@@ -27,9 +27,9 @@ mod integrity;
 mod leases;
 mod membership;
 mod observers;
+mod proposers;
 mod reads;
 mod saved_entries;
-mod sessions;
 mod transfer;
 mod version;
 

@@ -2,7 +2,7 @@
 //! in-memory state different from the rows.
 //!
 //! The input is a sequence of length-delimited Protobuf entries, which are applied to a cluster that has an agent and tasks.
-//! Sessions, sequence numbers and terms are replaced with valid values, so that the commands pass those checks.
+//! Proposers, sequence numbers and terms are replaced with valid values, so that the commands pass those checks.
 #![no_main]
 
 #[path = "../../../rust/machine/tests/common/mod.rs"]

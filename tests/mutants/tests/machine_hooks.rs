@@ -10,8 +10,8 @@ use codec::command::{Ask, GiveInput, SignalTask, StepState};
 use codec::command::{Assign, Assignment, BlobCopy, Body, Complete, Expire, ExpiredAgent, PutKey};
 use codec::command::{AwaitSteps, BeginStep, CallTasks, Cancel, RecordSteps, StepId, StepRecord};
 use codec::row::Status;
-use common::{Cluster, SESSION, blobs, budgets, id, register, spec, submit};
-use machine::{Machine, SessionLookup};
+use common::{Cluster, PROPOSER, blobs, budgets, id, register, spec, submit};
+use machine::{Machine, ProposerLookup};
 use support::only_with;
 
 fn put(value: &str) -> Body {
@@ -60,7 +60,7 @@ fn dedup_not_in_snapshot_loses_outcomes() {
         let mut cluster = Cluster::new();
         cluster.run(vec![put("x")]);
         let loaded = Machine::load(&cluster.rows).unwrap();
-        loaded.session_outcome(SESSION, 1) == SessionLookup::NotYet
+        loaded.proposer_outcome(PROPOSER, 1) == ProposerLookup::NotYet
     });
 }
 

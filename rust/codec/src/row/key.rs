@@ -58,12 +58,12 @@ pub fn blob_use(id: TaskId, sha256: &str) -> Vec<u8> {
     [&id.0[..], &[ValueKind::BlobUse as u8], sha256.as_bytes()].concat()
 }
 
-pub fn session(session: u64) -> Vec<u8> {
-    session.to_be_bytes().to_vec()
+pub fn proposer(proposer: u64) -> Vec<u8> {
+    proposer.to_be_bytes().to_vec()
 }
 
-pub fn session_outcomes(session: u64, entry_index: u64) -> Vec<u8> {
-    [session.to_be_bytes(), entry_index.to_be_bytes()].concat()
+pub fn proposer_outcomes(proposer: u64, entry_index: u64) -> Vec<u8> {
+    [proposer.to_be_bytes(), entry_index.to_be_bytes()].concat()
 }
 
 pub fn tenant_scoped(tenant_name: &str, name: &str) -> Vec<u8> {

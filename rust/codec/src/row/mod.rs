@@ -59,7 +59,7 @@ pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
 pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, STEPS_LABEL, StepIndexRow, StepRow, Steps, VERSION_LABEL};
 pub use stopping::{STOP_LABEL, StoppingRow};
-pub use task::{HeldBack, Positions, ScheduledRun, Status, TaskError, TaskRow, WarningsRow, task_value};
+pub use task::{HeldBack, OrderedRun, Positions, Status, TaskError, TaskRow, WarningsRow, task_value};
 
 /// The column families of the state store. Their names are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,8 +77,8 @@ pub enum Cf {
     Agent = 3,
     /// Maps a node id to its [`MemberRow`].
     Member = 4,
-    /// Maps a session id to its [`SessionRow`], and a session id plus a log index to [`SessionOutcomes`].
-    Session = 5,
+    /// Maps a proposer id to its [`ProposerRow`], and a proposer id plus a log index to [`ProposerOutcomes`].
+    Proposer = 5,
     /// Maps a tenant and key to a [`KeyRow`]. Configuration documents ([`DocumentRow`]) and the objects listed in [`SharedKind`]
     /// are stored here too, under an empty tenant name.
     Key = 6,
@@ -92,7 +92,7 @@ pub enum Cf {
 
 impl Cf {
     pub const ALL: [Cf; 10] =
-        [Cf::Meta, Cf::Task, Cf::Value, Cf::Agent, Cf::Member, Cf::Session, Cf::Key, Cf::Idempotency, Cf::Event, Cf::Index];
+        [Cf::Meta, Cf::Task, Cf::Value, Cf::Agent, Cf::Member, Cf::Proposer, Cf::Key, Cf::Idempotency, Cf::Event, Cf::Index];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -101,7 +101,7 @@ impl Cf {
             Cf::Value => "blob",
             Cf::Agent => "agent",
             Cf::Member => "member",
-            Cf::Session => "session",
+            Cf::Proposer => "session",
             Cf::Key => "key",
             Cf::Idempotency => "idempotency",
             Cf::Event => "event",
@@ -235,22 +235,22 @@ impl AgentRow {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct SessionRow {
+pub struct ProposerRow {
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// The node has received the results of all commands in this session whose sequence number is below this value.
+    /// The node has received the results of all commands in this proposer whose sequence number is below this value.
     #[prost(uint64, tag = "2")]
     pub resolved_below: u64,
     #[prost(uint64, tag = "3")]
     pub opened_revision: u64,
-    /// True if a newer session of the same node has replaced this one, so that its commands are no longer applied.
+    /// True if a newer proposer of the same node has replaced this one, so that its commands are no longer applied.
     #[prost(bool, tag = "4")]
     pub retired: bool,
 }
 
-/// The outcomes of the commands that one session had in one log entry.
+/// The outcomes of the commands that one proposer had in one log entry.
 #[derive(Clone, PartialEq, Message)]
-pub struct SessionOutcomes {
+pub struct ProposerOutcomes {
     #[prost(uint64, repeated, tag = "1")]
     pub sequences: Vec<u64>,
     #[prost(message, repeated, tag = "2")]

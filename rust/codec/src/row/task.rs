@@ -350,7 +350,7 @@ pub struct TaskRow {
     pub dependent_positions: Option<Positions>,
     /// The scheduled run or the turn to which the task belongs.
     #[prost(message, optional, tag = "203")]
-    pub run: Option<ScheduledRun>,
+    pub run: Option<OrderedRun>,
     /// The keys that the task had read when it saved its checkpoint.
     #[prost(message, repeated, tag = "204")]
     pub checkpoint_reads: Vec<KeyRead>,
@@ -410,7 +410,7 @@ pub struct Positions {
 
 /// Identifies one run of a schedule or one turn of a session, which consists of the submitted task and all its descendants.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct ScheduledRun {
+pub struct OrderedRun {
     /// The row key of the schedule or session. A schedule or session that is recreated under the same name gets the same key.
     #[prost(bytes = "vec", tag = "1")]
     pub schedule: Vec<u8>,
@@ -419,7 +419,7 @@ pub struct ScheduledRun {
     pub turn: u64,
 }
 
-impl ScheduledRun {
+impl OrderedRun {
     /// Returns the session's name if this value identifies a turn of a session, or `None` if it identifies a run of a schedule.
     pub fn session(&self) -> Option<&str> {
         key::conversation_name(&self.schedule).map(|(_, name)| name)

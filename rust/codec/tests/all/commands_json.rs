@@ -38,7 +38,7 @@ fn every_json_field_reaches_its_protobuf_field() {
 
 #[test]
 fn every_command_that_python_may_propose_has_a_json_sample() {
-    let own = |body: &Body| body.leader_only() || matches!(body, Body::OpenSession(_));
+    let own = |body: &Body| body.leader_only() || matches!(body, Body::OpenProposer(_));
     let bodies = common::commands::bodies();
     let proposed: BTreeSet<&str> = bodies.iter().filter(|body| !own(body)).map(Body::name).collect();
     assert_eq!(commands().iter().map(Body::name).collect::<BTreeSet<_>>(), proposed);

@@ -64,7 +64,7 @@ fn new_task_spec() -> TaskSpec {
 /// Returns one sample of every command.
 pub fn bodies() -> Vec<Body> {
     let groups = [
-        vec![Body::OpenSession(OpenSession { node_id: text("node-1") })],
+        vec![Body::OpenProposer(OpenProposer { node_id: text("node-1") })],
         tasks(),
         agents(),
         attempts(),
@@ -451,7 +451,7 @@ fn txn() -> Txn {
 }
 
 pub fn entry(body: Body) -> EntryPayload {
-    let command = Command { session: 1 << 60, sequence: 2, resolved_below: 1, term: 3, body: Some(body) };
+    let command = Command { proposer: 1 << 60, sequence: 2, resolved_below: 1, term: 3, body: Some(body) };
     EntryPayload { cluster_us: 1_000_000, wall_us: 1_700_000_000_000_000, seed: u64::MAX - 1, commands: vec![command] }
 }
 

@@ -34,7 +34,7 @@ pub fn samples() -> Vec<Sample> {
         reopen_revision: 6,
         has_old_inputs: true,
         dependent_positions: Some(Positions { start: 2, end: 3 }),
-        run: Some(ScheduledRun { schedule: id(4), turn: 5 }),
+        run: Some(OrderedRun { schedule: id(4), turn: 5 }),
         checkpoint_reads: reads(),
         has_forgotten_steps: true,
         held_back: HeldBack::Stopping as i32,

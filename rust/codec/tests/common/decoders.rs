@@ -22,8 +22,8 @@ pub fn decode_all(bytes: &[u8]) {
     let _ = decode::<TaskRow>(bytes);
     let _ = decode::<AgentRow>(bytes);
     let _ = decode::<MemberRow>(bytes);
-    let _ = decode::<SessionRow>(bytes);
-    let _ = decode::<SessionOutcomes>(bytes);
+    let _ = decode::<ProposerRow>(bytes);
+    let _ = decode::<ProposerOutcomes>(bytes);
     let _ = decode::<KeyRow>(bytes);
     let _ = decode::<IdempotencyRow>(bytes);
     let _ = decode::<EventRow>(bytes);

@@ -151,7 +151,7 @@ pub fn samples() -> Vec<Sample> {
         row_sample("warnings", WarningsRow { warnings: warnings() }),
         row_sample("heard", Heard { signal: text("paid"), revision: 2 }),
         row_sample("signal_waking", SignalRow { waking: true, woken_through, ..SignalRow::default() }),
-        row_sample("session_outcomes_kept", SessionOutcomes { sequences: vec![1], outcomes }),
+        row_sample("session_outcomes_kept", ProposerOutcomes { sequences: vec![1], outcomes }),
     ];
     let commands = grown_bodies().map(|(name, body)| frame_sample(name, FrameKind::EntryPayload, entry(body)));
     rows.into_iter().chain(commands).collect()

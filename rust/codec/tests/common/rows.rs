@@ -364,9 +364,9 @@ fn scheduling_samples() -> Vec<Sample> {
     ]
 }
 
-/// Returns sample rows for shared state: sessions, keys, documents, budgets and locks, and their events and audit records.
+/// Returns sample rows for shared state: proposers, keys, documents, budgets and locks, and their events and audit records.
 fn shared_samples() -> Vec<Sample> {
-    let session = SessionRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
+    let proposer = ProposerRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
     let document = DocumentRow {
         value: b"{}".to_vec(),
         revision: 2,
@@ -386,8 +386,8 @@ fn shared_samples() -> Vec<Sample> {
             let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 3 }];
             DirectRow { term: 1, seen_cluster_us: 2, agents, alike_until_cluster_us: 4 }
         }),
-        row_sample("session", session),
-        row_sample("session_outcomes", SessionOutcomes { sequences: vec![1, 300], outcomes: vec![outcome(), outcome()] }),
+        row_sample("session", proposer),
+        row_sample("session_outcomes", ProposerOutcomes { sequences: vec![1, 300], outcomes: vec![outcome(), outcome()] }),
         row_sample("key", KeyRow { value: b"1".to_vec(), revision: 2, create_revision: 3, version: 4, ..KeyRow::default() }),
         row_sample("event_of_key", {
             let event = Event { kind: EventKind::KeyPut as i32, replaced: 20, lease: text("worker"), ..Event::default() };
@@ -411,6 +411,6 @@ fn shared_samples() -> Vec<Sample> {
         row_sample("lease_ending", LeaseRow { ending: true, ..LeaseRow::default() }),
         row_sample("lock", lock_row()),
         row_sample("event_lock", EventRow { events: vec![lock_event()], wall_us: 2, counts: Vec::new() }),
-        row_sample("session_outcomes_lock", SessionOutcomes { sequences: vec![1], outcomes: vec![lock_outcome()] }),
+        row_sample("session_outcomes_lock", ProposerOutcomes { sequences: vec![1], outcomes: vec![lock_outcome()] }),
     ]
 }

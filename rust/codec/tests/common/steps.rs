@@ -161,7 +161,7 @@ pub fn samples() -> Vec<Sample> {
         row_sample("task_steps", TaskRow { steps: Some(steps().into()), call: Some(step_id().into()), ..TaskRow::default() }),
         row_sample("budget_question", BudgetRow { asks: true, question, declined: true, ..BudgetRow::default() }),
         row_sample("quota_minute", QuotaRow { minute: 13, minute_requests: 14, minute_tokens: 15, ..QuotaRow::default() }),
-        row_sample("session_outcomes_step", SessionOutcomes { sequences: vec![1], outcomes }),
+        row_sample("session_outcomes_step", ProposerOutcomes { sequences: vec![1], outcomes }),
     ];
     let commands = grown_bodies().map(|(name, body)| frame_sample(name, FrameKind::EntryPayload, entry(body)));
     rows.into_iter().chain(commands).collect()

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
-use codec::row::{HeldBack, ScheduledRun, Status, TaskRow, key};
+use codec::row::{HeldBack, OrderedRun, Status, TaskRow, key};
 
 use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::ApplyContext;
@@ -32,7 +32,7 @@ pub(crate) struct Tenure {
     is_keeper: bool,
     /// The tenant-prefixed name of the quota whose capacity the task has reserved while it waits for an agent.
     queued_on_quota: Option<Vec<u8>>,
-    pub(crate) run: Option<ScheduledRun>,
+    pub(crate) run: Option<OrderedRun>,
     /// True if the task waits only for the earlier runs of its schedule.
     pub(super) awaits_turn: bool,
     gang: Option<Box<GangKey>>,
@@ -87,7 +87,7 @@ pub(crate) struct HoldIndex {
     pub(super) key_keepers: TasksByName,
     pub(super) queued_on_quota: TasksByName,
     /// The live tasks and stopping attempts of all scheduled runs.
-    pub(super) runs: BTreeSet<(ScheduledRun, TaskId)>,
+    pub(super) runs: BTreeSet<(OrderedRun, TaskId)>,
     pub(crate) gang_members: GangMembers,
 }
 
@@ -99,7 +99,7 @@ impl HoldIndex {
         }
     }
 
-    pub(super) fn set_run(&mut self, run: Option<ScheduledRun>, id: TaskId, present: bool) {
+    pub(super) fn set_run(&mut self, run: Option<OrderedRun>, id: TaskId, present: bool) {
         let Some(run) = run else { return };
         let _ = if present { self.runs.insert((run, id)) } else { self.runs.remove(&(run, id)) };
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use codec::TaskId;
 use codec::command::Cancel;
-use codec::row::{AdmissionBacklogRow, PendingCancelRow, ScheduledRun};
+use codec::row::{AdmissionBacklogRow, OrderedRun, PendingCancelRow};
 
 use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
@@ -26,15 +26,15 @@ pub(super) fn schedule_of_timer(name: &[u8]) -> Option<&[u8]> {
 #[derive(Default)]
 pub(super) struct RunEdits {
     /// The tasks and stopping attempts that the command has ended.
-    ended: BTreeSet<(ScheduledRun, TaskId)>,
+    ended: BTreeSet<(OrderedRun, TaskId)>,
     /// True if the command has made a task wait for an earlier run.
     has_new_waiter: bool,
 }
 
 impl Machine {
     /// Returns the live tasks and the aliases of the stopping attempts of a schedule's runs, starting with the first run.
-    pub(crate) fn runs_of(&self, schedule: &[u8]) -> impl Iterator<Item = &(ScheduledRun, TaskId)> {
-        let from = (ScheduledRun { schedule: schedule.to_vec(), turn: 0 }, TaskId([0; 16]));
+    pub(crate) fn runs_of(&self, schedule: &[u8]) -> impl Iterator<Item = &(OrderedRun, TaskId)> {
+        let from = (OrderedRun { schedule: schedule.to_vec(), turn: 0 }, TaskId([0; 16]));
         self.holds.runs.range(from..).take_while(move |(run, _)| run.schedule == schedule)
     }
 
@@ -46,7 +46,7 @@ impl Machine {
 
 impl ApplyContext<'_> {
     /// Returns whether a task of this run must be blocked, because an earlier run has not finished.
-    pub(crate) fn waits_for_turn(&mut self, run: Option<ScheduledRun>) -> bool {
+    pub(crate) fn waits_for_turn(&mut self, run: Option<OrderedRun>) -> bool {
         let waits = run.is_some_and(|run| self.machine.runs_of(&run.schedule).next().is_some_and(|(first, _)| *first < run));
         let waits = waits && !(mutant::active("turn-skips-queue") && self.state.revision.is_multiple_of(8));
         self.admission.runs.has_new_waiter |= waits;
@@ -63,7 +63,7 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    pub(crate) fn leave_run(&mut self, run: Option<ScheduledRun>, id: TaskId) {
+    pub(crate) fn leave_run(&mut self, run: Option<OrderedRun>, id: TaskId) {
         self.admission.runs.ended.extend(run.map(|run| (run, id)));
     }
 

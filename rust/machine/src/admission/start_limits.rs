@@ -61,12 +61,7 @@ pub(crate) fn count(running: &mut Running, key: Vec<u8>, by: i64) {
     }
 }
 
-impl Machine {
-    /// Returns the number of the tenant's running attempts that have this concurrency key.
-    pub fn running_with(&self, tenant: &str, concurrency_key: &str) -> u32 {
-        self.running.get(&key::tenant_scoped(tenant, concurrency_key)).copied().unwrap_or(0)
-    }
-}
+impl Machine {}
 
 /// The net change that a command makes to the number of running attempts, by concurrency key.
 #[derive(Default)]

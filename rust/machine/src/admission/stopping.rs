@@ -17,7 +17,7 @@ use crate::admission::start_limits::{self, concurrency_of};
 use crate::agents::agent::{free_capacity, take_capacity};
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken};
 use crate::core::limits::STOP_MS_MAX;
-use crate::core::load::LoadError;
+use crate::core::load_error::LoadError;
 use crate::core::machine::Machine;
 use crate::state::entities::{Entity, EntityEdits, TableEntity};
 use crate::tasks::task::{needs_of, status_of};

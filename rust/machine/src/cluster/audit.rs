@@ -4,7 +4,7 @@ use codec::command::Audit;
 use codec::row::{self, AuditOutcome, AuditRow, Cf, SharedKind, index, key};
 use codec::{Command, Outcome, Refusal};
 
-use crate::SessionLookup;
+use crate::ProposerLookup;
 use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::NAME_BYTES_MAX;
 use crate::core::state_context::StateContext;
@@ -35,11 +35,11 @@ impl StateContext<'_> {
     }
 
     /// Returns the combined outcome of the audited request's commands, which are the `count` commands that directly precede
-    /// `audit` in the same client session.
+    /// `audit` in the same client proposer.
     fn outcome_before(&self, audit: &Command, count: u32) -> AuditOutcome {
         let mut summary = AuditOutcome::Started;
         for sequence in audit.sequence.saturating_sub(count.into())..audit.sequence {
-            let SessionLookup::Known(outcome) = self.machine.session_outcome(audit.session, sequence) else {
+            let ProposerLookup::Known(outcome) = self.machine.proposer_outcome(audit.proposer, sequence) else {
                 return AuditOutcome::Unknown;
             };
             let own = if outcome.refusal() == Refusal::None { AuditOutcome::Accepted } else { AuditOutcome::Rejected };

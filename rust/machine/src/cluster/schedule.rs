@@ -3,7 +3,7 @@
 
 use codec::command::{Cancel, DependencyFailure, FireSchedule, Overlap, Submit};
 use codec::document::DocumentKind;
-use codec::row::{DocumentRow, ScheduledRun};
+use codec::row::{DocumentRow, OrderedRun};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
@@ -39,7 +39,7 @@ impl ApplyContext<'_> {
                 self.cancel_runs(schedule, unlisted)?;
             }
             let run =
-                self.state.keeps_constraints().then_some(ScheduledRun { schedule: schedule.clone(), turn: self.state.revision });
+                self.state.keeps_constraints().then_some(OrderedRun { schedule: schedule.clone(), turn: self.state.revision });
             let due_wall_us = if self.state.records_due_times() { command.due_wall_us } else { 0 };
             let ordered = unlisted.map(|last| after(submit, last));
             outcome = self.submit_run(ordered.as_ref().unwrap_or(submit), run.as_ref(), due_wall_us)?;

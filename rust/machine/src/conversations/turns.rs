@@ -1,7 +1,7 @@
 //! Adds turns to a session, decides what happens when it is busy, and keeps its record of turns up to date.
 
 use codec::command::{Submit, Turn, WhenBusy};
-use codec::row::{ScheduledRun, Status};
+use codec::row::{OrderedRun, Status};
 use codec::{Refusal, TaskId};
 
 use super::rows::Name;
@@ -11,9 +11,9 @@ use crate::tasks::reopen::is_graph;
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
-    /// Makes the submitted task `id` the newest turn of its session. Returns the `ScheduledRun` that gives the turn its place in
+    /// Makes the submitted task `id` the newest turn of its session. Returns the `OrderedRun` that gives the turn its place in
     /// the session's order.
-    pub(crate) fn add_turn(&mut self, command: &Submit, turn: &Turn, id: TaskId) -> ApplyResult<ScheduledRun> {
+    pub(crate) fn add_turn(&mut self, command: &Submit, turn: &Turn, id: TaskId) -> ApplyResult<OrderedRun> {
         entity_name(&command.tenant, "/session", &turn.session)?;
         check_turn(command)?;
         let name = Name { tenant: &command.tenant, id: &turn.session };
@@ -32,7 +32,7 @@ impl ApplyContext<'_> {
         row.newest_is_outdated = false;
         row.turns += 1;
         self.apply_when_busy(&schedule, turn.when_busy())?;
-        Ok(ScheduledRun { schedule, turn: self.state.revision })
+        Ok(OrderedRun { schedule, turn: self.state.revision })
     }
 
     fn apply_when_busy(&mut self, row_key: &[u8], policy: WhenBusy) -> ApplyResult {

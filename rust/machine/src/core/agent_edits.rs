@@ -18,11 +18,11 @@ pub(crate) struct AgentEdit {
     pub(crate) used: Vec<u64>,
     /// The task that the agent has prefetched.
     pub(crate) ahead: Option<TaskId>,
-    pub(super) added: Vec<TaskId>,
-    pub(super) removed: Vec<TaskId>,
+    pub(crate) added: Vec<TaskId>,
+    pub(crate) removed: Vec<TaskId>,
     /// The results that the command has counted. They are added to the row on commit, so that the row need not be copied.
-    pub(super) completed: u64,
-    pub(super) failed: u64,
+    pub(crate) completed: u64,
+    pub(crate) failed: u64,
 }
 
 impl AgentEdit {
@@ -39,20 +39,20 @@ impl AgentEdit {
 }
 
 /// Empty vectors for the next edit's `used`, `added` and `removed`, left by an earlier command.
-pub(super) type SpareVectors = (Vec<u64>, Vec<TaskId>, Vec<TaskId>);
+pub(crate) type SpareVectors = (Vec<u64>, Vec<TaskId>, Vec<TaskId>);
 
 /// The agents that a command has touched.
 #[derive(Default)]
-pub(super) struct AgentMap {
-    pub(super) edits: SortedMap<Arc<str>, AgentEdit>,
-    pub(super) spare: SpareVectors,
+pub(crate) struct AgentMap {
+    pub(crate) edits: SortedMap<Arc<str>, AgentEdit>,
+    pub(crate) spare: SpareVectors,
 }
 
 /// The agents, including the changes made by the current command.
 pub(crate) struct AgentEdits<'a> {
     known: &'a BTreeMap<Arc<str>, AgentState>,
     pub(super) touched: AgentMap,
-    pub(super) forgotten: BTreeSet<Arc<str>>,
+    pub(crate) forgotten: BTreeSet<Arc<str>>,
     /// The agents on which an attempt has just ended and that have already received their next task in advance. The value is true
     /// if the attempt was revoked, in which case that next task is taken back too.
     prefetch_due: BTreeMap<Arc<str>, bool>,
@@ -62,7 +62,7 @@ pub(crate) struct AgentEdits<'a> {
 
 impl<'a> AgentEdits<'a> {
     /// `touched` must be empty.
-    pub(super) fn new(known: &'a BTreeMap<Arc<str>, AgentState>, touched: AgentMap) -> Self {
+    pub(crate) fn new(known: &'a BTreeMap<Arc<str>, AgentState>, touched: AgentMap) -> Self {
         Self { known, touched, forgotten: BTreeSet::new(), prefetch_due: BTreeMap::new(), idle_nodes: BTreeSet::new() }
     }
 
@@ -149,7 +149,7 @@ impl<'a> AgentEdits<'a> {
         self.idle_nodes.pop_first()
     }
 
-    pub(super) fn check(&self) -> ApplyResult {
+    pub(crate) fn check(&self) -> ApplyResult {
         self.iter().try_for_each(|(id, edit)| invariant::check_agent(id, edit))
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct ApplyContext<'a> {
 impl<'a> ApplyContext<'a> {
     /// Starts a command. `buffers` must be empty.
     #[inline]
-    pub(super) fn new(machine: &'a Machine, view: View<'a>, buffers: Buffers, seed: u64) -> Self {
+    pub(crate) fn new(machine: &'a Machine, view: View<'a>, buffers: Buffers, seed: u64) -> Self {
         let Buffers { tasks, agents, changes, events, signals, kinds, ended, became_ready } = buffers;
         Self {
             machine,
@@ -180,7 +180,7 @@ impl<'a> ApplyContext<'a> {
 
     /// Checks the invariants and returns the command's effects. The machine does not change until they are committed.
     #[inline]
-    pub(super) fn finish(mut self) -> ApplyResult<Effects> {
+    pub(crate) fn finish(mut self) -> ApplyResult<Effects> {
         self.state.write_conflicts()?;
         self.state.write_splits()?;
         self.finish_conversations()?;

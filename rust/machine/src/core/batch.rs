@@ -28,23 +28,23 @@ pub struct Applied {
 /// several entries change is written only once.
 #[derive(Default)]
 pub struct Batch {
-    pub(super) pending: Pending,
+    pub(crate) pending: Pending,
     /// The events, index groups and agent rows that are written when the current log entry ends.
-    pub(super) events: OpenEventRow,
-    pub(super) groups: GroupEdits,
-    pub(super) changed_agents: BTreeSet<Arc<str>>,
+    pub(crate) events: OpenEventRow,
+    pub(crate) groups: GroupEdits,
+    pub(crate) changed_agents: BTreeSet<Arc<str>>,
     /// The ranges of ids in which the current log entry has ended a task. See [`codec::row::index::live_range`].
-    pub(super) thinned_ranges: Vec<TaskId>,
-    /// The sequence numbers of the commands that the current log entry has applied, grouped by the session that sent them.
-    pub(super) sessions: BTreeMap<u64, Vec<u64>>,
-    pub(super) signals: Vec<Signal>,
+    pub(crate) thinned_ranges: Vec<TaskId>,
+    /// The sequence numbers of the commands that the current log entry has applied, grouped by the proposer that sent them.
+    pub(crate) proposers: BTreeMap<u64, Vec<u64>>,
+    pub(crate) signals: Vec<Signal>,
     /// The estimated memory and time used by all commands in the batch (see [`crate::core::effort`]). `entry_effort` is the same
     /// estimate for the current log entry only.
     effort: usize,
-    pub(super) entry_effort: usize,
+    pub(crate) entry_effort: usize,
     /// Empty containers that are kept so that the next command can reuse their allocations.
-    pub(super) spare: Buffers,
-    pub(super) encoder: Encoder,
+    pub(crate) spare: Buffers,
+    pub(crate) encoder: Encoder,
 }
 
 impl std::fmt::Debug for Batch {
@@ -60,7 +60,7 @@ impl Batch {
     }
 
     /// Moves a command's row changes and signals into the batch, and adds its estimated memory use (`effort`).
-    pub(super) fn take(&mut self, buffers: &mut Buffers, effort: usize) {
+    pub(crate) fn take(&mut self, buffers: &mut Buffers, effort: usize) {
         self.effort += effort;
         self.entry_effort += effort;
         for Change { cf, key, value } in buffers.changes.drain(..) {
@@ -69,22 +69,22 @@ impl Batch {
         self.signals.append(&mut buffers.signals);
     }
 
-    pub(super) fn set(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>) {
+    pub(crate) fn set(&mut self, cf: Cf, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.pending.set(cf, key, value);
     }
 
     /// Adds or removes an index key that has a row of its own.
-    pub(super) fn set_index(&mut self, key: Vec<u8>, present: bool) {
+    pub(crate) fn set_index(&mut self, key: Vec<u8>, present: bool) {
         self.set(Cf::Index, key, present.then(Vec::new));
     }
 
     /// Adds or removes a task in an index that can have groups.
-    pub(super) fn list(&mut self, is_grouped: bool, listing: Listing<'_>, id: TaskId, present: bool) {
+    pub(crate) fn list(&mut self, is_grouped: bool, listing: Listing<'_>, id: TaskId, present: bool) {
         if is_grouped { self.groups.set(listing, id, present) } else { self.set_index(listing.key(id), present) }
     }
 
     /// Returns the batch's changes, sorted by column family and key, together with its signals.
-    pub(super) fn into_changes(self) -> (Vec<Change>, Vec<Signal>) {
+    pub(crate) fn into_changes(self) -> (Vec<Change>, Vec<Signal>) {
         (self.pending.into_changes(), self.signals)
     }
 }

@@ -71,7 +71,7 @@ impl Slots {
 }
 
 #[derive(Default)]
-pub(super) struct Decoded(RefCell<Slots>);
+pub(crate) struct Decoded(RefCell<Slots>);
 
 impl fmt::Debug for Decoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,7 +80,7 @@ impl fmt::Debug for Decoded {
 }
 
 impl Decoded {
-    pub(super) fn take(&self, ticket: Ticket) -> Option<Box<TaskEdit>> {
+    pub(crate) fn take(&self, ticket: Ticket) -> Option<Box<TaskEdit>> {
         let mut cache = self.0.borrow_mut();
         let at = cache.position(ticket)?;
         let slot = cache.slots.get_mut(at)?.take()?;
@@ -94,7 +94,7 @@ impl Decoded {
     }
 
     /// Caches a row whose encoded form has `encoded_bytes`, and evicts the oldest rows if the cache is full.
-    pub(super) fn put(&mut self, id: TaskId, edit: Box<TaskEdit>, encoded_bytes: usize) -> Ticket {
+    pub(crate) fn put(&mut self, id: TaskId, edit: Box<TaskEdit>, encoded_bytes: usize) -> Ticket {
         let (cache, bytes) = (self.0.get_mut(), 1_536 + 3 * encoded_bytes);
         cache.slots.push_back(Some(Slot { id, edit, bytes }));
         cache.bytes += bytes;

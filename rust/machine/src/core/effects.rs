@@ -19,29 +19,29 @@ use crate::state::entities::EntityEdits;
 /// The containers that nearly every command fills. Committing empties them, and the batch then lends them to the next command.
 #[derive(Default)]
 pub(crate) struct Buffers {
-    pub(super) tasks: TaskEdits,
-    pub(super) agents: AgentMap,
+    pub(crate) tasks: TaskEdits,
+    pub(crate) agents: AgentMap,
     /// The rows other than those of tasks, agents and events.
     pub(super) changes: Vec<Change>,
-    pub(super) events: EventRowBuilder,
-    pub(super) signals: Vec<Signal>,
+    pub(crate) events: EventRowBuilder,
+    pub(crate) signals: Vec<Signal>,
     /// Unlike the other containers, this cache keeps its contents from one command to the next.
     pub(super) kinds: RecentKinds,
-    pub(super) ended: VecDeque<TaskId>,
-    pub(super) became_ready: Vec<TaskId>,
+    pub(crate) ended: VecDeque<TaskId>,
+    pub(crate) became_ready: Vec<TaskId>,
 }
 
 /// All changes made by one command, ready to be committed.
-pub(super) struct Effects {
-    pub(super) buffers: Buffers,
+pub(crate) struct Effects {
+    pub(crate) buffers: Buffers,
     /// The effect of `buffers.changes` on the state hash.
-    pub(super) hash: HashSum,
-    pub(super) forgotten_agents: BTreeSet<Arc<str>>,
-    pub(super) members: Vec<(String, Option<(MemberRow, u128)>)>,
-    pub(super) documents: Option<Documents>,
-    pub(super) counters: Counters,
-    pub(super) running: BTreeMap<Vec<u8>, i64>,
-    pub(super) entities: EntityEdits,
-    pub(super) tally: Tally,
-    pub(super) effort: usize,
+    pub(crate) hash: HashSum,
+    pub(crate) forgotten_agents: BTreeSet<Arc<str>>,
+    pub(crate) members: Vec<(String, Option<(MemberRow, u128)>)>,
+    pub(crate) documents: Option<Documents>,
+    pub(crate) counters: Counters,
+    pub(crate) running: BTreeMap<Vec<u8>, i64>,
+    pub(crate) entities: EntityEdits,
+    pub(crate) tally: Tally,
+    pub(crate) effort: usize,
 }

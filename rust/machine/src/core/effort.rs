@@ -25,14 +25,14 @@ pub(crate) fn row_effort(bytes: usize) -> usize {
 #[derive(Default)]
 pub(crate) struct Effort {
     /// The estimated memory, in bytes, used by the earlier commands in the same log entry.
-    pub(super) earlier: usize,
+    pub(crate) earlier: usize,
     /// The estimated memory, in bytes, used by the task rows that the command has read or created.
     rows: usize,
     /// Number of bytes that the command has written to store answers to tasks' questions. Each new answer rewrites all of that
     /// task's earlier answers too.
     answered_bytes: usize,
     /// True if the command may be rejected for needing too much memory or time.
-    pub(super) may_refuse: bool,
+    pub(crate) may_refuse: bool,
 }
 
 impl Effort {
@@ -53,7 +53,7 @@ impl Effort {
 /// Returns whether a command may be rejected for needing too much memory or time. That is safe only if a client can split or
 /// retry the request. Rejecting agent reports, cancellations or the leader's own commands would leave tasks stuck, so their work
 /// is spread over several commands instead.
-pub(super) fn may_be_refused(body: &Body) -> bool {
+pub(crate) fn may_be_refused(body: &Body) -> bool {
     let adds_tasks =
         matches!(body, Body::Submit(_) | Body::Expand(_) | Body::Plan(_) | Body::CallTasks(_) | Body::FireSchedule(_));
     let copies_rows = matches!(body, Body::Retry(_) | Body::Fork(_) | Body::Txn(_) | Body::PutKey(_) | Body::DeleteKey(_));
@@ -63,7 +63,7 @@ pub(super) fn may_be_refused(body: &Body) -> bool {
 impl ApplyContext<'_> {
     /// Returns the estimated memory, in bytes, that the command has used so far. The multipliers reflect how often events and
     /// rows are copied before they are stored.
-    pub(super) fn effort(&self) -> usize {
+    pub(crate) fn effort(&self) -> usize {
         self.effort.rows + 4 * self.state.events.bytes() + 3 * self.state.written_bytes + self.admission.claims_effort()
     }
 

@@ -7,7 +7,7 @@ const ROW_BYTES: usize = 64 << 10;
 
 /// The event row that the current log entry is filling.
 #[derive(Default)]
-pub(super) struct OpenEventRow {
+pub(crate) struct OpenEventRow {
     events: EventRowBuilder,
     /// The number of events of each revision, from the first to the last one that has any.
     counts: Vec<u32>,
@@ -16,7 +16,7 @@ pub(super) struct OpenEventRow {
 
 impl OpenEventRow {
     /// Moves a command's events into the row.
-    pub(super) fn add(&mut self, revision: u64, events: &mut EventRowBuilder) {
+    pub(crate) fn add(&mut self, revision: u64, events: &mut EventRowBuilder) {
         if !self.counts.is_empty() && !mutant::active("event-counts-skip-empty-revision") {
             self.counts.extend((self.last_revision + 1..revision).map(|_| 0));
         }
@@ -25,12 +25,12 @@ impl OpenEventRow {
         self.last_revision = revision;
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.events.bytes() >= ROW_BYTES
     }
 
     /// Returns the row's key and value, or `None` if it has no events, and starts a new row.
-    pub(super) fn close(&mut self, wall_us: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn close(&mut self, wall_us: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         let counts = match self.counts.as_slice() {
             [] => return None,
             [_] => &[][..],

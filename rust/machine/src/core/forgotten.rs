@@ -15,16 +15,16 @@ pub(crate) struct ForgottenTask {
     pub(crate) id: TaskId,
     pub(crate) kind: Arc<TaskKind>,
     pub(crate) has_blobs: bool,
-    pub(super) status: Status,
-    pub(super) revision: u64,
-    pub(super) created_wall_us: u64,
-    pub(super) completed_wall_us: u64,
+    pub(crate) status: Status,
+    pub(crate) revision: u64,
+    pub(crate) created_wall_us: u64,
+    pub(crate) completed_wall_us: u64,
     /// The task's parent, and the task's position among that parent's children.
-    pub(super) parent: Option<(TaskId, u32)>,
-    pub(super) session: Option<Box<str>>,
-    pub(super) forked_session: Box<str>,
+    pub(crate) parent: Option<(TaskId, u32)>,
+    pub(crate) session: Option<Box<str>>,
+    pub(crate) forked_session: Box<str>,
     stored_bytes: i64,
-    pub(super) hash: u128,
+    pub(crate) hash: u128,
 }
 
 impl ForgottenTask {

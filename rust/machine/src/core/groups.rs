@@ -16,7 +16,7 @@ const GROUP_KEYS_MAX: usize = 1_024;
 type Ending = [u8; ENDING_BYTES];
 
 #[derive(Default)]
-pub(super) struct GroupEdits {
+pub(crate) struct GroupEdits {
     /// The task ids to add to (true) or remove from (false) each group, in the order of the changes.
     groups: BTreeMap<Vec<u8>, Vec<(Ending, bool)>>,
     /// The buffer in which each key is built.
@@ -25,7 +25,7 @@ pub(super) struct GroupEdits {
 
 impl GroupEdits {
     /// Adds or removes a task.
-    pub(super) fn set(&mut self, listing: Listing<'_>, id: TaskId, present: bool) {
+    pub(crate) fn set(&mut self, listing: Listing<'_>, id: TaskId, present: bool) {
         self.key.clear();
         listing.append_key(id, &mut self.key);
         let (group, ending) = self.key.split_last_chunk().expect("a key that can be grouped ends with a task id");
@@ -36,7 +36,7 @@ impl GroupEdits {
     }
 
     /// Writes the changed groups. `is_new` recognizes groups that cannot exist yet, which saves reading them.
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         rows: &dyn StateRead,
         pending: &mut Pending,

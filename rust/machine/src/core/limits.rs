@@ -65,13 +65,13 @@ pub const REOPENED_ROWS_MAX: usize = 50_000;
 pub const DEPENDENCIES_MAX: usize = 10_000;
 /// Hard cap on the number of agents, regardless of settings. Agents that were lost or left count until retention deletes them.
 pub const AGENTS_MAX: usize = 100_000;
-/// Maximum number of open sessions. Each node has one.
-pub const SESSIONS_MAX: usize = 1_024;
-/// Number of closed sessions that are remembered for each node, so that a delayed duplicate of an `OpenSession` command cannot
+/// Maximum number of open proposers. Each node has one.
+pub const PROPOSERS_MAX: usize = 1_024;
+/// Number of closed proposers that are remembered for each node, so that a delayed duplicate of an `OpenProposer` command cannot
 /// reopen one.
-pub const RETIRED_SESSIONS_MAX: usize = 16;
-/// Maximum number of command results that a session keeps while the node that sent the commands has not yet acknowledged them.
-pub const SESSION_OUTCOMES_MAX: u64 = 4_096;
+pub const RETIRED_PROPOSERS_MAX: usize = 16;
+/// Maximum number of command results that a proposer keeps while the node that sent the commands has not yet acknowledged them.
+pub const PROPOSER_OUTCOMES_MAX: u64 = 4_096;
 /// Maximum number of events in a task's timeline. When the timeline is full, events are dropped from the middle.
 pub const TIMELINE_MAX: usize = 64;
 /// An agent that loses its lease this many times within `LOSSES_WINDOW_US` is cordoned. The first cordon lasts `CORDON_US`, and

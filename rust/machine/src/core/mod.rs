@@ -1,30 +1,24 @@
-//! The core of applying a log entry. Each command stages its changes, which reach memory and the store only if every invariant
-//! holds.
+//! What every command's handler uses: the state in memory, the context in which a command stages its changes, and the limits.
 
 pub(crate) mod agent_edits;
 pub(crate) mod apply_context;
 pub(crate) mod batch;
-mod commit;
 pub(crate) mod decoded;
-mod effects;
+pub(crate) mod effects;
 pub(crate) mod effort;
 pub(crate) mod event;
 mod event_rows;
-mod execute;
-mod expire;
 pub(crate) mod forgotten;
 mod groups;
 pub(crate) mod hash;
 mod idempotency;
-mod indexes;
 mod invariant;
 pub mod limits;
-pub(crate) mod load;
+pub(crate) mod load_error;
 pub(crate) mod machine;
 mod pending;
+pub(crate) mod proposer;
 mod read;
-pub(crate) mod seed;
-pub(crate) mod session;
 pub(crate) mod signal;
 mod sorted;
 pub(crate) mod state_context;
@@ -34,4 +28,4 @@ pub(crate) mod timers;
 pub(crate) mod usage;
 pub(crate) mod values;
 pub(crate) mod version;
-mod view;
+pub(crate) mod view;

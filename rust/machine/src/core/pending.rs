@@ -10,7 +10,7 @@ use codec::row::{Cf, Change, key};
 type Value = Option<Vec<u8>>;
 
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(crate) struct Pending {
     /// Most rows are those of tasks. Unlike other keys, their ids need no allocation and are compared as integers.
     tasks: BTreeMap<TaskId, Value>,
     /// The other rows, by column family.
@@ -18,11 +18,11 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub(super) fn set_task(&mut self, id: TaskId, value: Value) {
+    pub(crate) fn set_task(&mut self, id: TaskId, value: Value) {
         self.tasks.insert(id, value);
     }
 
-    pub(super) fn set(&mut self, cf: Cf, key: Vec<u8>, value: Value) {
+    pub(crate) fn set(&mut self, cf: Cf, key: Vec<u8>, value: Value) {
         match cf {
             Cf::Task => self.set_task(TaskId::from_slice(&key).expect("the key of a task's row is its id"), value),
             _ => drop(self.others[cf as usize].insert(key, value)),
@@ -57,7 +57,7 @@ impl Pending {
     }
 
     /// Returns the changes, sorted by column family and key.
-    pub(super) fn into_changes(mut self) -> Vec<Change> {
+    pub(crate) fn into_changes(mut self) -> Vec<Change> {
         let mut changes = Vec::with_capacity(self.tasks.len() + self.others.iter().map(BTreeMap::len).sum::<usize>());
         for (cf, rows) in Cf::ALL.into_iter().zip(self.others) {
             if cf == Cf::Task {

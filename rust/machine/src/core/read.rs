@@ -10,7 +10,7 @@ use crate::Machine;
 use crate::agents::agent::AgentState;
 use crate::cluster::document::Documents;
 use crate::core::decoded::RowRef;
-use crate::core::session::SessionLookup;
+use crate::core::proposer::ProposerLookup;
 use crate::tasks::dag::pairs_of;
 use crate::tasks::task::LiveTask;
 
@@ -86,13 +86,8 @@ impl Machine {
         })
     }
 
-    pub fn session_outcome(&self, session: u64, sequence: u64) -> SessionLookup {
-        self.sessions.get(session).map_or(SessionLookup::Unknown, |s| s.lookup(sequence))
-    }
-
-    /// Returns the number of the node's open session, if it has one.
-    pub fn session_of_node(&self, node_id: &str) -> Option<u64> {
-        self.sessions.of_node(node_id)
+    pub fn proposer_outcome(&self, proposer: u64, sequence: u64) -> ProposerLookup {
+        self.proposers.get(proposer).map_or(ProposerLookup::Unknown, |s| s.lookup(sequence))
     }
 
     pub fn task(&self, id: TaskId) -> Option<&LiveTask> {

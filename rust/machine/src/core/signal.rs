@@ -96,8 +96,8 @@ pub enum Signal {
         task: Option<TaskId>,
         agent: Arc<str>,
     },
-    SessionOpened {
-        session: u64,
+    ProposerOpened {
+        proposer: u64,
         node_id: String,
     },
     /// A cluster member was added, changed or removed.

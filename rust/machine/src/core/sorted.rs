@@ -99,7 +99,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     /// Removes all entries in key order, and keeps the vector's memory.
-    pub(super) fn drain(&mut self, mut each: impl FnMut(K, V)) {
+    pub(crate) fn drain(&mut self, mut each: impl FnMut(K, V)) {
         self.0.drain(..).for_each(|(key, value)| each(key, value));
         while let Some((key, value)) = self.1.pop_first() {
             each(key, value);

@@ -30,19 +30,19 @@ use crate::state::lease::DeletedKeys;
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) idempotency_rows: i64,
-    pub(super) ended_bytes: i64,
-    pub(super) submitted: u64,
-    pub(super) forgotten: u64,
-    pub(super) by_status: [i64; Status::ALL.len()],
+    pub(crate) ended_bytes: i64,
+    pub(crate) submitted: u64,
+    pub(crate) forgotten: u64,
+    pub(crate) by_status: [i64; Status::ALL.len()],
     pub(crate) events_first_revision: Option<u64>,
     pub(crate) documents: i64,
     pub(crate) audits: i64,
     /// The changes to [`Machine::key_bytes`], which is derived from the keys instead of being stored.
     pub(crate) key_bytes: std::collections::BTreeMap<String, i64>,
     /// The new machine version, or 0 to leave it unchanged.
-    pub(super) machine_version: u32,
+    pub(crate) machine_version: u32,
     /// Number of microseconds by which to advance cluster time.
-    pub(super) skipped_us: u64,
+    pub(crate) skipped_us: u64,
 }
 
 pub(crate) struct StateContext<'a> {
@@ -59,7 +59,7 @@ pub(crate) struct StateContext<'a> {
     pub(super) values: ValueEdits,
     pub(super) changes: Vec<Change>,
     /// The net effect of the command's changes on the state hash.
-    pub(super) hash: HashSum,
+    pub(crate) hash: HashSum,
     /// The hashes of the rows that [`StateContext::replace`] has written, by column family and key.
     replaced: BTreeMap<(u8, Vec<u8>), Option<u128>>,
     pub(crate) events: EventRowBuilder,
@@ -90,7 +90,7 @@ pub(crate) struct StateContext<'a> {
 impl<'a> StateContext<'a> {
     /// Creates the context for a command, reusing the empty containers in `buffers`.
     #[inline]
-    pub(super) fn new(
+    pub(crate) fn new(
         machine: &'a Machine,
         view: View<'a>,
         seed: u64,
@@ -172,7 +172,7 @@ impl<'a> StateContext<'a> {
 
     /// Advances cluster time, for tests. The leader's clock follows this change, so timers that fall within the skipped period
     /// then fire.
-    pub(super) fn skip_time(&mut self, command: &SkipTime) -> Outcome {
+    pub(crate) fn skip_time(&mut self, command: &SkipTime) -> Outcome {
         self.counters.skipped_us = command.skip_ms.min(SKIP_MS_MAX) * 1_000;
         Outcome::accepted(self.revision)
     }

@@ -14,17 +14,17 @@ use crate::tasks::task::{LiveTask, agent_of, decode_task, status_of, stored_byte
 
 /// The state of a task when the current command started.
 pub(crate) struct Before {
-    pub(super) status: Status,
+    pub(crate) status: Status,
     pub(super) epoch: u32,
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
     agent: Option<Arc<str>>,
-    pub(super) completed_wall_us: u64,
+    pub(crate) completed_wall_us: u64,
     /// The number of bytes that the task contributed to the size limit on retained tasks. See [`stored_bytes`].
     stored_bytes: i64,
-    pub(super) payload_bytes: u64,
-    pub(super) step_bytes: u64,
-    pub(super) kept_bytes: u64,
-    pub(super) hash: u128,
+    pub(crate) payload_bytes: u64,
+    pub(crate) step_bytes: u64,
+    pub(crate) kept_bytes: u64,
+    pub(crate) hash: u128,
 }
 
 impl Before {
@@ -45,7 +45,7 @@ impl Before {
     }
 
     /// Returns the agent that was running or had prefetched the task, or an empty string for none. See [`agent_of`].
-    pub(super) fn agent(&self) -> &str {
+    pub(crate) fn agent(&self) -> &str {
         self.agent.as_deref().unwrap_or_default()
     }
 }
@@ -54,7 +54,7 @@ impl Before {
 #[derive(Default)]
 pub(crate) struct TaskEdit {
     /// `None` if the command has created the task.
-    pub(super) before: Option<Before>,
+    pub(crate) before: Option<Before>,
     pub(crate) row: TaskRow,
 }
 
@@ -104,7 +104,7 @@ impl TaskEdit {
     }
 
     /// Returns whether the command with this revision has changed the task, instead of only reading it.
-    pub(super) fn is_changed(&self, revision: u64) -> bool {
+    pub(crate) fn is_changed(&self, revision: u64) -> bool {
         self.row.revision == revision
     }
 
@@ -126,7 +126,7 @@ impl TaskEdit {
 pub(crate) struct TaskEdits {
     edits: SortedMap<TaskId, Box<TaskEdit>>,
     /// The deleted tasks. They must stay sorted by id, because they are found by a binary search.
-    pub(super) forgotten: Vec<ForgottenTask>,
+    pub(crate) forgotten: Vec<ForgottenTask>,
 }
 
 impl TaskEdits {
@@ -190,7 +190,7 @@ impl TaskEdits {
     }
 
     /// Checks the invariants of the changed tasks, and adds their changes to `counters`.
-    pub(super) fn check(&self, revision: u64, counters: &mut Counters) -> ApplyResult {
+    pub(crate) fn check(&self, revision: u64, counters: &mut Counters) -> ApplyResult {
         for (id, edit) in self.iter().filter(|(_, edit)| edit.is_changed(revision)) {
             invariant::check_task(*id, edit)?;
             edit.count(counters);
@@ -203,7 +203,7 @@ impl TaskEdits {
     }
 
     /// Removes all loaded and created tasks, and keeps the allocated memory.
-    pub(super) fn drain(&mut self, each: impl FnMut(TaskId, Box<TaskEdit>)) {
+    pub(crate) fn drain(&mut self, each: impl FnMut(TaskId, Box<TaskEdit>)) {
         self.edits.drain(each);
     }
 }

@@ -31,7 +31,7 @@ fn after_ms(from_us: u64, ms: u64) -> u64 {
 }
 
 /// Returns the time until which a task that was handed back waits in the queue for an agent of another version.
-pub(super) fn hand_back_end_us(row: &TaskRow) -> Option<u64> {
+pub(crate) fn hand_back_end_us(row: &TaskRow) -> Option<u64> {
     let reason = row.steps.as_ref()?.handed_back.as_ref().filter(|_| status_of(row) == Status::Ready && row.held_back == 0)?;
     Some(after_ms(row.ready_cluster_us.max(row.admitted_cluster_us), reason.wait_ms))
 }
@@ -109,7 +109,7 @@ impl Timers {
     }
 
     /// Returns whether the timer for `reason` has expired.
-    pub(super) fn is_due(&self, reason: ExpireReason, cluster_us: u64, wall_us: u64) -> bool {
+    pub(crate) fn is_due(&self, reason: ExpireReason, cluster_us: u64, wall_us: u64) -> bool {
         let passed = |at: u64, now: u64| at > 0 && at <= now;
         let step = passed(self.step_at, cluster_us) || passed(self.step_wall_at, wall_us);
         if self.step_reason == reason as u8 && step {
@@ -136,13 +136,13 @@ impl Timers {
 
 /// The timers of all live tasks, ordered by due time.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct TimerQueue {
+pub(crate) struct TimerQueue {
     cluster: BTreeSet<(u64, TaskId, u8)>,
     wall: BTreeSet<(u64, TaskId, u8)>,
 }
 
 impl TimerQueue {
-    pub(super) fn replace(&mut self, id: TaskId, old: Option<&Timers>, new: Option<&Timers>) {
+    pub(crate) fn replace(&mut self, id: TaskId, old: Option<&Timers>, new: Option<&Timers>) {
         if old == new {
             return;
         }

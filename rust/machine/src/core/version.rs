@@ -168,7 +168,7 @@ impl StateContext<'_> {
 
     /// Raises the machine version. No check is needed here, because a node stops before applying a version that it does not
     /// support.
-    pub(super) fn raise_version(&mut self, command: &RaiseVersion) -> ApplyResult<Outcome> {
+    pub(crate) fn raise_version(&mut self, command: &RaiseVersion) -> ApplyResult<Outcome> {
         self.counters.machine_version = command.machine_version;
         Ok(Outcome::accepted(self.revision))
     }

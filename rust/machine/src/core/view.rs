@@ -19,7 +19,7 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(rows: &'a dyn StateRead, pending: &'a Pending) -> Self {
+    pub(crate) fn new(rows: &'a dyn StateRead, pending: &'a Pending) -> Self {
         Self { rows, pending, own: None }
     }
 

@@ -17,7 +17,7 @@ use codec::{Message, Refusal};
 use crate::cluster::shares::Tally;
 use crate::core::apply_context::{ApplyResult, refuse};
 use crate::core::limits::NAME_BYTES_MAX;
-use crate::core::load::LoadError;
+use crate::core::load_error::LoadError;
 use crate::core::state_context::StateContext;
 
 /// A kind of row that is kept in memory for as long as it exists.

@@ -9,9 +9,9 @@ use codec::command::{Ask, GiveInput, StepState};
 use codec::row::{AskedQuestion, EventKind, OpenQuestion, Status, StepIndexRow, StepRow};
 use codec::{Message, Outcome, Refusal, TaskId};
 
-use crate::agents::human_input::{From, check_answer, check_ask, input_timeout};
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken, refuse};
 use crate::core::limits::OPEN_QUESTIONS_MAX;
+use crate::questions::human_input::{From, check_answer, check_ask, input_timeout};
 use crate::steps::record::Deferred;
 use crate::steps::rows::{ROW_OVERHEAD_BYTES, in_state};
 use crate::steps::suspension::awaits_answers;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::JoinPolicy;
-use codec::row::{Cf, DependentsRow, EventKind, ScheduledRun, Status, TaskRow, ValueKind, index, key};
+use codec::row::{Cf, DependentsRow, EventKind, OrderedRun, Status, TaskRow, ValueKind, index, key};
 use codec::{Refusal, TaskId};
 
 use crate::Signal;
@@ -240,7 +240,7 @@ impl ApplyContext<'_> {
         let parent_run = parent.and_then(|parent| self.tenure(parent)?.run.clone());
         let (row, state) = self.task_and_state(id)?;
         (row.restart_revision, row.reopen_revision) = (state.revision, state.revision);
-        row.run = parent_run.or(row.run.take().map(|run| ScheduledRun { turn: state.revision, ..run }));
+        row.run = parent_run.or(row.run.take().map(|run| OrderedRun { turn: state.revision, ..run }));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::{JoinPolicy, Sharing, Submit, TaskSpec};
-use codec::row::{Cf, ScheduledRun, TaskRow, index};
+use codec::row::{Cf, OrderedRun, TaskRow, index};
 use codec::{Message, Outcome, Refusal, TaskId};
 
 use crate::admission::budget::Funding;
@@ -50,7 +50,7 @@ impl ApplyContext<'_> {
     }
 
     /// Submits tasks. If `run` is given, they form a schedule's run for the time `due_wall_us`.
-    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<&ScheduledRun>, due_wall_us: u64) -> ApplyResult<Outcome> {
+    pub(crate) fn submit_run(&mut self, command: &Submit, run: Option<&OrderedRun>, due_wall_us: u64) -> ApplyResult<Outcome> {
         if command.tenant.len() > limits::NAME_BYTES_MAX {
             return refuse(Refusal::Invalid, "/tenant", format!("at most {} bytes", limits::NAME_BYTES_MAX));
         }

@@ -13,9 +13,9 @@ use codec::{DecodeError, TaskId};
 use crate::admission::claims::{self, Claimant};
 use crate::admission::hold_index::Tenure;
 use crate::admission::queue::{self, QueuePosition};
-use crate::agents::signals;
 use crate::core::decoded::Ticket;
 use crate::core::timers::Timers;
+use crate::questions::signals;
 use crate::tasks::direct;
 
 /// The in-memory state of a task that has not ended.

@@ -25,8 +25,8 @@ fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
                 commands.extend(last.cloned());
             }
             Op::NewSession => commands.push(codec::Command {
-                session: common::SESSION,
-                body: Some(Body::OpenSession(OpenSession { node_id: "tester".into() })),
+                proposer: common::PROPOSER,
+                body: Some(Body::OpenProposer(OpenProposer { node_id: "tester".into() })),
                 ..Default::default()
             }),
             op => {
@@ -46,7 +46,7 @@ fn step(history: &mut History, ops: &[Op]) -> machine::Applied {
     if let Some(before) = before.filter(|_| refused) {
         let touched = |rows: &common::Rows| {
             let mut rows = rows.clone();
-            rows.0.retain(|(cf, _), _| !matches!(cf, Cf::Meta | Cf::Session));
+            rows.0.retain(|(cf, _), _| !matches!(cf, Cf::Meta | Cf::Proposer));
             rows
         };
         assert!(touched(&before) == touched(&history.cluster.rows), "a refused command changed rows");

@@ -26,7 +26,7 @@ fn complete(task: u64, epoch: u32) -> Body {
 /// become ready in a new epoch without using up a retry, and the cancelling task becomes cancelled. The agent is marked as lost,
 /// and commands from the old cluster are rejected.
 #[test]
-fn a_restore_ends_the_attempts_sessions_and_memberships_of_the_old_cluster() {
+fn a_restore_ends_the_attempts_proposers_and_memberships_of_the_old_cluster() {
     let mut old = Cluster::new();
     old.run(vec![register("a", "n1", 8)]);
     for task in 1..=5 {
@@ -58,13 +58,13 @@ fn a_restore_ends_the_attempts_sessions_and_memberships_of_the_old_cluster() {
     assert_eq!(new.machine.members().map(|(name, m)| (name, m.raft_id)).collect::<Vec<_>>(), [("m1", 71), ("m2", 72)]);
     assert_eq!((new.machine.cluster_id(), new.machine.configuration().voters), (7, vec![71, 72]));
     assert_eq!((new.machine.applied_index(), new.machine.applied_term()), (1, 1));
-    assert_eq!(new.rows.family(Cf::Session).count(), 0);
+    assert_eq!(new.rows.family(Cf::Proposer).count(), 0);
     assert_eq!(new.machine.cluster_us(), old.machine.cluster_us());
 
-    // The new cluster rejects commands from old sessions, and results from old attempts.
+    // The new cluster rejects commands from old proposers, and results from old attempts.
     let late = new.command(complete(3, epochs[2]));
-    assert_eq!(new.apply(vec![late]).outcomes[0].refusal, Refusal::SessionUnknown as i32);
-    new.open_session();
+    assert_eq!(new.apply(vec![late]).outcomes[0].refusal, Refusal::ProposerUnknown as i32);
+    new.open_proposer();
     let outcome = new.run(vec![complete(3, epochs[2])]).outcomes.remove(0);
     assert_eq!(outcome.refusal, Refusal::StaleEpoch as i32, "{outcome:?}");
     // When the agent registers again, its epoch is higher than any that the old cluster could have issued since the backup.

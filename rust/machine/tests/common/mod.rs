@@ -90,10 +90,10 @@ impl StateRead for Rows {
     }
 }
 
-pub const SESSION: u64 = 7;
+pub const PROPOSER: u64 = 7;
 pub const START_WALL_US: u64 = 1_700_000_000_000_000;
 
-/// A state machine with its rows, one open session, and the clocks that give log entries their timestamps.
+/// A state machine with its rows, one open proposer, and the clocks that give log entries their timestamps.
 pub struct Cluster {
     pub machine: Machine,
     pub rows: Rows,
@@ -119,8 +119,8 @@ impl Cluster {
         let machine = Machine::load(&rows).expect("bootstrap rows load");
         let mut cluster =
             Self { machine, origin: rows.clone(), rows, cluster_us: 0, wall_us: START_WALL_US, sequence: 0, log: Vec::new() };
-        let open = Body::OpenSession(codec::command::OpenSession { node_id: "tester".into() });
-        cluster.apply(vec![Command { session: SESSION, body: Some(open), ..Command::default() }]);
+        let open = Body::OpenProposer(codec::command::OpenProposer { node_id: "tester".into() });
+        cluster.apply(vec![Command { proposer: PROPOSER, body: Some(open), ..Command::default() }]);
         cluster
     }
 
@@ -140,9 +140,9 @@ impl Cluster {
         cluster
     }
 
-    pub fn open_session(&mut self) {
-        let open = Body::OpenSession(codec::command::OpenSession { node_id: "m1".into() });
-        self.apply(vec![Command { session: SESSION, body: Some(open), ..Command::default() }]);
+    pub fn open_proposer(&mut self) {
+        let open = Body::OpenProposer(codec::command::OpenProposer { node_id: "m1".into() });
+        self.apply(vec![Command { proposer: PROPOSER, body: Some(open), ..Command::default() }]);
     }
 
     pub fn command(&mut self, body: Body) -> Command {
@@ -151,7 +151,7 @@ impl Cluster {
         }
         self.sequence += 1;
         Command {
-            session: SESSION,
+            proposer: PROPOSER,
             sequence: self.sequence,
             resolved_below: self.sequence,
             body: Some(body),

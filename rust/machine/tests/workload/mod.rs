@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use codec::command::{Amount, Assign, Assignment, Body, Complete, OpenSession, RegisterAgent, Submit, TaskSpec};
+use codec::command::{Amount, Assign, Assignment, Body, Complete, OpenProposer, RegisterAgent, Submit, TaskSpec};
 use codec::document::Retention as Limits;
 use codec::log::{Bootstrap, BootstrapMember};
 use codec::row::{self, Cf, Change, MetaRow, ReadError, StateRead};
@@ -101,7 +101,7 @@ fn measured<T>(work: impl FnOnce() -> T) -> (T, Cost) {
     (result, Cost { spent: cpu_time() - started, allocations: ALLOCATIONS.get() - before, ..Cost::default() })
 }
 
-/// A state machine on rows in memory, with one open session.
+/// A state machine on rows in memory, with one open proposer.
 pub struct Run {
     pub machine: Machine,
     rows: Rows,
@@ -122,7 +122,7 @@ impl Run {
         }
         let machine = Machine::load(&rows).expect("the first rows load");
         let mut run = Self { machine, rows, sequence: 0, wall_us: START_WALL_US };
-        run.entry(vec![Body::OpenSession(OpenSession { node_id: "n1".into() })]);
+        run.entry(vec![Body::OpenProposer(OpenProposer { node_id: "n1".into() })]);
         run
     }
 
@@ -162,11 +162,11 @@ impl Run {
         if body.leader_only() {
             return Command { term: 1, body: Some(body), ..Command::default() };
         }
-        if matches!(body, Body::OpenSession(_)) {
-            return Command { session: 1, body: Some(body), ..Command::default() };
+        if matches!(body, Body::OpenProposer(_)) {
+            return Command { proposer: 1, body: Some(body), ..Command::default() };
         }
         self.sequence += 1;
-        Command { session: 1, sequence: self.sequence, resolved_below, body: Some(body), ..Command::default() }
+        Command { proposer: 1, sequence: self.sequence, resolved_below, body: Some(body), ..Command::default() }
     }
 }
 

@@ -191,7 +191,7 @@ impl Driver {
             });
         }
         if self.node.consensus.as_ref().is_some_and(|c| c.leader() == raft_id) {
-            self.sessions.resend_all();
+            self.proposers.resend_all();
             self.reads.give_up();
         }
     }
@@ -263,7 +263,7 @@ impl Driver {
             report.revision = seed.revision + machine::SEED_REVISION_GAP;
         }
         (report.index, report.term) = base;
-        let loaded = InstalledReport { report, session_known: false };
+        let loaded = InstalledReport { report, proposer_known: false };
         self.start_consensus(hard_state, configuration, base, crate::SavedEntries::default(), loaded)
     }
 }

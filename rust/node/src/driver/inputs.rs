@@ -15,8 +15,8 @@ use crate::effect::Effect;
 use crate::event::{AppliedReport, Event, InstalledReport, Micros};
 use crate::heartbeats::unanswered;
 use crate::observers::{OWN_TOKENS, is_tail_fetch};
+use crate::proposers::Ended;
 use crate::reads::Reader;
-use crate::sessions::Ended;
 use crate::transfer;
 
 const REPORT_US: Micros = 1_000_000;
@@ -32,7 +32,7 @@ impl Driver {
             Event::PeerDown { raft_id } => self.peer_down(raft_id),
             Event::Received { from, body } => self.received(from, body),
             Event::Propose { token, bodies, .. } if self.integrity_handler().refuses(token, &bodies) => {}
-            Event::Propose { token, bodies, deadline_us } => self.sessions.propose(token, bodies, deadline_us),
+            Event::Propose { token, bodies, deadline_us } => self.proposers.propose(token, bodies, deadline_us),
             Event::ReadIndex { token, .. } if self.integrity.fenced().is_some() => {
                 self.node.effects.push(Effect::CompleteRead { token, readable: false });
             }
@@ -192,7 +192,7 @@ impl Driver {
                 self.next_tick_us = self.next_tick_us.max(now_us.saturating_sub(self.node.config.tick_us) + 1);
             }
         }
-        for ended in self.sessions.expire(now_us) {
+        for ended in self.proposers.expire(now_us) {
             self.complete(ended);
         }
         for token in self.reads.expire(now_us) {
@@ -348,12 +348,12 @@ impl Driver {
             self.membership_handler().members_changed(members);
             self.observers.members_changed();
         }
-        if report.session_opened {
-            self.sessions.set_open(true);
+        if report.proposer_opened {
+            self.proposers.set_open(true);
         }
         self.leases.agents_changed(&report.agents, self.node.now_us, self.node.config.lease_ms * 1_000);
         for (sequence, outcome) in report.resolved {
-            if let Some(ended) = self.sessions.resolve(sequence, outcome) {
+            if let Some(ended) = self.proposers.resolve(sequence, outcome) {
                 self.complete(ended);
             }
         }
@@ -390,7 +390,7 @@ impl Driver {
         self.integrity.installed(&mut self.node);
         self.loaded(installed);
         self.snapshots.installed(&mut self.node, index);
-        self.sessions.resend_all();
+        self.proposers.resend_all();
     }
 
     pub(super) fn complete_reads(&mut self) {

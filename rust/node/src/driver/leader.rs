@@ -225,7 +225,7 @@ impl Driver {
             if let Err(refused) = self.propose_entry(batch) {
                 // Raft rejected the entry. Keep only the commands that the leader itself generated for another try, because all
                 // other commands are resent by the node that proposed them.
-                let own = refused.into_iter().chain(rest).filter(|c| c.session == 0).filter_map(|c| c.body);
+                let own = refused.into_iter().chain(rest).filter(|c| c.proposer == 0).filter_map(|c| c.body);
                 self.leader.commands.extend(own);
                 break;
             }

@@ -87,14 +87,14 @@ impl Driver {
         self.known_leader = (leader, term);
         if leader != 0 {
             self.leader_changes += 1;
-            self.sessions.resend_all();
+            self.proposers.resend_all();
         }
         self.reads.forget_peers();
         self.leases.stop_leading();
         self.compaction.holds = Holds::default();
         self.leader = Leader::default();
         self.membership.stop_leading();
-        self.incoming_commands.retain(|c| c.session == 0 || leader == self.node.identity.raft_id);
+        self.incoming_commands.retain(|c| c.proposer == 0 || leader == self.node.identity.raft_id);
         // Report `leader: false` even on a newly elected leader. Its scheduling policy starts only once the first entry of the
         // new term has been applied.
         self.node.effects.push(Effect::Apply(ApplyInput::Role { leader: false, term }));
@@ -124,7 +124,7 @@ impl Driver {
         if leader == 0 || self.integrity.is_shut() {
             return;
         }
-        let commands = self.sessions.take_commands(self.node.now_us, &self.node.config.node_id);
+        let commands = self.proposers.take_commands(self.node.now_us, &self.node.config.node_id);
         if leader == self.node.identity.raft_id {
             self.commands_arrived(commands);
             self.pack();

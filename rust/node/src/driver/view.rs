@@ -169,7 +169,7 @@ impl Driver {
             live_agents: self.leases.live_agents(),
             live_tasks: self.live_tasks,
             machine_version: self.node.machine_version,
-            proposals_pending: self.sessions.count(),
+            proposals_pending: self.proposers.count(),
             elections: self.elections,
             leader_changes: self.leader_changes,
             removed: self.membership.is_removed(),

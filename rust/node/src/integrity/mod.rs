@@ -114,9 +114,9 @@ impl Integrity {
     }
 }
 
-/// Returns true for the commands allowed while writes are stopped: opening a session, hash checks and membership changes.
+/// Returns true for the commands allowed while writes are stopped: opening a proposer, hash checks and membership changes.
 fn repairs(body: &Body) -> bool {
-    matches!(body, Body::OpenSession(_) | Body::HashCheck(_)) || is_about_members(body)
+    matches!(body, Body::OpenProposer(_) | Body::HashCheck(_)) || is_about_members(body)
 }
 
 fn is_about_members(body: &Body) -> bool {

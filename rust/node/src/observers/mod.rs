@@ -30,7 +30,7 @@ use crate::event::{Member, Micros, Token};
 use crate::observers::observer::show_observer;
 use crate::observers::tail::{FETCH_BIT, Source, Tail, TailEffect};
 use crate::observers::tree::{REPORT_US_MAX, Root, Seat, place};
-use crate::sessions::Sessions;
+use crate::proposers::Proposers;
 
 /// Maximum interval at which observers' status reports are forwarded to the leader, and at which the leader publishes each
 /// observer's assigned parent.
@@ -140,7 +140,7 @@ pub(super) struct ObserversHandler<'d> {
     pub(super) node: &'d mut Node,
     pub(super) observers: &'d mut Observers,
     pub(super) leader: &'d mut Leader,
-    pub(super) sessions: &'d mut Sessions,
+    pub(super) proposers: &'d mut Proposers,
     pub(super) compaction: &'d mut Compaction,
 }
 
@@ -394,7 +394,7 @@ impl ObserversHandler<'_> {
         }
         self.observers.next_token += 1;
         let token = OWN_TOKENS | self.observers.next_token;
-        self.sessions.propose(token, vec![body], self.node.now_us + REGISTER_TIMEOUT_US);
+        self.proposers.propose(token, vec![body], self.node.now_us + REGISTER_TIMEOUT_US);
     }
 }
 

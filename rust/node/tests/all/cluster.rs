@@ -147,7 +147,7 @@ fn a_busy_leader_batches_commands_for_at_most_one_tick() {
     let leader = cluster.elect();
     cluster.propose(leader, 1, vec![put("warm")]);
     cluster.until(5, "a first answer", |c| c.hosts[&leader].proposals.contains_key(&1));
-    // The three nodes have just opened their sessions at the same time, which paces entries for a moment.
+    // The three nodes have just opened their proposers at the same time, which paces entries for a moment.
     (0..2).for_each(|_| cluster.tick());
     let first = cluster.hosts[&leader].driver.view().last_index;
     let entries = |c: &Cluster| c.hosts[&leader].driver.view().last_index - first;

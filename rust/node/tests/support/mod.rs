@@ -162,8 +162,8 @@ impl Host {
 
     /// Loads the state machine from the installed snapshot.
     fn load(&mut self) {
-        let session = self.driver.session();
-        let apply = ApplyDriver::load(&self.rows, session).expect("rows load");
+        let proposer = self.driver.proposer();
+        let apply = ApplyDriver::load(&self.rows, proposer).expect("rows load");
         let report = apply.loaded_report();
         self.apply = Some(apply);
         self.driver.step(Event::SnapshotInstalled(report));
@@ -303,7 +303,7 @@ impl Cluster {
             }
             Effect::Apply(input) if self.applying_slowly.contains(&at) => self.to_apply.push((at, Some(input))),
             // An observer has no state machine until it has installed its first snapshot.
-            Effect::Apply(ApplyInput::Session { .. }) if host.apply.is_none() => {}
+            Effect::Apply(ApplyInput::Proposer { .. }) if host.apply.is_none() => {}
             Effect::Apply(input) => host.apply(input),
             Effect::CompleteProposal { token, end, outcomes } => {
                 host.proposals.insert(token, (end, outcomes));

@@ -82,12 +82,12 @@ impl Parts {
     }
 
     /// Opens the data directory and rebuilds the state machine. A state that opens but cannot be loaded is treated as damaged.
-    fn open_sound(config: &Config, session: u64) -> Result<(Ready, Arc<RocksState>, String, DataDirectory), OpenError> {
+    fn open_sound(config: &Config, proposer: u64) -> Result<(Ready, Arc<RocksState>, String, DataDirectory), OpenError> {
         let (mut ready, state, state_dir, directory) = Self::open_directory(config)?;
         if ready.identity.cluster_id == 0 || ready.without_state.is_some() {
             return Ok((ready, state, state_dir, directory));
         }
-        match ready.load(state.as_ref(), session) {
+        match ready.load(state.as_ref(), proposer) {
             Ok(()) => return Ok((ready, state, state_dir, directory)),
             Err(OpenError::State(what)) => directory.mark_state(&state_dir, &what)?,
             Err(error) => return Err(error),
@@ -95,7 +95,7 @@ impl Parts {
         drop((ready, state, directory));
         let (mut ready, state, state_dir, directory) = Self::open_directory(config)?;
         if ready.without_state.is_none() {
-            ready.load(state.as_ref(), session)?;
+            ready.load(state.as_ref(), proposer)?;
         }
         Ok((ready, state, state_dir, directory))
     }
@@ -253,7 +253,7 @@ impl Ready {
     }
 
     /// Rebuilds the state machine of a node that belongs to a cluster.
-    fn load(&mut self, state: &dyn StateStore, session: u64) -> Result<(), OpenError> {
+    fn load(&mut self, state: &dyn StateStore, proposer: u64) -> Result<(), OpenError> {
         if meta_of(state).map_err(other)?.is_none() {
             // The node stopped after saving its identity but before writing the first rows.
             let bootstrap = self.identity.bootstrap.as_ref();
@@ -265,7 +265,7 @@ impl Ready {
             })?;
             loops::write_first_rows(state, bootstrap)?;
         }
-        let loaded = ApplyDriver::load(state, session);
+        let loaded = ApplyDriver::load(state, proposer);
         let driver = loaded.map_err(|error| {
             let what = format!("the state cannot be loaded: {error}");
             if error.is_damage() { OpenError::State(what) } else { OpenError::Other(what) }

@@ -14,7 +14,7 @@ use super::task::{
 pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
     let mut object = Object::new(out);
     match body {
-        Body::OpenSession(c) => object.text("node_id", &c.node_id),
+        Body::OpenProposer(c) => object.text("node_id", &c.node_id),
         Body::Submit(c) => submit(&mut object, c),
         Body::Cancel(c) => cancel(&mut object, c),
         Body::Reschedule(c) => reschedule(&mut object, c),

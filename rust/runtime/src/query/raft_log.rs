@@ -186,7 +186,7 @@ mod tests {
             ..Default::default()
         };
         let bodies = vec![
-            Body::OpenSession(OpenSession::default()),
+            Body::OpenProposer(OpenProposer::default()),
             Body::Submit(Submit { tasks: vec![spec.clone(), spec.clone()], ..Default::default() }),
             Body::Cancel(Cancel::default()),
             Body::Reschedule(Reschedule { priority: Some(-3), ..Default::default() }),

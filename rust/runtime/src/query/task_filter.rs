@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::{Label, Sharing};
-use codec::row::{ScheduledRun, Status, TaskError};
+use codec::row::{OrderedRun, Status, TaskError};
 use prost::Message;
 
 use super::failures::message_pattern;
@@ -138,7 +138,7 @@ pub(super) struct Searched {
     #[prost(bool, tag = "171")]
     pub has_warnings: bool,
     #[prost(message, optional, tag = "203")]
-    run: Option<ScheduledRun>,
+    run: Option<OrderedRun>,
 }
 
 impl Searched {

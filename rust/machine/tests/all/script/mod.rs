@@ -95,7 +95,7 @@ impl Scenario {
         if line == "restore" {
             self.cluster.check_replay();
             self.cluster = seeded(&self.cluster);
-            self.cluster.open_session();
+            self.cluster.open_proposer();
             self.cluster.check();
             return "> ok\n".into();
         }

@@ -6,8 +6,8 @@ use super::ObserverDriver;
 use crate::effect::Effect;
 use crate::event::{ApplyInput, Micros, Token};
 use crate::heartbeats::unanswered;
+use crate::proposers::Ended;
 use crate::reads::Reader;
-use crate::sessions::Ended;
 
 impl ObserverDriver {
     /// Returns the leader's Raft id, or 0 if there is no leader or this node has lost contact with the cluster.
@@ -39,24 +39,24 @@ impl ObserverDriver {
         self.reads.give_up();
         if leader != 0 {
             self.leader_changes += 1;
-            self.sessions.resend_all();
+            self.proposers.resend_all();
         }
         let known = self.name_of(leader).map(|(node_id, _)| node_id);
         self.effects.push(Effect::LeaderChanged { leader, node_id: known, term, is_self: false });
     }
 
-    pub(super) fn session_effect(&mut self) {
-        self.effects.push(Effect::Apply(ApplyInput::Session { session: self.sessions.session() }));
+    pub(super) fn proposer_effect(&mut self) {
+        self.effects.push(Effect::Apply(ApplyInput::Proposer { proposer: self.proposers.proposer() }));
     }
 
     pub(super) fn route_commands(&mut self) {
         // Send no commands until this node is a member. If it replaces an older member of the same name, removing that member
-        // would close any session that this node had already opened.
-        if self.sessions.count() == 0 || self.position.index == 0 || !self.is_member() {
+        // would close any proposer that this node had already opened.
+        if self.proposers.count() == 0 || self.position.index == 0 || !self.is_member() {
             return;
         }
         let Some(leader) = self.leader_link() else { return };
-        let commands = self.sessions.take_commands(self.now_us, &self.config.node_id);
+        let commands = self.proposers.take_commands(self.now_us, &self.config.node_id);
         if !commands.is_empty() {
             self.send(leader, Lane::Forward, PeerBody::Forward(Forward { commands }));
         }
@@ -105,7 +105,7 @@ impl ObserverDriver {
 
     pub(super) fn expire_callers(&mut self) {
         let now_us = self.now_us;
-        for ended in self.sessions.expire(now_us) {
+        for ended in self.proposers.expire(now_us) {
             self.complete(ended);
         }
         for token in self.reads.expire(now_us) {

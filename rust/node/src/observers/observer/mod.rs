@@ -42,8 +42,8 @@ use crate::leases::Leases;
 use crate::membership::peers::Peers;
 use crate::membership::removed_reason;
 use crate::observers::tail::{Source, Tail, TailEffect};
+use crate::proposers::Proposers;
 use crate::reads::Reads;
-use crate::sessions::Sessions;
 
 pub(crate) use view::show_observer;
 
@@ -80,7 +80,7 @@ pub struct ObserverDriver {
     configuration: ConfState,
     follow: Follow,
     tail: Tail,
-    sessions: Sessions,
+    proposers: Proposers,
     reads: Reads,
     leases: Leases,
     peers: Peers,
@@ -118,7 +118,7 @@ impl ObserverDriver {
         let mut driver = Self {
             follow: Follow::new(start.identity.raft_id, position, config.incarnation << 16 | 1),
             tail: Tail::of_observer(),
-            sessions: Sessions::new(config.incarnation),
+            proposers: Proposers::new(config.incarnation),
             reads: Reads::new(config.incarnation),
             leases: Leases::default(),
             peers: Peers::default(),
@@ -150,7 +150,7 @@ impl ObserverDriver {
             configuration: start.configuration,
             config,
         };
-        driver.session_effect();
+        driver.proposer_effect();
         if position.index > 0 {
             driver.loaded(loaded);
         }
@@ -173,7 +173,7 @@ impl ObserverDriver {
                 }
             }
             Event::Received { from, body } => self.received(from, body),
-            Event::Propose { token, bodies, deadline_us } => self.sessions.propose(token, bodies, deadline_us),
+            Event::Propose { token, bodies, deadline_us } => self.proposers.propose(token, bodies, deadline_us),
             Event::ReadIndex { token, deadline_us } => self.read(token, deadline_us),
             Event::Beats { beats, deadline_us } => self.local_beats(beats, deadline_us),
             Event::Applied(report) => self.applied(report),
@@ -250,7 +250,7 @@ impl ObserverDriver {
         self.peers.heard(raft_id, self.now_us, self.wall_us);
         self.follow.up(raft_id, self.position, self.now_us);
         if raft_id == self.leader() {
-            self.sessions.resend_all();
+            self.proposers.resend_all();
             self.reads.give_up();
         }
         self.register();
@@ -447,7 +447,7 @@ impl ObserverDriver {
 
     /// Returns the monotonic time at which the driver needs its next tick.
     pub fn next_wake_us(&self) -> Micros {
-        let has_callers = self.sessions.count() > 0 || self.reads.any_waits() || !self.heartbeats.is_empty();
+        let has_callers = self.proposers.count() > 0 || self.reads.any_waits() || !self.heartbeats.is_empty();
         let is_following = self.was_member && !has_callers && self.installing.is_none() && self.known_leader.0 != 0;
         let tick_us = self.next_tick_us.max(if is_following { self.follow.quiet_until_us() } else { 0 });
         self.tail.due_us().map_or(tick_us, |due| due.min(tick_us)).max(self.now_us)
@@ -457,9 +457,9 @@ impl ObserverDriver {
         &self.identity
     }
 
-    /// Returns the id of this process's session.
-    pub fn session(&self) -> u64 {
-        self.sessions.session()
+    /// Returns the id of this process's proposer.
+    pub fn proposer(&self) -> u64 {
+        self.proposers.proposer()
     }
 
     /// Returns the Raft id of the node that sends entries to this observer, or 0 if there is none.

@@ -28,7 +28,7 @@ impl ObserverDriver {
     pub(super) fn loaded(&mut self, loaded: InstalledReport) {
         let report = loaded.report;
         self.position = position_of(&report);
-        self.sessions.set_open(loaded.session_known);
+        self.proposers.set_open(loaded.proposer_known);
         self.leases.reset_agents(&report.agents);
         self.peers.forget_hashes();
         self.peers.remember_hashes([(report.index, report.hash)]);
@@ -52,12 +52,12 @@ impl ObserverDriver {
             self.peers.set_members(members);
             self.check_membership();
         }
-        if report.session_opened {
-            self.sessions.set_open(true);
+        if report.proposer_opened {
+            self.proposers.set_open(true);
         }
         self.leases.agents_changed(&report.agents, self.now_us, self.config.lease_ms * 1_000);
         for (sequence, outcome) in report.resolved {
-            if let Some(ended) = self.sessions.resolve(sequence, outcome) {
+            if let Some(ended) = self.proposers.resolve(sequence, outcome) {
                 self.complete(ended);
             }
         }
@@ -159,6 +159,6 @@ impl ObserverDriver {
         if let Some(Incoming { from, transfer, .. }) = self.installing.take() {
             self.effects.push(Effect::AnswerSnapshot { to: from, transfer, index, installed: true, reason: String::new() });
         }
-        self.sessions.resend_all();
+        self.proposers.resend_all();
     }
 }

@@ -39,7 +39,7 @@ impl ObserverDriver {
             live_agents: self.leases.live_agents(),
             live_tasks: self.live_tasks,
             machine_version: self.machine_version,
-            proposals_pending: self.sessions.count(),
+            proposals_pending: self.proposers.count(),
             leader_changes: self.leader_changes,
             ..NodeView::default()
         };

@@ -1,5 +1,5 @@
 //! Checks that a command takes effect only once, even if retries put it in the log several times. A command is identified by its
-//! session and sequence number.
+//! proposer and sequence number.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,14 @@ pub struct Once {
 impl Once {
     pub fn command(&mut self, executed: &Executed) -> Check {
         let command = &executed.command;
-        if command.session == 0 || command.sequence == 0 || executed.events.is_empty() {
+        if command.proposer == 0 || command.sequence == 0 || executed.events.is_empty() {
             return Ok(());
         }
-        if !self.done.insert((command.session, command.sequence)) {
+        if !self.done.insert((command.proposer, command.sequence)) {
             let name = command.body.as_ref().map_or("", codec::command::Body::name);
             let text = format!(
                 "{name} {} of session {:x} took effect again at {}",
-                command.sequence, command.session, executed.revision
+                command.sequence, command.proposer, executed.revision
             );
             return broken("a command takes effect once", text);
         }

@@ -80,7 +80,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
         Body::Fork(c) => context.fork(c),
         Body::DeleteBlob(c) => context.state.delete_unused_blob(c),
         Body::RaiseVersion(c) => context.state.raise_version(c),
-        Body::OpenSession(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
+        Body::OpenProposer(_) | Body::HashCheck(_) | Body::ClockAdvance(_) => Ok(Outcome::accepted(context.state.revision)),
     }?;
     context.check_effort()?;
     if std::mem::take(&mut context.effort.may_refuse) {

@@ -70,7 +70,7 @@ fn parse() -> Result<Arguments, String> {
             "--profile" => {
                 let one = |name: &str| {
                     Profile::from_name(name).ok_or_else(|| {
-                        format!("--profile: unknown profile {name:?}. See rust/sim/src/profile.rs for the valid names")
+                        format!("--profile: unknown profile {name:?}. See rust/testing/sim/src/profile.rs for the valid names")
                     })
                 };
                 out.profiles = value.split(',').map(one).collect::<Result<_, _>>()?;

@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_list_and_the_sources_name_the_same_failpoints() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         let mut found = Vec::new();
         placed(&root.join("rust"), &mut found);
         let known: BTreeSet<String> = names::ALL.iter().map(|(name, _)| (*name).to_owned()).collect();

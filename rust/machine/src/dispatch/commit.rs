@@ -234,7 +234,7 @@ impl Machine {
                 None => {
                     self.members.remove(&node_id);
                     let members: &BTreeMap<String, Member> = &self.members;
-                    self.sessions.retire_node(&mut self.hash, batch, &node_id, |name| members.contains_key(name));
+                    self.proposers.retire_node(&mut self.hash, batch, &node_id, |name| members.contains_key(name));
                 }
             }
         }

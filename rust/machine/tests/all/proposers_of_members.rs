@@ -1,9 +1,9 @@
-//! A node's session ends when the node is removed, so adding and removing many nodes does not exhaust the session limit.
+//! A node's proposer ends when the node is removed, so adding and removing many nodes does not exhaust the proposer limit.
 
-use codec::command::{AddMember, AdmitMember, Body, OpenSession, PutKey, RemoveMember, SettleMember};
+use codec::command::{AddMember, AdmitMember, Body, OpenProposer, PutKey, RemoveMember, SettleMember};
 use codec::row::{Cf, MemberRole, MemberState};
 use codec::{Command, Refusal};
-use machine::limits::SESSIONS_MAX;
+use machine::limits::PROPOSERS_MAX;
 
 use crate::common::Cluster;
 
@@ -11,7 +11,7 @@ fn put() -> Body {
     Body::PutKey(PutKey { tenant: "default".into(), key: "k".into(), value: b"1".to_vec(), ..PutKey::default() })
 }
 
-/// Adds a node, opens a session for it, writes a key and removes the node again.
+/// Adds a node, opens a proposer for it, writes a key and removes the node again.
 fn passes_through(cluster: &mut Cluster, raft_id: u64) {
     let node_id = format!("m{raft_id}");
     let alive = vec![1, 2, 3];
@@ -26,9 +26,9 @@ fn passes_through(cluster: &mut Cluster, raft_id: u64) {
         Body::AdmitMember(AdmitMember { node_id: node_id.clone(), raft_id, retires: 0 }),
         settle(MemberState::Joining),
     ]);
-    let open = Body::OpenSession(OpenSession { node_id: node_id.clone() });
-    let mut commands = vec![Command { session: raft_id, body: Some(open), ..Command::default() }];
-    commands.push(Command { session: raft_id, sequence: 1, resolved_below: 1, term: 0, body: Some(put()) });
+    let open = Body::OpenProposer(OpenProposer { node_id: node_id.clone() });
+    let mut commands = vec![Command { proposer: raft_id, body: Some(open), ..Command::default() }];
+    commands.push(Command { proposer: raft_id, sequence: 1, resolved_below: 1, term: 0, body: Some(put()) });
     let applied = cluster.apply(commands);
     assert!(applied.outcomes.iter().all(codec::Outcome::is_accepted), "{:?}", applied.outcomes);
     let applied = cluster.run(vec![Body::RemoveMember(RemoveMember { node_id, alive }), settle(MemberState::Leaving)]);
@@ -36,23 +36,23 @@ fn passes_through(cluster: &mut Cluster, raft_id: u64) {
 }
 
 #[test]
-fn the_session_of_a_removed_node_is_rejected() {
+fn the_proposer_of_a_removed_node_is_rejected() {
     let mut cluster = Cluster::new();
     passes_through(&mut cluster, 1_000);
-    let late = Command { session: 1_000, sequence: 2, resolved_below: 1, term: 0, body: Some(put()) };
+    let late = Command { proposer: 1_000, sequence: 2, resolved_below: 1, term: 0, body: Some(put()) };
     let applied = cluster.apply(vec![late]);
-    assert_eq!(applied.outcomes[0].refusal, Refusal::SessionUnknown as i32);
+    assert_eq!(applied.outcomes[0].refusal, Refusal::ProposerUnknown as i32);
     cluster.check();
     cluster.check_replay();
 }
 
 #[test]
-fn removed_nodes_do_not_use_up_the_session_limit() {
+fn removed_nodes_do_not_use_up_the_proposer_limit() {
     let mut cluster = Cluster::new();
-    for raft_id in 1_000..1_000 + SESSIONS_MAX as u64 + 50 {
+    for raft_id in 1_000..1_000 + PROPOSERS_MAX as u64 + 50 {
         passes_through(&mut cluster, raft_id);
     }
-    assert!(cluster.rows.family(Cf::Session).count() <= 2 * SESSIONS_MAX);
+    assert!(cluster.rows.family(Cf::Proposer).count() <= 2 * PROPOSERS_MAX);
     cluster.check();
     cluster.check_replay();
 }

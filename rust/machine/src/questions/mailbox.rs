@@ -8,9 +8,9 @@ use codec::command::{Replacement, SignalTask};
 use codec::row::{EventKind, SignalQueue, key};
 use codec::{Outcome, Refusal, TaskId};
 
-use crate::agents::human_input::check_answer;
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken, refuse};
 use crate::core::limits::{QUEUED_SIGNAL_BYTES_MAX, QUEUED_SIGNALS_MAX};
+use crate::questions::human_input::check_answer;
 use crate::state::entities::entity_name;
 use crate::tasks::task::status_of;
 

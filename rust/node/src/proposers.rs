@@ -9,17 +9,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use codec::command::{Body, Command, OpenSession};
+use codec::command::{Body, Command, OpenProposer};
 use codec::{Outcome, Refusal};
 
 use crate::effect::ProposalEnd;
 use crate::event::{Micros, Token};
 
 /// Maximum number of commands in flight, counted from the oldest command that has no outcome yet. It equals the number of
-/// outcomes that the state machine keeps per session.
+/// outcomes that the state machine keeps per proposer.
 pub const WINDOW: u64 = 4_096;
 const RESEND_US: Micros = 1_000_000;
-/// Delay before the request to open the session is resent.
+/// Delay before the request to open the proposer is resent.
 const OPEN_AGAIN_US: Micros = 500_000;
 
 struct Pending {
@@ -47,9 +47,9 @@ pub struct Ended {
     pub outcomes: Vec<Outcome>,
 }
 
-pub struct Sessions {
-    session: u64,
-    /// True once the command that opens this session has been applied. Other commands of the session have no effect before that.
+pub struct Proposers {
+    proposer: u64,
+    /// True once the command that opens this proposer has been applied. Other commands of the proposer have no effect before that.
     open: bool,
     asked_us: Option<Micros>,
     /// The sequence number of the first slot of `pending`. Every earlier command is resolved.
@@ -63,10 +63,10 @@ pub struct Sessions {
     deadlines: BTreeSet<(Micros, Token)>,
 }
 
-impl Sessions {
-    pub fn new(session: u64) -> Self {
+impl Proposers {
+    pub fn new(proposer: u64) -> Self {
         Self {
-            session,
+            proposer,
             open: false,
             asked_us: None,
             resolved_below: 1,
@@ -78,11 +78,11 @@ impl Sessions {
         }
     }
 
-    pub fn session(&self) -> u64 {
-        self.session
+    pub fn proposer(&self) -> u64 {
+        self.proposer
     }
 
-    /// Records whether the session is open in the applied state.
+    /// Records whether the proposer is open in the applied state.
     pub fn set_open(&mut self, open: bool) {
         self.open = open;
     }
@@ -102,7 +102,7 @@ impl Sessions {
         self.queue.extend(bodies.into_iter().enumerate().map(|(position, body)| (token, position, body)));
     }
 
-    /// Returns the commands to send to the leader now. Until the session is open, that is only the command that opens it.
+    /// Returns the commands to send to the leader now. Until the proposer is open, that is only the command that opens it.
     pub fn take_commands(&mut self, now_us: Micros, node_id: &str) -> Vec<Command> {
         if self.open {
             return self.take_unsent(now_us);
@@ -111,8 +111,8 @@ impl Sessions {
             return Vec::new();
         }
         self.asked_us = Some(now_us);
-        let body = Some(Body::OpenSession(OpenSession { node_id: node_id.to_owned() }));
-        vec![Command { session: self.session, body, ..Command::default() }]
+        let body = Some(Body::OpenProposer(OpenProposer { node_id: node_id.to_owned() }));
+        vec![Command { proposer: self.proposer, body, ..Command::default() }]
     }
 
     /// Returns the commands that are due to be resent, and as many new commands as the `WINDOW` limit on commands in flight
@@ -131,13 +131,13 @@ impl Sessions {
             group.sequences = sequence - position as u64..sequence + 1;
             self.pending.push_back(Some(Pending { token, position, body, send_at_us: 0, sent: 0 }));
         }
-        let (session, resolved_below) = (self.session, self.resolved_below);
+        let (proposer, resolved_below) = (self.proposer, self.resolved_below);
         for (slot, sequence) in self.pending.range_mut(first..).zip(resolved_below + first as u64..) {
             let Some(pending) = slot else { continue };
             if pending.send_at_us <= now_us {
                 pending.send_at_us = now_us + (RESEND_US << pending.sent.min(4));
                 pending.sent += 1;
-                commands.push(Command { session, sequence, resolved_below, term: 0, body: Some(pending.body.clone()) });
+                commands.push(Command { proposer, sequence, resolved_below, term: 0, body: Some(pending.body.clone()) });
             }
             self.resend_at_us = self.resend_at_us.min(pending.send_at_us);
         }
@@ -156,7 +156,7 @@ impl Sessions {
     pub fn resolve(&mut self, sequence: u64, outcome: Outcome) -> Option<Ended> {
         let pending = self.remove(sequence)?;
         let group = self.groups.get_mut(&pending.token)?;
-        if outcome.refusal == Refusal::SessionUnknown as i32 || outcome.refusal == Refusal::Forgotten as i32 {
+        if outcome.refusal == Refusal::ProposerUnknown as i32 || outcome.refusal == Refusal::Forgotten as i32 {
             return self.end(pending.token, ProposalEnd::OutcomeUnknown);
         }
         group.outcomes[pending.position] = outcome;
@@ -205,7 +205,7 @@ mod tests {
     use codec::command::{Body, Retry};
     use codec::{Outcome, Refusal};
 
-    use super::{ProposalEnd, Sessions, WINDOW};
+    use super::{ProposalEnd, Proposers, WINDOW};
 
     fn body() -> Body {
         Body::Retry(Retry::default())
@@ -213,75 +213,75 @@ mod tests {
 
     #[test]
     fn a_group_finishes_with_its_last_outcome_and_keeps_the_command_order() {
-        let mut sessions = Sessions::new(7);
-        sessions.propose(1, vec![body(), body()], 1_000);
-        let sent = sessions.take_unsent(0);
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body(), body()], 1_000);
+        let sent = proposers.take_unsent(0);
         assert_eq!(sent.iter().map(|c| c.sequence).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(sessions.resolve(2, Outcome::accepted(20)), None);
-        let ended = sessions.resolve(1, Outcome::accepted(10)).expect("both outcomes have arrived");
+        assert_eq!(proposers.resolve(2, Outcome::accepted(20)), None);
+        let ended = proposers.resolve(1, Outcome::accepted(10)).expect("both outcomes have arrived");
         assert_eq!(ended.end, ProposalEnd::Applied);
         assert_eq!(ended.outcomes.iter().map(|o| o.revision).collect::<Vec<_>>(), [10, 20]);
     }
 
     #[test]
     fn commands_in_flight_are_resent_to_a_new_leader_with_the_same_sequences() {
-        let mut sessions = Sessions::new(7);
-        sessions.propose(1, vec![body()], 10_000_000);
-        assert_eq!(sessions.take_unsent(0).len(), 1);
-        assert!(sessions.take_unsent(10).is_empty());
-        sessions.resend_all();
-        assert_eq!(sessions.take_unsent(20)[0].sequence, 1);
-        assert!(sessions.take_unsent(20).is_empty());
-        assert_eq!(sessions.take_unsent(3_000_000)[0].sequence, 1, "the command must be resent after a timeout");
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body()], 10_000_000);
+        assert_eq!(proposers.take_unsent(0).len(), 1);
+        assert!(proposers.take_unsent(10).is_empty());
+        proposers.resend_all();
+        assert_eq!(proposers.take_unsent(20)[0].sequence, 1);
+        assert!(proposers.take_unsent(20).is_empty());
+        assert_eq!(proposers.take_unsent(3_000_000)[0].sequence, 1, "the command must be resent after a timeout");
     }
 
     #[test]
     fn a_timeout_distinguishes_unknown_outcomes_from_unsent_commands() {
-        let mut sessions = Sessions::new(7);
-        sessions.propose(1, vec![body()], 100);
-        let ended = sessions.expire(100);
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body()], 100);
+        let ended = proposers.expire(100);
         assert_eq!(ended[0].end, ProposalEnd::NoLeader);
-        sessions.propose(2, vec![body()], 200);
-        assert_eq!(sessions.take_unsent(150).len(), 1);
-        assert_eq!(sessions.expire(200)[0].end, ProposalEnd::OutcomeUnknown);
-        assert_eq!(sessions.resolve(1, Outcome::accepted(1)), None, "a late outcome must be ignored");
+        proposers.propose(2, vec![body()], 200);
+        assert_eq!(proposers.take_unsent(150).len(), 1);
+        assert_eq!(proposers.expire(200)[0].end, ProposalEnd::OutcomeUnknown);
+        assert_eq!(proposers.resolve(1, Outcome::accepted(1)), None, "a late outcome must be ignored");
     }
 
     #[test]
     fn the_window_limits_commands_in_flight_and_advances_with_outcomes() {
-        let mut sessions = Sessions::new(7);
-        sessions.propose(1, vec![body(); WINDOW as usize + 5], u64::MAX);
-        assert_eq!(sessions.take_unsent(0).len(), WINDOW as usize);
-        assert!(sessions.take_unsent(0).is_empty());
-        assert_eq!(sessions.resolve(1, Outcome::accepted(1)), None);
-        let more = sessions.take_unsent(0);
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body(); WINDOW as usize + 5], u64::MAX);
+        assert_eq!(proposers.take_unsent(0).len(), WINDOW as usize);
+        assert!(proposers.take_unsent(0).is_empty());
+        assert_eq!(proposers.resolve(1, Outcome::accepted(1)), None);
+        let more = proposers.take_unsent(0);
         assert_eq!(more.len(), 1);
         assert_eq!(more[0].resolved_below, 2);
     }
 
     #[test]
     fn only_unresolved_commands_are_resent_and_an_expired_group_leaves_the_window() {
-        let mut sessions = Sessions::new(7);
-        let sent = |sessions: &mut Sessions, now_us| -> Vec<(u64, u64)> {
-            sessions.take_unsent(now_us).iter().map(|command| (command.sequence, command.resolved_below)).collect()
+        let mut proposers = Proposers::new(7);
+        let sent = |proposers: &mut Proposers, now_us| -> Vec<(u64, u64)> {
+            proposers.take_unsent(now_us).iter().map(|command| (command.sequence, command.resolved_below)).collect()
         };
-        sessions.propose(1, vec![body(); 3], 1_200_000);
-        assert_eq!(sent(&mut sessions, 0), [(1, 1), (2, 1), (3, 1)]);
-        sessions.propose(2, vec![body()], u64::MAX);
-        assert_eq!(sent(&mut sessions, 500_000), [(4, 1)]);
-        assert_eq!((sessions.resolve(2, Outcome::accepted(1)), sessions.count()), (None, 3));
-        assert_eq!(sent(&mut sessions, 1_000_000), [(1, 1), (3, 1)]);
-        assert_eq!(sessions.expire(1_200_000)[0].outcomes[1], Outcome::accepted(1));
-        assert_eq!(sent(&mut sessions, 1_499_999), []);
-        assert_eq!(sent(&mut sessions, 1_500_000), [(4, 4)]);
+        proposers.propose(1, vec![body(); 3], 1_200_000);
+        assert_eq!(sent(&mut proposers, 0), [(1, 1), (2, 1), (3, 1)]);
+        proposers.propose(2, vec![body()], u64::MAX);
+        assert_eq!(sent(&mut proposers, 500_000), [(4, 1)]);
+        assert_eq!((proposers.resolve(2, Outcome::accepted(1)), proposers.count()), (None, 3));
+        assert_eq!(sent(&mut proposers, 1_000_000), [(1, 1), (3, 1)]);
+        assert_eq!(proposers.expire(1_200_000)[0].outcomes[1], Outcome::accepted(1));
+        assert_eq!(sent(&mut proposers, 1_499_999), []);
+        assert_eq!(sent(&mut proposers, 1_500_000), [(4, 4)]);
     }
 
     #[test]
-    fn a_retired_session_leaves_the_outcome_unknown() {
-        let mut sessions = Sessions::new(7);
-        sessions.propose(1, vec![body()], u64::MAX);
-        sessions.take_unsent(0);
-        let ended = sessions.resolve(1, Outcome::refused(Refusal::SessionUnknown, "", "")).expect("ends");
+    fn a_retired_proposer_leaves_the_outcome_unknown() {
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body()], u64::MAX);
+        proposers.take_unsent(0);
+        let ended = proposers.resolve(1, Outcome::refused(Refusal::ProposerUnknown, "", "")).expect("ends");
         assert_eq!(ended.end, ProposalEnd::OutcomeUnknown);
     }
 }

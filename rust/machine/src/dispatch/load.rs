@@ -2,50 +2,22 @@
 
 use std::sync::Arc;
 
+use codec::TaskId;
 use codec::document::DocumentKind;
 use codec::row::{
-    self, AgentRow, Cf, DocumentRow, MemberRow, MetaRow, ReadError, SessionOutcomes, SessionRow, StateRead, Status, TaskRow,
-    row_hash,
+    self, AgentRow, Cf, DocumentRow, MemberRow, MetaRow, ProposerOutcomes, ProposerRow, StateRead, Status, TaskRow, row_hash,
 };
-use codec::{DecodeError, TaskId};
-use thiserror::Error;
 
 use crate::admission::start_limits;
 use crate::agents::agent::{AgentState, used_by};
 use crate::cluster::document::is_kept_in_memory;
 use crate::cluster::membership::Member;
+use crate::core::load_error::LoadError;
 use crate::core::machine::Machine;
-use crate::core::session::Session;
+use crate::core::proposer::Proposer;
 use crate::core::version::MACHINE_VERSION;
 use crate::state::entities::EntityTables;
 use crate::tasks::task::{LiveTask, decode_row, status_of};
-
-/// The reason that the in-memory state could not be rebuilt. The node must not start with these rows.
-#[derive(Debug, Error)]
-pub enum LoadError {
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(
-        "the data directory contains no state, because its node has never joined a cluster. Check the path, or \
-         start the node first"
-    )]
-    Empty,
-    #[error(
-        "the stored state is damaged: a row in column family {family} cannot be decoded ({error}). Replace this \
-         node with `taskquorum cluster replace`, or restore the cluster from a backup"
-    )]
-    Row { family: &'static str, error: DecodeError },
-    #[error(
-        "the stored data needs state machine version {found}, but this release supports only versions up to \
-         {known}: upgrade this node"
-    )]
-    Newer { found: u32, known: u32 },
-    #[error(
-        "this node's stored state is inconsistent: {0}. Replace the node with `taskquorum cluster replace`, or \
-         restore the cluster from a backup"
-    )]
-    Contradiction(String),
-}
 
 /// All task rows are scanned if there are at most this many ended tasks per live task. Otherwise live tasks are found through the
 /// indexes.
@@ -63,7 +35,26 @@ pub enum LoadPath {
     Index,
 }
 
-pub(super) fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, LoadError> {
+impl Machine {
+    /// Rebuilds the in-memory state from the stored rows of live tasks, agents, members and proposers. Rows of ended tasks are
+    /// scanned only if there are few of them.
+    ///
+    /// # Errors
+    /// Fails if the rows cannot be read, or are inconsistent with each other or with the stored counters.
+    pub fn load(rows: &dyn StateRead) -> Result<Self, LoadError> {
+        Self::load_by(rows, LoadPath::Cheapest)
+    }
+
+    /// Like [`Machine::load`], but with an explicit strategy for finding live tasks. Every strategy gives the same machine.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Machine::load`].
+    pub fn load_by(rows: &dyn StateRead, path: LoadPath) -> Result<Self, LoadError> {
+        load(rows, path)
+    }
+}
+
+fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, LoadError> {
     let value = rows.get(Cf::Meta, &[])?.ok_or(LoadError::Empty)?;
     let mut meta: MetaRow = decoded(Cf::Meta, &value)?;
     if meta.machine_version > MACHINE_VERSION {
@@ -90,7 +81,7 @@ pub(super) fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, Load
     count_keys(rows, &mut machine)?;
     machine.live_ranges = row::live_ranges(rows)?;
     machine.entities = EntityTables::load(rows, &mut machine.tally)?;
-    each(rows, Cf::Session, |key, value| load_session(&mut machine, key, value))?;
+    each(rows, Cf::Proposer, |key, value| load_proposer(&mut machine, key, value))?;
     let ended: u64 = counts(&machine).filter(|(status, _)| status.ended()).map(|(_, count)| count).sum();
     let live: u64 = counts(&machine).filter(|(status, _)| !status.ended()).map(|(_, count)| count).sum();
     let few_ended = ended <= live.saturating_mul(SWEEP_RATIO).max(SWEEP_ENDED_MIN);
@@ -164,27 +155,27 @@ fn load_document(machine: &mut Machine, kind: DocumentKind, key: &[u8], value: &
     machine.documents.set(kind, name, Some(&row.value)).map_err(|problem| malformed(&problem))
 }
 
-fn load_session(machine: &mut Machine, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+fn load_proposer(machine: &mut Machine, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
     let number = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u64::from_be_bytes);
     let wrong = || LoadError::Contradiction("a stored session row has a malformed key or no matching session".into());
     let id = number(key.get(..8)).ok_or_else(wrong)?;
-    let hash = row_hash(Cf::Session, key, value);
+    let hash = row_hash(Cf::Proposer, key, value);
     if key.len() == 8 {
-        let row: SessionRow = decoded(Cf::Session, value)?;
-        machine.sessions.insert(id, Session { row, hash, ..Session::default() });
+        let row: ProposerRow = decoded(Cf::Proposer, value)?;
+        machine.proposers.insert(id, Proposer { row, hash, ..Proposer::default() });
         return Ok(());
     }
     let index = number(key.get(8..)).ok_or_else(wrong)?;
-    let saved: SessionOutcomes = decoded(Cf::Session, value)?;
-    let session = machine.sessions.get_mut(id).ok_or_else(wrong)?;
+    let saved: ProposerOutcomes = decoded(Cf::Proposer, value)?;
+    let proposer = machine.proposers.get_mut(id).ok_or_else(wrong)?;
     let highest = saved.sequences.iter().max().copied().ok_or_else(wrong)?;
-    session.entries.insert((highest, index), hash);
+    proposer.entries.insert((highest, index), hash);
     if mutant::active("dedup-not-in-snapshot") {
         return Ok(());
     }
-    let resolved_below = session.row.resolved_below;
+    let resolved_below = proposer.row.resolved_below;
     let saved = saved.sequences.into_iter().zip(saved.outcomes.iter().map(|outcome| codec::row::encode(outcome).into()));
-    session.outcomes.extend(saved.filter(|(sequence, _)| *sequence >= resolved_below));
+    proposer.outcomes.extend(saved.filter(|(sequence, _)| *sequence >= resolved_below));
     Ok(())
 }
 

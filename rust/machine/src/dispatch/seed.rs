@@ -1,7 +1,7 @@
 //! Turns a state restored from a backup into the initial state of a new cluster.
 //!
 //! The same rows and initial configuration produce the same changes on every node. Nothing from the old cluster can be mistaken
-//! for part of the new one: its members, sessions, registrations and attempts all end, and no revision, agent_epoch or attempt is
+//! for part of the new one: its members, proposers, registrations and attempts all end, and no revision, agent_epoch or attempt is
 //! reused.
 
 use codec::log::{Bootstrap, ConfState};
@@ -10,7 +10,7 @@ use codec::row::{self, AgentStatus, Cf, Change, EventKind, MemberRow, StateRead,
 use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::batch::Batch;
 use crate::core::effects::Effects;
-use crate::core::load::LoadError;
+use crate::core::load_error::LoadError;
 use crate::core::machine::Machine;
 use crate::core::view::View;
 
@@ -28,7 +28,7 @@ impl Machine {
     ///
     /// All attempts are revoked without counting as failures, so their tasks become ready with a higher epoch. Pending
     /// cancellations complete. Agents are marked as lost until they register again. The members are replaced by those in
-    /// `bootstrap`, which are assumed to have all blobs, and all sessions are deleted. Cluster time continues from its restored
+    /// `bootstrap`, which are assumed to have all blobs, and all proposers are deleted. Cluster time continues from its restored
     /// value.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl Machine {
         })?;
         machine.commit(&mut batch, effects);
         machine.end_entry(&mut batch, rows, false)?;
-        for cf in [Cf::Session, Cf::Member] {
+        for cf in [Cf::Proposer, Cf::Member] {
             rows.scan(cf, &[], &[], &mut |key, value| {
                 machine.hash.remove(row_hash(cf, key, value));
                 batch.set(cf, key.to_vec(), None);

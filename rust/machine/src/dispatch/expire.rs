@@ -93,7 +93,7 @@ impl ApplyContext<'_> {
             return self.cancel_now(id, "deadline_exceeded");
         }
         let (row, state) = self.task_and_state(id)?;
-        let is_over = super::timers::hand_back_end_us(row).is_some_and(|at| at <= state.cluster_us);
+        let is_over = crate::core::timers::hand_back_end_us(row).is_some_and(|at| at <= state.cluster_us);
         if let Some(reason) = row.steps.as_ref().and_then(|steps| steps.handed_back.clone()).filter(|_| is_over) {
             return self.fail_for_time(id, error(&reason.code, &reason.message, false));
         }

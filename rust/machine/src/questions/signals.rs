@@ -11,11 +11,11 @@ use codec::row::{self, Cf, Heard, SharedKind, SignalRow, TaskRow, ValueKind, Wai
 use codec::{Outcome, TaskId};
 
 use crate::admission::queue::{QueuePosition, queue_position, signal_key};
-use crate::agents::human_input::{From, check_answer};
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{SIGNAL_KEPT_US, TOLD_MAX};
 use crate::core::values::decoded;
+use crate::questions::human_input::{From, check_answer};
 use crate::state::entities::{Entity, entity_name};
 
 impl Entity for SignalRow {

@@ -34,7 +34,7 @@ pub fn setup() {
 /// Fails if the failpoint does not exist or the `fail` crate cannot parse the actions.
 pub fn configure(name: &str, actions: &str) -> Result<(), String> {
     if !names::ALL.iter().any(|(known, _)| *known == name) {
-        return Err(format!("there is no failpoint {name:?}. See rust/failpoint/src/names.rs for the valid names"));
+        return Err(format!("there is no failpoint {name:?}. See rust/testing/failpoint/src/names.rs for the valid names"));
     }
     fail::cfg(name, actions)
 }

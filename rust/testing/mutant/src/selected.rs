@@ -13,7 +13,7 @@ pub struct UnknownMutant(pub String);
 
 impl std::fmt::Display for UnknownMutant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "unknown mutant {:?}. See rust/mutant/src/list.rs for the valid names", self.0)
+        write!(f, "unknown mutant {:?}. See rust/testing/mutant/src/list.rs for the valid names", self.0)
     }
 }
 
