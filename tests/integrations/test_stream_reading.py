@@ -4,12 +4,17 @@ import asyncio
 import json
 from types import SimpleNamespace
 
+import httpx2
 import pytest
 
+from taskquorum.common.surrogates import whole_characters
 from taskquorum.integrations.models.apis.openai import CHAT
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import PIECES_MAX, fair_reads
+from taskquorum.integrations.models.server_events import ServerEvents
+from taskquorum.integrations.openai import durable
 from taskquorum.integrations.openai.chat import ChatCompletions
+from tests.integrations.test_model_budgets import mocked, run
 
 
 def test_busy_streams_take_turns_in_short_iterations():
@@ -89,3 +94,32 @@ async def test_streams_keep_up_beside_work_that_blocks_the_loop(clock):
         clock.now += 0.05
         await asyncio.sleep(0)
     assert clock.now < 5
+
+
+@pytest.mark.parametrize("newline", [b"\n", b"\r", b"\r\n"])
+@pytest.mark.parametrize("size", [1, 2, 7, 1_000])
+def test_events_survive_any_line_ending_and_any_cut(newline, size):
+    lines = [b'data: {"a":', b": comment", b'data: {"b": 1}', b"data: }", b"", b'data: {"c": 2}', b"data: {", b'data: "d": 3}']
+    stream = newline.join(lines)
+    parser = ServerEvents()
+    events = [event for at in range(0, len(stream), size) for event in parser.feed(stream[at : at + size])]
+    assert events + parser.end() == [{"a": {"b": 1}}, {"c": 2}, {"d": 3}]
+
+
+@pytest.mark.parametrize(("pieces", "indent"), [(["a", "b"], 1), (["\ud83d", "\ude00"], None)])
+def test_an_unusual_stream_is_recorded_and_charged_its_usage(pieces, indent):
+    last = chunk("", finish_reason="stop") | {"usage": {"prompt_tokens": 100, "completion_tokens": 50}}
+    texts = [json.dumps(event, indent=indent).replace("\n", "\ndata: ") for event in [*map(chunk, pieces), last]]
+    body = "".join(f"data: {text}\n\n" for text in texts)
+    client = durable(mocked(lambda _: httpx2.Response(200, text=body, headers={"content-type": "text/event-stream"})))
+
+    async def work(ctx):
+        stream = await client.chat.completions.create(model="gpt-4o", messages=[], stream=True)
+        return [event.choices[0].delta.content async for event in stream] == [*pieces, ""]
+
+    assert run(work, 1_000_000) == (True, 750, [])
+
+
+def test_half_a_character_waits_for_the_next_piece():
+    assert whole_characters("é\ud83d") == ("é", "\ud83d")
+    assert whole_characters("\ud83d\ude00!") == ("😀!", "")

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.task import Task
+from taskquorum.common.surrogates import well_formed
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum.integrations.ai_sdk.streams import require_async
 from taskquorum.integrations.chat.files import Files, content_of_url
-from taskquorum.integrations.chat.records import Json, is_message, well_formed
+from taskquorum.integrations.chat.records import Json, is_message
 
 PARTS_MAX: Final = 100
 NAME_CHARACTERS_MAX: Final = 255

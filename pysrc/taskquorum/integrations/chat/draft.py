@@ -12,8 +12,9 @@ from typing import Any, Final, Literal
 
 from taskquorum import Context
 from taskquorum.agent.steps import replies
+from taskquorum.common.surrogates import well_formed
 from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, NewPart
-from taskquorum.integrations.chat.records import FOR_PAGE, Json, well_formed
+from taskquorum.integrations.chat.records import FOR_PAGE, Json
 
 TextKind = Literal["text", "reasoning"]
 

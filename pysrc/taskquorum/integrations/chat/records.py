@@ -22,11 +22,6 @@ PAGE_ITEMS: Final = 50
 _ENDED_STATUSES: Final = ("failed", "cancelled", "skipped")
 
 
-def well_formed(text: str) -> str:
-    """Joins the halves of surrogate pairs, and replaces a single half, which JSON in UTF-8 cannot hold."""
-    return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-
-
 def is_message(value: Any) -> bool:
     """Returns whether a value has the form of the AI SDK's `UIMessage`."""
     if not isinstance(value, dict) or "role" not in value or not isinstance(value.get("parts"), list):

@@ -21,6 +21,7 @@ from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
 from taskquorum.common.patches import has_http_hooks
+from taskquorum.common.surrogates import whole_characters, with_well_formed_texts
 from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import provider_tools
@@ -216,6 +217,7 @@ class LiveCall:
     def __init__(self, ctx: Context, emits_tokens: bool, channel: Channel | None) -> None:
         self._ctx = ctx
         self._emits_tokens = emits_tokens and current_draft.get() is None
+        self._half_character = ""
         self._speech = current_speech.get() if emits_tokens else None
         self._channel = channel
         self._held: list[Any] = []
@@ -262,7 +264,9 @@ class LiveCall:
         if self._speech is not None:
             self._speech.stream("text", text)
         elif text and self._emits_tokens:
-            self._ctx.emit(text)
+            whole, self._half_character = whole_characters(self._half_character + text)
+            if whole:
+                self._ctx.emit(whole)
 
     def emit_reasoning(self, read: Callable[[C], str], event: C) -> None:
         """Streams the reasoning that `read` finds in an event, if the call writes a chat turn's reply."""
@@ -502,17 +506,18 @@ class _Work(ModelWork):
             "gen_ai.usage.cache_creation.input_tokens": usage and usage.cache_write_tokens,
         }
         _describe_span(attributes)
+        response = with_well_formed_texts(result.response)
         # `speed` is not recorded, because an earlier release could not read the usage during a rolling upgrade.
         return {
             "model": model,
             "usage": usage and {name: count for name, count in dataclasses.asdict(usage).items() if count and name != "speed"},
             "duration_ms": round((time.monotonic() - started) * 1000),
             "request_id": result.request_id,
-            "response": result.response,
+            "response": response,
             "format": RECORD_FORMAT,
             **({"closed": True} if self._live.is_closed else {}),
             **({"headers": result.headers} if result.headers else {}),
-            **({} if self._channel is None else self._channel.tape.record(result.response)),
+            **({} if self._channel is None else self._channel.tape.record(response)),
         }
 
 

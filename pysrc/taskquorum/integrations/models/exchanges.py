@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import re
 from collections.abc import Callable
 from typing import Any, Final
 
-import orjson
-
 from taskquorum.integrations.models.apis.api import Api
 from taskquorum.integrations.models.endpoints import Json, plain_text
+from taskquorum.integrations.models.server_events import ServerEvents, parsed
 from taskquorum.integrations.models.usage import Reading, read_usage
 
 _CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "MAX_TOKENS", "incomplete"})
@@ -19,17 +17,6 @@ _OUTPUTS: Final = ("choices", "candidates", "content", "data", "output", "steps"
 _ERROR_STATUSES: Final = {"server_error": 500, "rate_limit_exceeded": 429, "rate_limit_error": 429, "overloaded_error": 529}
 _NOT_GENERATED: Final = frozenset({"type", "role", "id", "signature", "thoughtSignature", "audio", "inlineData"})
 RECEIVED_BYTES_PER_TOKEN: Final = 4
-
-
-def parsed(text: bytes) -> Json:
-    """Returns a JSON object, or an empty one if the text is anything else."""
-    for loads in (orjson.loads, json.loads):  # Only the slower parser accepts half of a surrogate pair.
-        try:
-            value = loads(text)
-        except (ValueError, RecursionError):
-            continue
-        return value if isinstance(value, dict) else {}
-    return {}
 
 
 class Exchange:
@@ -47,7 +34,8 @@ class Exchange:
         self.stop_reasons: set[str] = set()
         self.on_end: Callable[[], None] | None = None
         self._pieces: list[bytes] = []
-        self._split = api.new_splitter()
+        self._server_events = ServerEvents()
+        self._split = api.new_splitter() or self._server_events.feed
         self._generated_bytes = self._deltas = 0
 
     def has_reached(self, limit: int) -> bool:
@@ -105,27 +93,25 @@ class Exchange:
 
     def feed(self, chunk: bytes) -> list[Json]:
         """Parses the next bytes of a streamed response, and returns the events that are now complete."""
-        events = self._split(chunk) if self.is_stream and self._split is not None else self._lines(chunk)
+        if not self.is_stream:
+            self._pieces.append(chunk)
+            return []
+        events = self._split(chunk)
         for event in events:
             self._add(event)
         return events
-
-    def _lines(self, chunk: bytes) -> list[Json]:
-        self._pieces.append(chunk)
-        if not self.is_stream or not (b"\n" in chunk or b"\r" in chunk):
-            return []
-        *lines, rest = b"".join(self._pieces).replace(b"\r", b"\n").split(b"\n")
-        self._pieces = [rest]
-        return [parsed(line[5:]) for line in lines if line.startswith(b"data:") and not line.endswith(b"[DONE]")]
 
     def end(self) -> None:
         if self.has_ended:
             return
         if self.is_stream:
-            self.feed(b"\n")
+            for event in self._server_events.end():
+                self._add(event)
         else:
             self._add(parsed(b"".join(self._pieces)))
-        self.has_ended, self._pieces, on_end, self.on_end = True, [], self.on_end, None
+        self.has_ended = True
+        self._pieces = []
+        on_end, self.on_end = self.on_end, None
         if on_end is not None:
             on_end()
 

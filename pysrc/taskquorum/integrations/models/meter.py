@@ -18,11 +18,12 @@ from taskquorum.integrations.models import estimates, refusals
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count
 from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
-from taskquorum.integrations.models.exchanges import RECEIVED_BYTES_PER_TOKEN, Exchange, parsed
+from taskquorum.integrations.models.exchanges import RECEIVED_BYTES_PER_TOKEN, Exchange
 from taskquorum.integrations.models.http_hook import Handling, follow, with_body
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.refusals import Objection
+from taskquorum.integrations.models.server_events import parsed
 
 LIMIT_MIN: Final = 16
 """The smallest limit on output that all providers accept."""

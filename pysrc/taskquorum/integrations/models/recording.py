@@ -20,9 +20,10 @@ from taskquorum.integrations.models import estimates, requests
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, encoding_of, headers_of, streamed_response
 from taskquorum.integrations.models.calls import BlockingCallError, LiveCall, ModelCalls, ModelOptions, note_added_usage
 from taskquorum.integrations.models.endpoints import Json
-from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.http_hook import with_body
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
+from taskquorum.integrations.models.server_events import parsed
 from taskquorum.integrations.models.streamed_tool_calls import StreamedToolCalls
 
 

@@ -19,11 +19,12 @@ from taskquorum.integrations.models import provider_tools
 from taskquorum.integrations.models.apis import api_of, google, is_model_path, openai
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
-from taskquorum.integrations.models.exchanges import Exchange, parsed
+from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.http_hook import Handling, Recorder, follow, install, is_sending
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest
+from taskquorum.integrations.models.server_events import parsed
 from taskquorum.integrations.models.usage import Reading
 from taskquorum.integrations.reruns import is_rerun
 

@@ -1,0 +1,66 @@
+"""Parses the server-sent events of a provider's stream."""
+
+from __future__ import annotations
+
+import json
+
+import orjson
+
+from taskquorum.integrations.models.endpoints import Json
+
+
+def parsed(text: bytes) -> Json:
+    """Returns a JSON object, or an empty one if the text is anything else."""
+    for loads in (orjson.loads, json.loads):  # Only the slower parser accepts half of a surrogate pair.
+        try:
+            value = loads(text)
+        except (ValueError, RecursionError):
+            continue
+        return value if isinstance(value, dict) else {}
+    return {}
+
+
+class ServerEvents:
+    """Splits a stream into events. An object that fits on one line needs no blank line after it, which some servers omit."""
+
+    def __init__(self) -> None:
+        self._line_pieces: list[bytes] = []
+        self._data_lines: list[bytes] = []
+        self._follows_return = False
+
+    def feed(self, chunk: bytes) -> list[Json]:
+        """Returns the events that these bytes complete."""
+        events = []
+        for line in self._lines(chunk):
+            if not line and self._data_lines:
+                events += self._end_event()
+            elif line.startswith(b"data:") and not line.endswith(b"[DONE]"):
+                data = line[5:]
+                if not self._data_lines and (event := parsed(data)):
+                    events.append(event)
+                else:
+                    self._data_lines.append(data)
+        return events
+
+    def end(self) -> list[Json]:
+        """Returns the events that the stream has left unterminated."""
+        return self.feed(b"\n") + self._end_event()
+
+    def _lines(self, chunk: bytes) -> list[bytes]:
+        if not chunk:
+            return []
+        if self._follows_return:
+            chunk = chunk.removeprefix(b"\n")
+        self._follows_return = chunk.endswith(b"\r")
+        self._line_pieces.append(chunk)
+        if b"\n" not in chunk and b"\r" not in chunk:
+            return []
+        lines = b"".join(self._line_pieces).splitlines()
+        self._line_pieces = [] if chunk.endswith((b"\n", b"\r")) else [lines.pop()]
+        return lines
+
+    def _end_event(self) -> list[Json]:
+        lines = self._data_lines
+        self._data_lines = []
+        whole = parsed(b"\n".join(lines))
+        return [whole] if whole else [parsed(line) for line in lines]
