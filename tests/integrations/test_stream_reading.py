@@ -8,6 +8,7 @@ import httpx2
 import pytest
 
 from taskquorum.common.surrogates import whole_characters
+from taskquorum.integrations.models import record_model_calls, requests
 from taskquorum.integrations.models.apis.openai import CHAT
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import PIECES_MAX, fair_reads
@@ -99,7 +100,8 @@ async def test_streams_keep_up_beside_work_that_blocks_the_loop(clock):
 @pytest.mark.parametrize("newline", [b"\n", b"\r", b"\r\n"])
 @pytest.mark.parametrize("size", [1, 2, 7, 1_000])
 def test_events_survive_any_line_ending_and_any_cut(newline, size):
-    lines = [b'data: {"a":', b": comment", b'data: {"b": 1}', b"data: }", b"", b'data: {"c": 2}', b"data: {", b'data: "d": 3}']
+    lines = [b'data: {"a":', b": comment", b'data: {"b": 1}', b"data: }", b"", b"data: ping", b"data: {}"]
+    lines += [b'data: {"c": 2}', b"data: {", b'data: "d": 3}']
     stream = newline.join(lines)
     parser = ServerEvents()
     events = [event for at in range(0, len(stream), size) for event in parser.feed(stream[at : at + size])]
@@ -107,11 +109,17 @@ def test_events_survive_any_line_ending_and_any_cut(newline, size):
 
 
 @pytest.mark.parametrize(("pieces", "indent"), [(["a", "b"], 1), (["\ud83d", "\ude00"], None)])
-def test_an_unusual_stream_is_recorded_and_charged_its_usage(pieces, indent):
-    last = chunk("", finish_reason="stop") | {"usage": {"prompt_tokens": 100, "completion_tokens": 50}}
-    texts = [json.dumps(event, indent=indent).replace("\n", "\ndata: ") for event in [*map(chunk, pieces), last]]
+@pytest.mark.parametrize("is_wrapped", [True, False])
+def test_an_unusual_stream_is_recorded_and_charged_its_usage(pieces, indent, is_wrapped, request):
+    last = [chunk("", finish_reason="stop"), {"choices": [], "usage": {"prompt_tokens": 100, "completion_tokens": 50}}]
+    texts = [json.dumps(event, indent=indent).replace("\n", "\ndata: ") for event in [*map(chunk, pieces), *last]]
     body = "".join(f"data: {text}\n\n" for text in texts)
-    client = durable(mocked(lambda _: httpx2.Response(200, text=body, headers={"content-type": "text/event-stream"})))
+    client = mocked(lambda _: httpx2.Response(200, text=body, headers={"content-type": "text/event-stream"}))
+    if is_wrapped:
+        client = durable(client)
+    else:
+        request.addfinalizer(requests.recorders.clear)
+        record_model_calls()
 
     async def work(ctx):
         stream = await client.chat.completions.create(model="gpt-4o", messages=[], stream=True)

@@ -34,8 +34,8 @@ class Exchange:
         self.stop_reasons: set[str] = set()
         self.on_end: Callable[[], None] | None = None
         self._pieces: list[bytes] = []
-        self._server_events = ServerEvents()
-        self._split = api.new_splitter() or self._server_events.feed
+        self.server_events = ServerEvents()
+        self._split = api.new_splitter() or self.server_events.feed
         self._generated_bytes = self._deltas = 0
 
     def has_reached(self, limit: int) -> bool:
@@ -105,7 +105,7 @@ class Exchange:
         if self.has_ended:
             return
         if self.is_stream:
-            for event in self._server_events.end():
+            for event in self.server_events.end():
                 self._add(event)
         else:
             self._add(parsed(b"".join(self._pieces)))

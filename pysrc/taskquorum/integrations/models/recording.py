@@ -23,7 +23,6 @@ from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.http_hook import with_body
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
-from taskquorum.integrations.models.server_events import parsed
 from taskquorum.integrations.models.streamed_tool_calls import StreamedToolCalls
 
 
@@ -182,6 +181,7 @@ class _Relay:
         self._hides_usage = hides_usage
         response.encoding = self._encoding = encoding_of(self._headers)
         self._unsent: list[str] = []
+        self._event_lines: list[bytes] = []
         self._texts: list[str] = []
         self._tool_calls = StreamedToolCalls()
 
@@ -200,15 +200,18 @@ class _Relay:
     def end(self) -> ModelResult:
         if not self._live.is_closed and (rest := "".join(self._unsent)):
             self._send(rest)
+        if not self._live.is_closed and self._event_lines:
+            self._send("\n\n")
         # This summary is for people. A replay delivers the recorded pieces.
         summary = {"role": "assistant", "text": "".join(self._texts), "tool_calls": self._tool_calls.assembled()}
         return ModelResult(summary | {"stop_reason": min(self._seen.stop_reasons, default=None)})
 
     def _send(self, lines: str) -> None:
-        events = self._seen.feed(raw := lines.encode(self._encoding))
-        if self._hides_usage and any(map(_is_only_usage, events)):
-            kept = (line for line in raw.splitlines(keepends=True) if not _is_only_usage(parsed(line[5:])))
-            lines = b"".join(kept).decode()
+        raw = lines.encode(self._encoding)
+        if self._hides_usage:
+            lines, events = self._without_usage(raw)
+        else:
+            events = self._seen.feed(raw)
         self._texts.append(_text(events))
         for event in events:
             self._tool_calls.add(event)
@@ -216,6 +219,22 @@ class _Relay:
         self._live.send(Piece(lines, self.is_finishing, self._headers))
         self._headers = None
         self._unsent = []
+
+    def _without_usage(self, raw: bytes) -> tuple[str, list[Json]]:
+        """Returns the lines to pass on, and the events that `raw` completes. The lines of an unfinished event wait."""
+        kept = []
+        events = []
+        for line in raw.splitlines(keepends=True):
+            completed = self._seen.feed(line)
+            events += completed
+            self._event_lines.append(line)
+            if self._seen.server_events.is_inside_event:
+                continue
+            is_hidden = len(completed) == 1 and _is_only_usage(completed[0])
+            if not is_hidden:
+                kept += self._event_lines
+            self._event_lines = []
+        return b"".join(kept).decode(self._encoding), events
 
 
 def _is_only_usage(event: Json) -> bool:

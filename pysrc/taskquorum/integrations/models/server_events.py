@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
+from typing import Final
 
 import orjson
 
 from taskquorum.integrations.models.endpoints import Json
+
+_START_OF_OBJECT: Final = re.compile(rb"\s*\{(?!\s*\})")
 
 
 def parsed(text: bytes) -> Json:
@@ -28,6 +32,10 @@ class ServerEvents:
         self._data_lines: list[bytes] = []
         self._follows_return = False
 
+    @property
+    def is_inside_event(self) -> bool:
+        return bool(self._data_lines)
+
     def feed(self, chunk: bytes) -> list[Json]:
         """Returns the events that these bytes complete."""
         events = []
@@ -36,9 +44,11 @@ class ServerEvents:
                 events += self._end_event()
             elif line.startswith(b"data:") and not line.endswith(b"[DONE]"):
                 data = line[5:]
-                if not self._data_lines and (event := parsed(data)):
+                if self._data_lines:
+                    self._data_lines.append(data)
+                elif event := parsed(data):
                     events.append(event)
-                else:
+                elif _START_OF_OBJECT.match(data):  # Anything else is a keep-alive.
                     self._data_lines.append(data)
         return events
 
