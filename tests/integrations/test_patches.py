@@ -10,6 +10,7 @@ import pytest
 
 from taskquorum.common.patches import NO_HOOKS_VARIABLE, Patch
 from taskquorum.integrations.models import record_model_calls, recording
+from tests.integrations.fake_provider import longest_reply
 
 PROGRAM = """
 import concurrent.futures, http.client, json
@@ -36,6 +37,32 @@ print(json.dumps([sum(old != dict(vars(kind)) for old, kind in zip(before, class
 def test_a_durable_client_is_charged_with_and_without_the_hooks(provider, value, changed):
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], env=os.environ | {NO_HOOKS_VARIABLE: value}, timeout=100)
     assert json.loads(output) == [changed, provider.charged]
+
+
+CUT_OFF_PROGRAM = """
+import agents, pytest
+from taskquorum.testing import TaskEnvironment
+from taskquorum.integrations import openai_agents
+
+async def work(ctx, _):
+    await agents.Runner.run(agents.Agent("one", model="gpt-4o"), "Why?")
+
+agents.set_tracing_disabled(True)
+openai_agents.make_runs_durable()
+environment = TaskEnvironment(max_cost="0.03 USD")
+with pytest.raises(agents.ModelBehaviorError):
+    environment.run(work)
+print(environment.cost["money"])
+"""
+
+
+def test_a_cut_off_response_is_charged_without_the_hooks(provider):
+    provider.script = longest_reply
+    output = subprocess.check_output(
+        [sys.executable, "-c", CUT_OFF_PROGRAM], env=os.environ | {NO_HOOKS_VARIABLE: "1"}, timeout=100
+    )
+    assert 29_000 < provider.charged["money"] <= 30_000
+    assert int(output) == pytest.approx(provider.charged["money"], abs=50)  # The input is estimated.
 
 
 def test_recording_refuses_to_start_without_the_hooks(monkeypatch):

@@ -22,7 +22,8 @@ guides to [tasks](../guides/tasks.md), [agents](../guides/agents.md) and [steps]
 Most programs need only the core of [`Client`](#client-core), [`Context`](#context-core) and [`Task`](#task-core).
 
 Responses are dictionaries. Your type checker knows their keys from `taskquorum.responses`, whose types have the names and fields
-of the [HTTP API's](api.md) schemas.
+of the [HTTP API's](api.md) schemas. Use them only in annotations: at run time, they are plain `Mapping`s. Log lines, documents,
+the responses of `signal` and `submit_raw`, and `task[key]` are not typed.
 """
 FIRST: Final = {
     "Clients": ("Client", "AsyncClient"),

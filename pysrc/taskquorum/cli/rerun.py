@@ -17,6 +17,7 @@ from taskquorum.cli.replay import EXIT_CODES, is_file, load_function
 from taskquorum.cli.task_search import with_filters
 from taskquorum.cli.tasks import whole_id
 from taskquorum.client.sync_client import Client
+from taskquorum.common.patches import require_http_hooks
 from taskquorum.common.task_history import TaskHistory
 
 if TYPE_CHECKING:
@@ -83,6 +84,7 @@ def rerun(
             say("no task matches. Check the filters")
         if html is not None:
             html.open("a").close()  # Find a wrong path before any money is spent.
+        require_http_hooks("a rerun")
         progress = _Progress(len(sources), currency)
         try:
             with output_to_stderr():

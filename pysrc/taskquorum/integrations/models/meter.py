@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from taskquorum import BudgetExhausted, Context
 from taskquorum.agent.replay.call import ElasticEstimate
 from taskquorum.agent.steps import model_costs
+from taskquorum.common.patches import has_http_hooks
 from taskquorum.integrations.models import estimates, refusals
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count
@@ -308,9 +309,13 @@ class Meter:
         cost = self._spent(result)
         readings = [reading for one in sent if (reading := one.exchange.reading()) is not None]
         usage = readings[-1].parts[0][1] if readings else None
+        has_failed_unseen = result is None and not is_free and not has_http_hooks()
         if usage is None and result is not None and result.usage is not None:
             usage = result.usage
             cost.update(amounts_of(usage, result.request or self._request, result.model, self._prices, ctx.currency))
+        elif has_failed_unseen and self._told_limit is not None:
+            # A framework may raise an error without usage for a response that has reached the limit.
+            cost.update(self._cost(self._request, self._input, self._told_limit))
         elif (result is not None and not sent) or (sent and self._is_in_transit):
             cost.update(self.estimate)
         if cost or self._refusal is not None:
@@ -320,7 +325,8 @@ class Meter:
             if self._units:
                 warn_unbounded(ctx, f"a background response of {self._request.model!r} runs without a reservation")
         reserved = self.estimate.reserved
-        if reserved is not None and self._is_in_transit and not is_free and not self._has_own_limit:
+        is_lost = self._is_in_transit or (has_failed_unseen and self._told_limit is None)
+        if reserved is not None and is_lost and not is_free and not self._has_own_limit:
             reason = f"a call of {self._request.model!r} was lost or cancelled, and is charged only its estimate"
             model_costs.warn(
                 ctx, "cost_not_bounded", f"{reason}. The provider may bill more. Give the request a limit on output."
