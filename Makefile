@@ -214,7 +214,8 @@ quick: dev
 
 # These tests pin generated pages, public signatures, citations, error texts and private names of the replay engine.
 PINNED_TESTS := tests/manual/test_{help,invariants,threat_model,glossary}.py tests/api/test_{rejection_text,real_answers}.py \
-	tests/replay/test_{generated_programs,memory_journal}.py tests/compatibility/test_interface.py tests/cluster/test_alerts.py \
+	tests/replay/test_{generated_programs,memory_journal}.py tests/compatibility/test_interface.py \
+	tests/cluster/operations/test_alerts.py \
 	tests/manual/test_pages.py::test_the_error_reference_lists_the_replay_warnings_of_the_sdk
 
 ##: precheck	Run the checks that a change often breaks as a side effect, and keep the editable install [RUST=1]
@@ -291,7 +292,7 @@ NEWEST := 3.14
 NEWEST_PYTHON ?= $(CACHE)/python-$(NEWEST)/bin/python
 NEWEST_BIN := build/python-$(NEWEST)/bin
 NEWEST_TARGET := $(CACHE)/target-python-$(NEWEST)
-NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/test_%.py,replay_* steps step_costs step_output \
+NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/*/test_%.py,replay_* steps step_costs step_output \
 	open_steps unawaited_calls unchanged_values endpoints))
 
 .PHONY: newest-python

@@ -29,7 +29,7 @@ _RUST_VARIANT: Final = re.compile(r'#\[error\(\s*("(?:[^"\\]|\\.)*").*?\)\]\s*(\
 def sources() -> Iterator[Path]:
     yield from sorted((ROOT / "pysrc").rglob("*.py"))
     yield from sorted((ROOT / "cython_ext").glob("*.p*"))
-    yield from sorted((ROOT / "rust").glob("*/src/**/*.rs"))
+    yield from sorted((ROOT / "rust").glob("**/src/**/*.rs"))
 
 
 def comments(path: Path) -> list[str]:

@@ -10,10 +10,10 @@ from tests.manual.pages import MODEL_PAGES, ROOT, Reader, find_unchecked, matche
 from tests.support.cluster import Node
 
 RUN_ELSEWHERE = {
-    "docs/operations/": "tests/cluster/test_documents.py",
-    "docs/internals/": "tests/cluster/test_documents.py",
-    "docs/reference/": "tests/cluster/test_documents.py",
-    "docs/concepts/scheduling.md": "tests/cluster/test_documents.py",
+    "docs/operations/": "tests/cluster/programs/test_documents.py",
+    "docs/internals/": "tests/cluster/programs/test_documents.py",
+    "docs/reference/": "tests/cluster/programs/test_documents.py",
+    "docs/concepts/scheduling.md": "tests/cluster/programs/test_documents.py",
     "docs/guides/chat.md": "typescript/test/turns/guide.test.ts",
 }
 """Pages whose commands need other machines or clusters of their own, and the test that is responsible for them."""

@@ -76,7 +76,7 @@ def test_an_install_from_a_folder_works_with_the_lowest_dependency_versions(empt
         "-m",
         "pytest",
         "-x",
-        "tests/cluster/test_endpoints.py",
+        "tests/cluster/tasks/test_endpoints.py",
         "tests/server/test_jwt.py",
         "tests/server/test_tls.py",
         cwd=clone,

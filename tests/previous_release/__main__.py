@@ -64,9 +64,9 @@ def is_unchanged(test: str, release: Path) -> bool:
     """Returns whether the test's file is identical in this checkout. Tests of pages and examples always count as changed."""
     if test.startswith(RUN_OTHER_FILES):
         return False
-    file = test.partition("::")[0]
-    current = ROOT / file
-    return current.is_file() and current.read_bytes() == (release / file).read_bytes()
+    file = Path(test.partition("::")[0])
+    candidates = (ROOT / file.parent).rglob(file.name)  # The file may have moved into a folder for its topic.
+    return any(current.read_bytes() == (release / file).read_bytes() for current in candidates)
 
 
 def _check_installation() -> None:

@@ -16,7 +16,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
-GOLDEN = Path(__file__).resolve().parents[1] / "golden"
+GOLDEN = Path(__file__).resolve().parents[2] / "golden"
 RELEASES = sorted(path.parent for path in GOLDEN.glob("*/expected.json"))
 BACKUPS = [release for release in RELEASES if (release / "backup.tqb").exists()]
 HELD = ("assigned", "running", "cancelling")

@@ -26,7 +26,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 SECTIONS = ("concepts", "operations", "reference", "internals")
 NOT_RUN_HERE = {
     "reference/chat.md",  # tests/manual runs it.
@@ -119,7 +119,7 @@ def test_backup(shared: Cluster, tmp_path: Path) -> None:
 
 def test_troubleshooting(shared: Cluster, tmp_path: Path) -> None:
     """The page inspects a stopped node, so the test unpacks a data directory from the golden files."""
-    shutil.unpack_archive(Path(__file__).parents[1] / "golden" / "v0.1.0" / "clean.tar.gz", tmp_path, filter="data")
+    shutil.unpack_archive(Path(__file__).parents[2] / "golden" / "v0.1.0" / "clean.tar.gz", tmp_path, filter="data")
     subprocess.run([sys.executable, "-m", "taskquorum", "certs", "init", tmp_path / "certs", "--node", "node-1"], check=True)
     instead = {"transfer node-2": f"transfer {shared.follower().name}", "/var/lib/taskquorum": str(tmp_path / "node-1")}
     assert "log.last_index" in run_page("operations/troubleshooting.md", shared, tmp_path, instead)

@@ -26,7 +26,7 @@ from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 SECRETS = {"shop": "whsec_c2hvcCBzZWNyZXQ=", "bank": "whsec_YmFuayBzZWNyZXQ="}
 BODY_BYTES_MAX = 256 * 1024
 

@@ -14,7 +14,7 @@ import pytest
 
 from taskquorum import AsyncClient, Client, Context, ForbiddenError, InvalidError, NotFoundError, Task, TaskEvent, TaskFailed
 from taskquorum.agent.attempt import output as sender
-from tests.cluster.test_task_output import ADMIN, at, counter, held_by_hand, roles, write
+from tests.cluster.streams.test_task_output import ADMIN, at, counter, held_by_hand, roles, write
 from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.fleet import double, fleet_of, sibling
 from tests.support.following import converse, die_once

@@ -23,7 +23,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PLUGIN = "taskquorum.testing.pytest_plugin"
 HOUR = timedelta(hours=1)
 SHOP = """

@@ -219,11 +219,11 @@ def started_program(file):
 
 def test_a_program_ends_when_its_isolated_agent_is_killed(site, tmp_path):
     text = (
-        "import sys; from taskquorum import Agent; from tests.cluster.test_host_programs import runs_program\n"
+        "import sys; from taskquorum import Agent; from tests.cluster.programs.test_host_programs import runs_program\n"
         "agent = Agent(sys.argv[1], isolation='process'); agent.add(sys.argv[2], runs_program); agent.run()"
     )
     command = [sys.executable, "-c", text, site.cluster.url, site.prefix + "job"]
-    with subprocess.Popen(command, cwd=Path(__file__).parents[2]) as agent:
+    with subprocess.Popen(command, cwd=Path(__file__).parents[3]) as agent:
         try:
             site.client.submit(Task(site.prefix + "job", {"file": str(tmp_path / "pid")}))
             program = started_program(tmp_path / "pid")

@@ -19,7 +19,7 @@ from tests.support.process import Process
 pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 END_S = 120
 
 

@@ -116,7 +116,7 @@ def test_keys_count_against_the_limit(url):
 def test_another_tenants_task_looks_like_a_missing_one(url):
     with Client(url, token=(owner := token_of(url))) as client:
         ids, token = (client.submit(Task("other")).id, str(uuid.uuid4())), token_of(url)
-    routes = [line.split()[1:] for line in (Path(__file__).parents[1] / "api/operations.txt").read_text().splitlines()]
+    routes = [line.split()[1:] for line in (Path(__file__).parents[2] / "api/operations.txt").read_text().splitlines()]
     routes = [route for route in routes if len(route) == 2 and "/tasks/" in route[1] and "{id}" in route[1]]
     assert len(routes) > 15
     for (method, path), body in itertools.product(routes, ({}, {"epoch": 1}, {"epoch": "x"})):

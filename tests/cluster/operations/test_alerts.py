@@ -28,7 +28,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "docker" / "monitoring"
 SECRET = "of these tests"
 WITH_TLS = {"taskquorum_certificate_end_seconds", "taskquorum_certificate_end_timestamp_seconds"}

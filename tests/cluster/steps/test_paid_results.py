@@ -22,7 +22,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 TIMEOUT_S = 1.0
 """The agent's timeout for a request including its retries. The default is 30 s."""
 OUTAGE_S = 6.0

@@ -15,7 +15,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "research_desk.py"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "research_desk.py"
 CALLS = 3 + 9 * 3 + 2
 KILLS = 3
 SLOTS = 2

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.cluster
 # ruff: noqa: F811
 
-EXAMPLES = Path(__file__).parents[2] / "examples" / "programs"
+EXAMPLES = Path(__file__).parents[3] / "examples" / "programs"
 STUBBORN = """
 (trap '' TERM; echo ready > "$FOLDER/child"; exec sleep 120) &
 trap 'echo TERM > "$FOLDER/signal"' TERM
