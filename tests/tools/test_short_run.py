@@ -20,7 +20,8 @@ def test_a_slow_repeat_names_one_test(test):
 def copy_into(release, file):
     copy = release / file
     copy.parent.mkdir(parents=True)
-    shutil.copy(ROOT / file, copy)
+    (current,) = (ROOT / file).parent.rglob(copy.name)
+    shutil.copy(current, copy)
     return copy
 
 
@@ -31,6 +32,11 @@ def test_a_test_of_the_previous_release_runs_once_it_is_edited_or_deleted(tmp_pa
     assert not is_unchanged("tests/sdk/test_timers.py", tmp_path)
     copy.rename(copy.with_name("test_deleted.py"))
     assert not is_unchanged("tests/sdk/test_deleted.py", tmp_path)
+
+
+def test_a_test_that_has_only_moved_into_a_folder_is_unchanged(tmp_path):
+    copy_into(tmp_path, "tests/cluster/test_sessions.py")
+    assert is_unchanged("tests/cluster/test_sessions.py", tmp_path)
 
 
 @pytest.mark.parametrize("file", ["tests/manual/test_pages.py", "tests/cluster/test_examples.py"])
