@@ -49,9 +49,12 @@ export function losingResponses(count: number): typeof fetch {
   };
 }
 
+/** A mock server never closes an idle connection, because a request that is sent on it at that moment would fail. */
+export const MOCK_SERVER_OPTIONS = { keepAliveTimeout: 0 };
+
 /** Serves on loopback until the test ends, and returns the URL. Without a listener, the port refuses connections. */
 export async function serve(t: TestContext, listener?: RequestListener): Promise<string> {
-  const server = createServer(listener).listen(0, "127.0.0.1");
+  const server = createServer(MOCK_SERVER_OPTIONS, listener).listen(0, "127.0.0.1");
   await once(server, "listening");
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   if (listener === undefined) server.close();

@@ -207,3 +207,14 @@ export class Conversation extends Script {
     return (await fetch(`${site.servers.split(",")[0]}/api/v1/tasks/${this.turn}/logs`)).text();
   }
 }
+
+/** Runs a case in a new conversation. A failure includes the last turn's log, because the page never shows why a reply failed. */
+export async function inConversation(adapter: Adapter, run: (chat: Conversation) => Promise<void>): Promise<void> {
+  const chat = new Conversation(adapter);
+  try {
+    await run(chat);
+  } catch (cause) {
+    const log = await chat.log().catch(String);
+    throw new Error(`The case failed with ${adapter.type}. The log of its last turn:\n${log}`, { cause });
+  }
+}

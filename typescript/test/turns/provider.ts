@@ -5,6 +5,7 @@ import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 import { after } from "node:test";
+import { MOCK_SERVER_OPTIONS } from "../support.ts";
 import { EVENTS, linesOfRequest } from "./apis.ts";
 
 /** The tokens that each finished response is billed. */
@@ -62,7 +63,7 @@ function stream(response: ServerResponse, path: string, reply: Reply): void {
 }
 
 export async function startProvider(): Promise<string> {
-  const server = createServer(async (request, response) => {
+  const server = createServer(MOCK_SERVER_OPTIONS, async (request, response) => {
     const { session, tool, ...body } = (await json(request)) as { session: string; tool: string };
     if (request.url === "/tool") {
       scripts.get(session)?.ran.push(tool);

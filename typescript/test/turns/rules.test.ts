@@ -7,7 +7,7 @@ import { randomBytes } from "node:crypto";
 import { describe, test } from "node:test";
 import type * as wire from "../../src/wire.ts";
 import { until } from "../support.ts";
-import { ADAPTERS, Conversation, client, site } from "./conversation.ts";
+import { ADAPTERS, Conversation, client, inConversation, site } from "./conversation.ts";
 import { BILLED, type Reply } from "./provider.ts";
 
 const DONE: Reply = { text: "Done." };
@@ -605,7 +605,7 @@ const KILLS: Record<string, (chat: Conversation, killed: () => Promise<void>) =>
 describe("the rules", { concurrency: true }, () => {
   for (const adapter of ADAPTERS) {
     describe(`${adapter.type} behind ${adapter.language} routes`, { concurrency: 3 }, () => {
-      for (const [name, run] of Object.entries(CASES)) test(name, { timeout: 120_000 }, () => run(new Conversation(adapter)));
+      for (const [name, run] of Object.entries(CASES)) test(name, { timeout: 120_000 }, () => inConversation(adapter, run));
     });
   }
 });
@@ -617,11 +617,12 @@ describe("a killed agent", { concurrency: true }, () => {
     for (const { name, run, reached } of phases) {
       test(`${adapter.type} ${name}`, { timeout: 120_000 }, async (t) => {
         t.after(() => reached.resolve());
-        const chat = new Conversation(adapter);
-        await chat.say("Hello", DONE);
-        await run(chat, () => {
-          reached.resolve();
-          return kill;
+        await inConversation(adapter, async (chat) => {
+          await chat.say("Hello", DONE);
+          await run(chat, () => {
+            reached.resolve();
+            return kill;
+          });
         });
       });
     }
