@@ -1,4 +1,4 @@
-"""The `@step` decorator and `current()`, which give steps to code that does not receive `ctx` as an argument."""
+"""The `@step` decorator and `current()`. They let a function record steps without a `ctx` argument."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ PIECES_MAX: Final = 16
 OTHER_WORK_S: Final = 0.002
 """A longer gap between two pieces was caused by other work."""
 PIECES_PER_S: Final = 3_000
-"""The further pieces that an iteration gets for each second of other work in the previous one."""
+"""Each second of other work raises the next iteration's limit by this many pieces, so that streams can catch up."""
 
 
 class FairReads:

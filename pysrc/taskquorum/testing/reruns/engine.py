@@ -47,7 +47,7 @@ class Finding(NamedTuple):
 
 
 class Permissions(NamedTuple):
-    """The names of the steps that may run if they have no record, and of those that run despite one."""
+    """Steps named in `allow` may run if they have no record. Steps named in `redo` run even if they have one."""
 
     allow: frozenset[str]
     redo: frozenset[str]
