@@ -111,7 +111,8 @@ class Exchange:
             self._add(parsed(b"".join(self._pieces)))
         self.has_ended = True
         self._pieces = []
-        on_end, self.on_end = self.on_end, None
+        on_end = self.on_end
+        self.on_end = None
         if on_end is not None:
             on_end()
 
