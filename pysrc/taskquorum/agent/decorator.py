@@ -141,7 +141,7 @@ def step(
 
 
 def _may_belong_to_a_task() -> bool:
-    """Whether a task is running in this process, and the caller is in a thread that the task may have started."""
+    """Whether one of the running tasks may have started the current thread."""
     loop = running_loop()
     if threading.current_thread() is threading.main_thread():
         return False

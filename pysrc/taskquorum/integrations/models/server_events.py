@@ -25,7 +25,7 @@ def parsed(text: bytes) -> Json:
 
 
 class ServerEvents:
-    """Splits a stream into events. An object that fits on one line needs no blank line after it, which some servers omit."""
+    """Splits a stream into events. Some servers omit the blank line after an event, so a one-line JSON object also ends one."""
 
     def __init__(self) -> None:
         self._line_pieces: list[bytes] = []

@@ -1,5 +1,5 @@
-//! A proposer is one run of a node, which numbers its commands so that each is applied once, however often it is sent
-//! (invariants.md: command-applied-once).
+//! A node opens a new proposer each time it starts. The proposer numbers the node's commands, so that a command is applied
+//! only once even if it is sent again (invariants.md: command-applied-once).
 //!
 //! Each command has a sequence number. A proposer's low-water mark is the number below which the proposing node has received the
 //! outcome of every command. The proposer keeps up to 4,096 outcomes above that mark. They are stored in one row per log entry,
