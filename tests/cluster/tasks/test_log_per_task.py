@@ -1,6 +1,7 @@
 """Counts the log entries and log bytes that a trivial task takes through the SDK. The counts do not depend on the machine."""
 
 import asyncio
+import ctypes
 from typing import Any
 
 import pytest
@@ -15,8 +16,12 @@ TASKS = 2_000
 ENTRIES_PER_TASK_MAX = 0.05
 """Submits, assignments and results all travel in batches, and a busy machine only makes those batches larger."""
 SUBMIT_BYTES_MAX = 120
-TASK_BYTES_MAX = 420
-"""This allows for a slow machine, on which both a report and a heartbeat mark the start of every task."""
+ATTEMPT_BYTES_MAX = 300
+"""This allows for a slow machine, on which both a report and a heartbeat mark the start of every attempt.
+
+The limit is for an attempt and not for a task. However long the lease is, the leader assigns a task again if its agent stalls for
+2 s before it confirms the start.
+"""
 
 
 def _log(node: Node) -> tuple[float, float]:
@@ -25,11 +30,15 @@ def _log(node: Node) -> tuple[float, float]:
     return metric(page, "entries_applied_total"), metric(page, "log_batch_bytes_sum")
 
 
-async def empty(ctx: Context, data: Any) -> int:
-    return 1
+@pytest.mark.parametrize("stall_s", [0, 3])
+async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes(stall_s: int) -> None:
+    stalls = [stall_s]
 
+    async def empty(ctx: Context, data: Any) -> int:
+        if stalls:
+            ctypes.PyDLL(None).sleep(stalls.pop())  # This holds the GIL, so the heartbeats stop too.
+        return 1
 
-async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes() -> None:
     with Cluster(1) as cluster:
         node, stop = cluster.leader(), asyncio.Event()
         agent = Agent(node.url, id="agent-1", slots=TASKS)
@@ -42,10 +51,11 @@ async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes() ->
             try:
                 finished = await client.wait_many([item.id for item in submitted], timeout_s=100)
                 entries, bytes_finished = _log(node)
+                revoked = metric(node.call("GET", "/metrics").raw.decode(), "attempts_unstarted_total")
             finally:
                 stop.set()
                 await serving
     assert [task.result for task in finished] == [1] * TASKS
     assert 0 < (entries - entries_before) / TASKS <= ENTRIES_PER_TASK_MAX
     assert 0 < (bytes_submitted - bytes_before) / TASKS <= SUBMIT_BYTES_MAX
-    assert (bytes_finished - bytes_before) / TASKS <= TASK_BYTES_MAX
+    assert 0 < (bytes_finished - bytes_submitted) / (TASKS + revoked) <= ATTEMPT_BYTES_MAX
