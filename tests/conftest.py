@@ -1,6 +1,7 @@
 """Settings and hooks that apply to all tests."""
 
 import asyncio
+import gc
 import os
 import re
 from collections.abc import Generator, Iterator
@@ -29,6 +30,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items if PATIENCE != 1 else ():
         own = item.get_closest_marker("timeout")
         item.add_marker(pytest.mark.timeout(PATIENCE * float(own.args[0] if own else config.getini("timeout"))), append=False)
+
+
+def pytest_collection_finish() -> None:
+    """Hides the collected tests and their imports from the garbage collector.
+
+    A pass over them holds the GIL for half a second on an idle machine, which stalls every agent that runs in this process.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True, scope="session")

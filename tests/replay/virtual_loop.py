@@ -133,7 +133,7 @@ def abandoning_coroutines() -> Iterator[None]:
     """
     was_enabled, hook, logging_level = gc.isenabled(), sys.unraisablehook, logging.root.manager.disable
     gc.disable()
-    gc.freeze()
+    gc.freeze()  # This is not undone, because that would also thaw what tests/conftest.py has frozen.
     logging.disable(logging.CRITICAL)
     sys.unraisablehook = lambda _: None
     with warnings.catch_warnings():
@@ -143,7 +143,6 @@ def abandoning_coroutines() -> Iterator[None]:
         finally:
             for _ in range(3):  # A finalizer can leave new garbage behind.
                 gc.collect()
-            gc.unfreeze()
             sys.unraisablehook = hook
             logging.disable(logging_level)
             if was_enabled:
