@@ -33,7 +33,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    """Hides the collected tests and their imports from the garbage collector.
+    """Makes the garbage collector skip the tests and modules that pytest has loaded.
 
     A pass over them holds the GIL for half a second on an idle machine, which stalls every agent that runs in this process.
     """

@@ -17,7 +17,7 @@ ENTRIES_PER_TASK_MAX = 0.05
 """Submits, assignments and results all travel in batches, and a busy machine only makes those batches larger."""
 SUBMIT_BYTES_MAX = 120
 ATTEMPT_BYTES_MAX = 300
-"""This allows for a slow machine, on which both a report and a heartbeat mark the start of every attempt.
+"""On a slow machine, an attempt's start is logged twice: for the agent's report and for its heartbeat. The limit allows that.
 
 The limit is for an attempt and not for a task. However long the lease is, the leader assigns a task again if its agent stalls for
 2 s before it confirms the start.

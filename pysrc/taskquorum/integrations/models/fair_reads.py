@@ -21,7 +21,7 @@ PIECES_MAX: Final = 16
 OTHER_WORK_S: Final = 0.002
 """A longer gap between two pieces was caused by other work."""
 PIECES_PER_S: Final = 3_000
-"""Each second of other work raises the next iteration's limit by this many pieces, so that streams can catch up."""
+"""Streams fall behind while other work blocks the event loop. For each second of that, they may read this many extra pieces."""
 
 
 class FairReads:

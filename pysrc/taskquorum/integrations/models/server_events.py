@@ -25,7 +25,10 @@ def parsed(text: bytes) -> Json:
 
 
 class ServerEvents:
-    """Splits a stream into events. Some servers omit the blank line after an event, so a one-line JSON object also ends one."""
+    """Splits a stream into events.
+
+    A blank line ends an event. Some servers omit it, so a line that holds a whole JSON object also ends the event.
+    """
 
     def __init__(self) -> None:
         self._line_pieces: list[bytes] = []
