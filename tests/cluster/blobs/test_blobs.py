@@ -5,6 +5,7 @@ import dataclasses
 import hashlib
 import json
 import os
+import random
 import subprocess
 import sys
 from collections import Counter
@@ -156,7 +157,9 @@ def test_the_command_line_stores_and_fetches_a_file(shared: Cluster, tmp_path: P
         line = [sys.executable, "-m", "taskquorum", *map(str, arguments), "--server", shared.follower().url]
         return subprocess.run(line, env=child_environment(), capture_output=True, text=True, check=False)
 
-    (tmp_path / "in").write_bytes(content := os.urandom(size))
+    # Seeded, because one random byte can equal the blob of another test on this cluster, and then shares its references.
+    content = random.Random(size).randbytes(size)
+    (tmp_path / "in").write_bytes(content)
     uploaded = run("blob", "upload", tmp_path / "in", "--key", f"file-{size}")
     assert uploaded.returncode == 0, uploaded.stderr
     sha256 = uploaded.stdout.strip()
