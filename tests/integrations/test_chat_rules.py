@@ -10,6 +10,8 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "typescript"
 IS_INSTALLED = shutil.which("node") and (PACKAGE / "node_modules").exists()
+ADAPTERS = "ai-sdk,pydantic-ai,openai-agents,langchain,chat-loop"
+OTHER_APIS = "responses-loop,anthropic-loop"
 
 
 @pytest.mark.cluster
@@ -19,8 +21,10 @@ IS_INSTALLED = shutil.which("node") and (PACKAGE / "node_modules").exists()
 @pytest.mark.parametrize(
     ("name", "adapters"),
     [
-        pytest.param("rules", "ai-sdk,pydantic-ai,openai-agents,langchain,chat-loop", id="rules"),
-        pytest.param("rules", "responses-loop,anthropic-loop", id="other-apis"),
+        pytest.param("rules", ADAPTERS, id="rules"),
+        pytest.param("rules", OTHER_APIS, id="rules-other-apis"),
+        pytest.param("kills", ADAPTERS, id="kills"),
+        pytest.param("kills", OTHER_APIS, id="kills-other-apis"),
         pytest.param("guide", "", id="guide"),
     ],
 )
