@@ -157,7 +157,8 @@ def test_the_command_line_stores_and_fetches_a_file(shared: Cluster, tmp_path: P
         line = [sys.executable, "-m", "taskquorum", *map(str, arguments), "--server", shared.follower().url]
         return subprocess.run(line, env=child_environment(), capture_output=True, text=True, check=False)
 
-    # Seeded, because one random byte can equal the blob of another test on this cluster, and then shares its references.
+    # The content is the same in every run. A random file of one byte could equal a blob that another test has stored
+    # on this cluster, and the count of references below would then be too high.
     content = random.Random(size).randbytes(size)
     (tmp_path / "in").write_bytes(content)
     uploaded = run("blob", "upload", tmp_path / "in", "--key", f"file-{size}")

@@ -17,7 +17,7 @@ ENTRIES_PER_TASK_MAX = 0.05
 """Submits, assignments and results all travel in batches, and a busy machine only makes those batches larger."""
 SUBMIT_BYTES_MAX = 120
 ATTEMPT_BYTES_MAX = 300
-"""On a slow machine, an attempt's start is logged twice: for the agent's report and for its heartbeat. The limit allows that.
+"""This leaves room to log an attempt's start twice. On a slow machine, the agent's report and its heartbeat can both confirm it.
 
 The limit is for an attempt and not for a task. However long the lease is, the leader assigns a task again if its agent stalls for
 2 s before it confirms the start.
