@@ -7,7 +7,7 @@ import typing
 from collections.abc import Mapping
 from pathlib import Path
 
-from taskquorum import Client, TaskState
+from taskquorum import Client, Page, TaskState
 from tools import response_types
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -43,6 +43,10 @@ def test_the_generated_types_are_current():
 
 def test_annotations_are_plain_mappings_at_run_time():
     assert typing.get_type_hints(Client.inbox)["return"] == typing.get_type_hints(TaskState)["raw"] == Mapping[str, typing.Any]
+
+
+def test_a_page_can_be_created_with_its_item_type():
+    assert Page[dict]([{}], None, 1) == Page([{}], None, 1)
 
 
 def test_mypy_accepts_the_readme_and_reports_a_misspelt_key(tmp_path):

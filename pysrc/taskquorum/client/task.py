@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from operator import attrgetter
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, overload
 
 from taskquorum import responses
@@ -636,6 +637,10 @@ class Page(Generic[Item_co]):
     """The cluster's revision at which the page was read."""
     count: int | None = None
     """The total number of matching objects, if it was requested."""
+
+    def __class_getitem__(cls, item: Any) -> GenericAlias:
+        # On Python 3.11, calling the alias that `Generic` returns fails for a frozen dataclass with slots.
+        return GenericAlias(cls, item)
 
 
 @dataclass(frozen=True, slots=True)
