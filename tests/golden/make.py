@@ -27,7 +27,8 @@ BLOB_SHA256 = hashlib.sha256(BLOB).hexdigest()
 SHARED = (
     "/state/config/versions", "/state/leased", "/locks/door", "/budgets/spring", "/quotas/provider", "/tenants/research",
     "/templates/pair", "/schedules/yearly", "/pauses/upgrade", "/budgets/asks", "/state/file", "/budgets/reset",
-    "/sessions/chat/items", "/budgets/support", "/schedules/resting",
+    "/sessions/chat/items", "/budgets/support", "/schedules/resting", "/sessions/desk", "/sessions/desk/items",
+    "/sessions/notes", "/sessions/notes/items", "/budgets/plan?include=split", "/budgets/plan%2Fann?include=split",
 )  # fmt: skip
 """API paths whose responses later releases must reproduce."""
 
@@ -158,6 +159,39 @@ class Maker:
         self.constraints()
         self.conversations()
         self.doubts()
+        self.conversation_updates()
+        self.customers()
+        self.kept_effects()
+
+    def conversation_updates(self) -> None:
+        """Creates a session without turns, and one that has a forked turn and holds an item until its running turn ends."""
+        self.call("POST", "/sessions/notes/updates", {"title": "Notes", "state": {"pinned": True}, "append": ["first"]})
+        forked = self.run("forked-turn", session="desk", session_title="Refund")
+        self.end(forked, "steps", steps=[{"name": "draft", "kind": "step", "result": 1}])
+        self.end(forked, "complete", result=1, session={"append": ["answer"]})
+        self.call("DELETE", "/agents/forked-turn")
+        self.call("POST", f"/tasks/{forked['task']}/fork", {"from_step": 1})
+        self.run("busy-turn", session="desk")
+        self.call("POST", "/sessions/desk/updates", {"append": ["held"]})
+
+    def customers(self) -> None:
+        """Creates a budget whose `each` has changed, and a customer whose spending is split by model."""
+        self.call("PUT", "/budgets/plan", {"each": {"tokens": 90}, "split": True})
+        held = self.run("splitting", budget="plan/ann", resume_over_budget=True)
+        model_call = {"name": "ask", "kind": "step", "result": 1, "cost": {"tokens": 7}, "notes": {"model": "small"}}
+        self.end(held, "steps", steps=[model_call])
+        self.end(held, "complete", result=1, cost={"tokens": 2})
+        self.call("PUT", "/budgets/plan", {"each": {"tokens": 120}, "split": True})
+
+    def kept_effects(self) -> None:
+        """Creates a task whose retry has kept an effect and dropped a later step."""
+        held = self.run("keeping")
+        self.end(held, "steps", steps=[{"name": "charge", "kind": "effect", "result": "paid"}])
+        self.end(held, "steps", steps=[{"name": "receipt", "kind": "step", "result": 1}])
+        self.end(held, "fail", error={"code": "broken", "retryable": False})
+        self.call("DELETE", "/agents/keeping")
+        self.call("POST", f"/tasks/{held['task']}/retry", {"from_step": 2})
+        self.with_steps.append(held["task"])
 
     def conversations(self) -> None:
         """Creates a session with a finished, a running and a queued turn, which spend from a customer's automatic budget."""

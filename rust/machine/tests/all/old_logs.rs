@@ -1,7 +1,7 @@
 //! Replays logs of machine versions whose rules are final. After every entry, this release must reach the recorded state hash.
 //!
 //! The logs in `tests/version_6` come from the property test at commit b6dcb7e. Those of later versions come from the module
-//! `promises`, with the hashes that each version computed. Never regenerate them.
+//! `promises` and from scenarios, with the hashes that each version computed. Never regenerate them.
 //!
 //! Each file is a sequence of records that consist of an entry's length (four bytes), the entry, and the state hash after it. The
 //! hash covers all rows, events and outcomes.
@@ -43,8 +43,8 @@ fn replay_all(version: u32) -> Vec<&'static str> {
 }
 
 #[test]
-fn version_10_to_12_logs_replay_to_the_same_state() {
-    for commands in [10, 11, 12].map(replay_all) {
+fn version_10_to_13_logs_replay_to_the_same_state() {
+    for commands in [10, 11, 12, 13].map(replay_all) {
         for name in ["retry", "reschedule", "fork", "plan", "fire_schedule", "progress", "revoke", "cancel"] {
             assert!(commands.contains(&name), "no log has the command {name}");
         }
