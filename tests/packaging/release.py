@@ -76,6 +76,8 @@ def use(wheels: list[Path], folder: Path) -> None:
 def main(release: Path) -> None:
     (server,) = release.glob(f"taskquorum-*-cp{sys.version_info.major}{sys.version_info.minor}-*.whl")
     (client,) = release.glob("taskquorum_client-*.whl")
+    with zipfile.ZipFile(client) as archive:
+        assert {"taskquorum/py.typed", "taskquorum/responses.pyi"} <= set(archive.namelist())
     with tempfile.TemporaryDirectory() as folder:
         if sys.platform == "linux":
             audit(server, Path(folder))
