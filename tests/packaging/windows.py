@@ -1,11 +1,12 @@
 """Runs the tests of the client and of a plain agent on Python for Windows, under Wine (`make test-windows`).
 
-The tests in `on_windows.py` use a real node, which runs on Linux.
+The tests use real nodes, which run on Linux.
 """
 
 import os
 import subprocess
 
+from tests.sdk.shared_cluster import PORT_VARIABLE, shared_cluster
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
 
 SDK_TESTS = """
@@ -27,8 +28,9 @@ NEED_POSIX = (
 def main() -> int:
     files = ["tests/packaging/on_windows.py", *(f"tests/sdk/test_{name}.py" for name in SDK_TESTS)]
     command = ["tools/wine.sh", "-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", f"not ({' or '.join(NEED_POSIX)})", *files]
-    with Cluster(1, timers=PRODUCT_TIMERS) as cluster:
-        return subprocess.run(command, env=os.environ | {"LINUX_NODE": cluster.servers}, timeout=1800, check=False).returncode
+    with Cluster(1, timers=PRODUCT_TIMERS) as cluster, shared_cluster() as shared:
+        nodes = {"LINUX_NODE": cluster.servers, PORT_VARIABLE: str(shared.leader().http_port)}
+        return subprocess.run(command, env=os.environ | nodes, timeout=1800, check=False).returncode
 
 
 if __name__ == "__main__":

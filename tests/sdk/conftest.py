@@ -1,27 +1,31 @@
 """Fixtures that several tests of the SDK share."""
 
+import os
 import uuid
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import pytest
 
 from taskquorum import AsyncClient
 from taskquorum.client import transport
-from tests.support.cluster import Cluster, Node
+from tests.support.cluster import Node
 
 from .fake import fake_servers
 from .proxy import RecordingProxy
+from .shared_cluster import PORT_VARIABLE, shared_cluster
 
 UNFINISHED = ["blocked", "delayed", "waiting", "ready", "assigned", "running", "input_required", "parked"]
 
 
 @pytest.fixture(scope="session")
 def shared_node() -> Iterator[Node]:
-    """One node for all tests of this folder. Its heartbeats are frequent, because they carry cancellations to the agents."""
-    cluster = Cluster(1, settings="[node]\nheartbeat_ms = 50\n")
-    [node] = cluster.nodes.values()
-    node.environment["TASKQUORUM_SMALL"] = "1"
-    with cluster:
+    """One node for all tests of this folder."""
+    if port := os.environ.get(PORT_VARIABLE):
+        yield Node("node-1", int(port), command=[], log=Path(os.devnull))
+        return
+    with shared_cluster() as cluster:
+        [node] = cluster.nodes.values()
         yield node
 
 

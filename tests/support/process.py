@@ -16,6 +16,8 @@ from taskquorum.common.process import child_environment
 
 STOP_S = 30.0
 """Time that a process gets to exit after SIGTERM before it is killed."""
+SIGKILL = getattr(signal, "SIGKILL", signal.SIGTERM)
+"""Windows has no SIGKILL, but its SIGTERM ends a process at once."""
 
 _started: weakref.WeakSet["Process"] = weakref.WeakSet()
 
@@ -47,7 +49,7 @@ class Process:
         self.is_stopped = False
         _started.add(self)
 
-    def kill(self, number: int = signal.SIGKILL) -> float:
+    def kill(self, number: int = SIGKILL) -> float:
         """Sends a signal, waits for the process to exit, and returns the monotonic time of the signal."""
         assert self.process is not None
         self.is_stopped = self.is_stopped or self.alive
