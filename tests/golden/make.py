@@ -5,10 +5,12 @@ release's files are created once, when it is released, and are never overwritten
 """
 
 import hashlib
+import json
 import signal
 import subprocess
 import sys
 import tarfile
+import time
 import uuid
 from pathlib import Path
 from typing import Any
@@ -16,10 +18,13 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
+from taskquorum_server import _native  # noqa: E402
 from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node, until  # noqa: E402
 from tests.support.compact_json import compact_json  # noqa: E402
 
 KINDS = ("clean", "killed")
+SETTLE_S = 0.3
+"""Time for the leader to run the timers that are due. It must be well below the 2 s after which an assignment is revoked."""
 PADDING = {"text": "golden " * 16}
 LABELS = {"a": "b", "taskquorum.steps": "true", "taskquorum.journal": "true"}
 BLOB = b"the bytes of a blob"
@@ -100,8 +105,8 @@ class Maker:
         self.run("running")
         self.share()
         epoch = self.agent("assigned")
-        self.submit("assigned")
-        until(lambda: self.statuses().get("assigned"), "a task is assigned")
+        assigned = self.submit("assigned")
+        until(lambda: self.call("GET", f"/tasks/distributed/{assigned}")["status"] == "assigned", "the task is assigned")
         assert self.node.call("GET", f"/tasks/distributed/{skipped}").body["status"] == "skipped"
         assert epoch
 
@@ -335,11 +340,12 @@ def make(kind: str, folder: Path) -> dict[str, Any]:
         node = cluster.leader()
         maker = Maker(node)
         maker.fill()
+        time.sleep(SETTLE_S)
+        recorded_index = maker.call("GET", "/cluster/status")["state_hash"]["index"]
         seen = maker.seen()
         if kind == "clean":
             backup = [sys.executable, "-m", "taskquorum", "backup", str(folder / "backup.tqb"), "--server", node.url]
             subprocess.run(backup, check=True, timeout=60)
-            seen = maker.seen()
         node.kill(signal.SIGTERM if kind == "clean" else signal.SIGKILL)
         directory = cluster.directory / node.name
         with tarfile.open(folder / f"{kind}.tar.gz", "w:gz", compresslevel=9) as tar:
@@ -350,6 +356,9 @@ def make(kind: str, folder: Path) -> dict[str, Any]:
                     info.size = path.stat().st_size
                     with path.open("rb") as file:
                         tar.addfile(info, file)
+        last_index = json.loads(_native.inspect_directory(str(directory), 1))["log"]["last_index"]
+    if last_index != recorded_index:
+        sys.exit(f"the log grew from {recorded_index} to {last_index} entries during the recording. Delete {folder} and retry.")
     return seen
 
 
