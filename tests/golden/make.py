@@ -169,7 +169,7 @@ class Maker:
         self.kept_effects()
 
     def conversation_updates(self) -> None:
-        """Creates a session without turns, and one that has a forked turn and holds an item until its running turn ends."""
+        """Creates a session without turns. A second session gets a forked turn, and an item that arrives during a turn."""
         self.call("POST", "/sessions/notes/updates", {"title": "Notes", "state": {"pinned": True}, "append": ["first"]})
         forked = self.run("forked-turn", session="desk", session_title="Refund")
         self.end(forked, "steps", steps=[{"name": "draft", "kind": "step", "result": 1}])
@@ -180,7 +180,7 @@ class Maker:
         self.call("POST", "/sessions/desk/updates", {"append": ["held"]})
 
     def customers(self) -> None:
-        """Creates a budget whose `each` has changed, and a customer whose spending is split by model."""
+        """Creates a customer whose spending is split by model, and then raises the limit that every customer gets."""
         self.call("PUT", "/budgets/plan", {"each": {"tokens": 90}, "split": True})
         held = self.run("splitting", budget="plan/ann", resume_over_budget=True)
         model_call = {"name": "ask", "kind": "step", "result": 1, "cost": {"tokens": 7}, "notes": {"model": "small"}}

@@ -639,7 +639,7 @@ class Page(Generic[Item_co]):
     """The total number of matching objects, if it was requested."""
 
     def __class_getitem__(cls, item: Any) -> GenericAlias:
-        # On Python 3.11, calling the alias that `Generic` returns fails for a frozen dataclass with slots.
+        # On Python 3.11, `Page[dict](...)` would otherwise raise TypeError, because this is a frozen dataclass with slots.
         return GenericAlias(cls, item)
 
 

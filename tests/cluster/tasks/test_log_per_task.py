@@ -24,7 +24,7 @@ The limit is for an attempt and not for a task. However long the lease is, the l
 2 s before it confirms the start.
 """
 STALLED_WRITE_S = 0.4
-"""If no write takes this long, an agent has time for five requests within those 2 s."""
+"""A write that takes this long counts as a stall. It is a fifth of the 2 s that an agent has to confirm a task's start."""
 
 
 def _log(node: Node) -> tuple[float, float]:
