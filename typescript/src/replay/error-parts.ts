@@ -1,7 +1,7 @@
 // Copies an error's plain fields and its causes for the journal, and gives them back to the replayed error.
 
 import { isPlainObject, isRecord } from "../json.ts";
-import { isSecretName, masked } from "./secrets.ts";
+import { isSecretName, type Mask, maskFor } from "./secrets.ts";
 
 /** The cluster stores 16 KiB of an error's details, which must also hold the traceback. */
 const BYTES_MAX = 4_000;
@@ -9,9 +9,21 @@ const CAUSES_MAX = 4;
 const CAUSE_CHARACTERS_MAX = 300;
 const DEPTH_MAX = 4;
 const ITEMS_MAX = 50;
-/** Fields that are stored elsewhere, or that describe the request and so can hold its credentials and its body. */
-const LEFT_OUT =
-  /^(name|message|stack|cause|retryable|retryAfterMs|config|options|headers|request|requestHeaders|requestBodyValues|__proto__)$/;
+/** The fields of an error that are stored elsewhere or must not be restored. */
+const LEFT_OUT = /^(name|message|stack|cause|retryable|retryAfterMs|__proto__)$/;
+/** Fields that describe a request or a command, and so can hold its credentials and its body. */
+const REQUEST_FIELD = /^(config|options|headers|request|requestHeaders|requestBody|requestBodyValues|spawnargs)$/;
+const BODY_FIELD = /^(data|_data|body|responseBody|error)$/;
+
+/** The position of a value in an error. */
+interface Place {
+  mask: Mask;
+  depth: number;
+  /** The name of the field that holds the value. */
+  name?: string;
+  /** Whether the value belongs to a response's body, where a field such as `options` is the server's data. */
+  isInBody?: boolean;
+}
 
 export interface Parts {
   fields?: Record<string, unknown>;
@@ -19,16 +31,25 @@ export interface Parts {
   causes?: { name: string; message: string; fields?: Record<string, unknown> }[];
 }
 
-/** Returns the parts of an error that fit. A field is kept whole or left out. */
-export function partsOf(error: Record<string, unknown>): Parts {
+/** Returns the mask for all texts of an error, which can repeat those of its causes. */
+export function maskOf(error: Record<string, unknown>): Mask {
   try {
-    return fittingPartsOf(error);
+    return maskFor([error, ...causesOf(error)]);
+  } catch {
+    return maskFor([error]); // The cause cannot be read.
+  }
+}
+
+/** Returns the parts of an error that fit. A field is kept whole or left out. */
+export function partsOf(error: Record<string, unknown>, mask: Mask): Parts {
+  try {
+    return fittingPartsOf(error, mask);
   } catch {
     return {}; // A cause that cannot be read must not cost the error its code.
   }
 }
 
-function fittingPartsOf(error: Record<string, unknown>): Parts {
+function fittingPartsOf(error: Record<string, unknown>, mask: Mask): Parts {
   let bytesLeft = BYTES_MAX;
   function fits(value: unknown): boolean {
     const bytes = Buffer.byteLength(JSON.stringify(value));
@@ -37,14 +58,15 @@ function fittingPartsOf(error: Record<string, unknown>): Parts {
     return true;
   }
   function fieldsOf(source: unknown): Parts["fields"] {
-    const fields = isRecord(source) ? plainEntries(source, 0).filter((entry) => !LEFT_OUT.test(entry[0]) && fits(entry)) : [];
+    const entries = isRecord(source) ? plainEntries(source, { mask, depth: 0 }) : [];
+    const fields = entries.filter((entry) => !LEFT_OUT.test(entry[0]) && fits(entry));
     return fields.length > 0 ? Object.fromEntries(fields) : undefined;
   }
 
   // The causes' messages get their room first, because they usually explain the error.
-  const causes = causesOf(error).filter((cause) => fits(summaryOf(cause)));
+  const causes = causesOf(error).filter((cause) => fits(summaryOf(cause, mask)));
   const fields = fieldsOf(error);
-  const described = causes.map((cause) => ({ ...summaryOf(cause), fields: fieldsOf(cause) }));
+  const described = causes.map((cause) => ({ ...summaryOf(cause, mask), fields: fieldsOf(cause) }));
   return { fields, causes: described.length > 0 ? described : undefined };
 }
 
@@ -76,27 +98,41 @@ function causesOf(error: unknown): unknown[] {
   return causes;
 }
 
-function summaryOf(cause: unknown): { name: string; message: string } {
+function summaryOf(cause: unknown, mask: Mask): { name: string; message: string } {
   const { name = "Error", message = "" } = isRecord(cause) ? cause : { name: undefined, message: cause };
-  return { name: cut(String(name), 60), message: cut(masked(String(message)), CAUSE_CHARACTERS_MAX) };
+  return { name: cut(String(name), 60), message: cut(mask(String(message)), CAUSE_CHARACTERS_MAX) };
 }
 
-/** Returns copies of an object's plain fields. It calls no getter, because one may throw. */
-function plainEntries(source: object, depth: number): [string, unknown][] {
+/** Returns copies of an object's plain fields, without those of a request. It calls no getter, because one may throw. */
+function plainEntries(source: object, place: Place): [string, unknown][] {
   const entries: [string, unknown][] = [];
   for (const name of Object.keys(source).slice(0, ITEMS_MAX)) {
-    const copy = plainCopy(Object.getOwnPropertyDescriptor(source, name)?.value, depth + 1);
+    const isResponseHeaders = name === "headers" && place.name === "response";
+    if (REQUEST_FIELD.test(name) && !place.isInBody && !isResponseHeaders) continue;
+    const isInBody = place.isInBody || isBody(name, source, place);
+    const value: unknown = Object.getOwnPropertyDescriptor(source, name)?.value;
+    const copy = plainCopy(value, { mask: place.mask, depth: place.depth + 1, name, isInBody });
     if (copy !== undefined) entries.push([name.toWellFormed(), isSecretName(name) ? "***" : copy]);
   }
   return entries;
 }
 
-function plainCopy(value: unknown, depth: number): unknown {
-  if (typeof value === "string") return masked(value).toWellFormed();
+/** Returns whether a field holds the body of a response. Some libraries put it into the error, beside the status and headers. */
+function isBody(name: string, owner: object, place: Place): boolean {
+  if (!BODY_FIELD.test(name)) return false;
+  if (place.name === "response") return true;
+  const hasStatus = "status" in owner || "statusCode" in owner;
+  const hasHeaders = "headers" in owner || "responseHeaders" in owner;
+  const hasOwnResponse = "response" in owner && "request" in owner;
+  return (hasStatus && hasHeaders) || hasOwnResponse;
+}
+
+function plainCopy(value: unknown, place: Place): unknown {
+  if (typeof value === "string") return place.mask(value).toWellFormed();
   if (value === null || typeof value === "boolean" || Number.isFinite(value)) return value;
-  if (depth > DEPTH_MAX) return undefined;
-  if (isPlainObject(value)) return Object.fromEntries(plainEntries(value, depth));
+  if (place.depth > DEPTH_MAX) return undefined;
+  if (isPlainObject(value)) return Object.fromEntries(plainEntries(value, place));
   if (!Array.isArray(value) || value.length > ITEMS_MAX) return undefined;
-  const items = Array.from(value, (item) => plainCopy(item, depth + 1));
+  const items = Array.from(value, (item) => plainCopy(item, { ...place, depth: place.depth + 1 }));
   return items.includes(undefined) ? undefined : items;
 }

@@ -3,8 +3,8 @@
 import { recognizeCopies } from "../copies.ts";
 import { isRecord } from "../json.ts";
 import type * as wire from "../wire.ts";
-import { cut, type Parts, partsOf, restoreParts } from "./error-parts.ts";
-import { masked } from "./secrets.ts";
+import { cut, maskOf, type Parts, partsOf, restoreParts } from "./error-parts.ts";
+import type { Mask } from "./secrets.ts";
 
 /** The prefix of the error code for an exception from a step's function. Such an error may not recur, so it can be retried. */
 const RAISED = "raised:";
@@ -42,7 +42,7 @@ export class TaskCancelled extends TaskFailed {
 export class StepError extends TaskFailed {
   /** The original's `code` as a string, such as "11000" for that number, or else its name. */
   declare readonly code: string;
-  /** The original's `status` or `statusCode`. */
+  /** The `status` or `statusCode` of the original, or else of its `response`. */
   readonly status: number | undefined;
 
   constructor({ code, message = "", details }: wire.StepError) {
@@ -84,28 +84,39 @@ export function describe(thrown: unknown): Described {
   try {
     const error = isRecord(thrown) ? thrown : { message: String(thrown) };
     const name = (typeof error.name === "string" && cut(error.name, 60)) || "Error";
-    const status = error.status ?? error.statusCode;
-    const parts = partsOf(error);
+    const status = error.status ?? error.statusCode ?? responseStatusOf(error);
+    const mask = maskOf(error);
+    const parts = partsOf(error, mask);
     return {
       ...parts,
       code: (typeof error.code === "string" && cut(error.code, 60)) || name,
-      message: cut(masked(String(error.message ?? JSON.stringify(error))), 1_000),
+      message: cut(mask(String(error.message ?? JSON.stringify(error))), 1_000),
       retryable: !(thrown instanceof TaskFailed) || thrown.retryable,
       name,
       status: Number.isInteger(status) ? Number(status) : undefined,
-      traceback: tracebackOf(error.stack, parts),
+      traceback: tracebackOf(error.stack, parts, mask),
     };
   } catch {
     return { code: "Error", message: "the thrown value cannot be shown as text", retryable: true, name: "Error" };
   }
 }
 
+/** got and ky have the status only in the error's `response`, which is not recorded because it is not plain data. */
+function responseStatusOf(error: Record<string, unknown>): unknown {
+  try {
+    const { response } = error;
+    return isRecord(response) ? (response.status ?? response.statusCode) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
 /** Returns the stack with a line for each cause. A replayed error's stack has those lines already. */
-function tracebackOf(stack: unknown, { causes = [] }: Parts): string | undefined {
+function tracebackOf(stack: unknown, { causes = [] }: Parts, mask: Mask): string | undefined {
   if (typeof stack !== "string") return undefined;
   const lines = causes.map(({ name, message }) => `Caused by: ${name}: ${message}`).filter((line) => !stack.includes(line));
   const ending = cut(lines.map((line) => `\n${line}`).join(""), TRACEBACK_CHARACTERS_MAX / 2);
-  return cut(masked(stack), TRACEBACK_CHARACTERS_MAX - ending.length) + ending;
+  return cut(mask(stack), TRACEBACK_CHARACTERS_MAX - ending.length) + ending;
 }
 
 recognizeCopies(TaskFailed, "TaskFailed");
