@@ -32,6 +32,8 @@ export class Raw {
   }
 }
 
+export type Collection = Map<unknown, unknown> | Set<unknown>;
+
 export interface Encoding {
   /** The field that marks a reference to a blob. */
   blobField: string;
@@ -43,6 +45,8 @@ export interface Encoding {
   /** Whether to refuse objects that would come back with another type, such as a `Date`. */
   isPlain?: boolean;
   sortsKeys?: boolean;
+  /** Returns the value to write in place of a `Map` or a `Set`. Without this function, they are refused. */
+  convert?: (collection: Collection) => unknown;
 }
 
 class Refusal extends Error {
@@ -50,7 +54,7 @@ class Refusal extends Error {
 }
 
 /** Returns the value as JSON, without properties that are `undefined`. `what` names the value in errors. */
-export function encode(value: unknown, what: string, { blobField, repairs, isPlain, sortsKeys }: Encoding): string {
+export function encode(value: unknown, what: string, { blobField, repairs, isPlain, sortsKeys, convert }: Encoding): string {
   function write(item: unknown, depth: number): string {
     if (typeof item !== "object" || item === null) {
       return writeScalar(!repairs ? item : typeof item === "string" ? item.toWellFormed() : (item ?? null));
@@ -66,6 +70,7 @@ export function encode(value: unknown, what: string, { blobField, repairs, isPla
       throw new Refusal(`is an instance of ${item.constructor?.name}, which a replay cannot restore. Convert it to plain data`);
     }
     if ("toJSON" in item && typeof item.toJSON === "function") return write(item.toJSON(), depth + 1);
+    if (convert && (item instanceof Map || item instanceof Set)) return write(convert(item), depth);
     const writePart = (part: unknown, key: string | number): string => {
       try {
         return (typeof key === "string" ? `${write(key, depth)}:` : "") + write(part, depth + 1);

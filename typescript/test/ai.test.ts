@@ -310,6 +310,19 @@ test("a tool's Buffer, Map and Set are restored", async () => {
   assert.deepEqual([seen[0], seen.at(-1)], [output, output]);
 });
 
+test("a task completes with a tool's Map and Set in its result", async (t) => {
+  const output = { byId: new Map([[1, "a"]]), tags: new Set(["b"]) };
+  const id = await submit(t, async (ctx) => {
+    const tools = durableTools(ctx, { pay: tool({ inputSchema, execute: () => output }) });
+    const model = durableModel(ctx, scripted([["", "pay"]]).model, { price });
+    const { toolResults } = await generateText({ model, tools, prompt: "Hi" });
+    return toolResults[0]?.output;
+  });
+  const task = await client.wait(id);
+  assert.deepEqual(task.result, { byId: { 1: "a" }, tags: ["b"] });
+  assert.equal(task.warnings?.[0]?.code, "value_changed");
+});
+
 test("a retry after invalid structured output asks the model again, but not without end", async (t) => {
   for (const [replies, status] of [
     [["no", '{"id":1}'], "completed"],

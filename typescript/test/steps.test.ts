@@ -74,3 +74,23 @@ test("a final error stays final if its cause cannot be shown", async () => {
   const task = await new TestEnvironment().task("job", () => Promise.reject(thrown)).run("job");
   assert.deepEqual([task.error?.code, task.attempts], ["declined", 1]);
 });
+
+for (const [name, returned, stored, warning] of [
+  ["a Map with names", new Map([["a", new Set([1])]]), { a: [1] }, /an object or an array/],
+  ["a Map with other keys", new Map([[{ id: 1 }, 2]]), [[{ id: 1 }, 2]], /an object or an array/],
+  ["a Map of bytes", { files: new Map([["a", Buffer.from("hi")]]), count: 1 }, { files: {}, count: 1 }, /has become \{\}/],
+] as const) {
+  test(`a task that returns ${name} completes with a warning`, async () => {
+    const task = await new TestEnvironment().task("job", () => returned).run("job");
+    assert.deepEqual([task.result, task.warnings[0]?.code], [stored, "value_changed"]);
+    assert.match(task.warnings[0]?.message ?? "", warning);
+  });
+}
+
+test("a Map is refused in a child's data, and does not excuse another value in a result", async () => {
+  const environment = new TestEnvironment()
+    .task("parent", (ctx) => ctx.call("child", new Map()))
+    .task("mixed", () => [new Map(), Number.NaN]);
+  assert.equal((await environment.run("parent")).error?.code, "not_json");
+  assert.equal((await environment.run("mixed")).error?.code, "not_json");
+});

@@ -4,13 +4,14 @@ import { exchange, load } from "../blobs.ts";
 import { shared } from "../copies.ts";
 import { parse, type TaskDefinition } from "../definitions.ts";
 import { ProblemError } from "../errors.ts";
-import { encode, isRecord, type Raw } from "../json.ts";
+import { isRecord, type Raw } from "../json.ts";
 import { asRefusal, scope } from "../replay/call.ts";
 import { describe, refusal, TaskFailed } from "../replay/failures.ts";
 import { type Ending, Run } from "../replay/run.ts";
 import type * as wire from "../wire.ts";
 import type { Attempt } from "./attempt.ts";
 import { Context } from "./context.ts";
+import { encodeResult } from "./result.ts";
 import { SessionChanges } from "./session.ts";
 import type { Settings } from "./settings.ts";
 import { AttemptSpans, inTrace } from "./spans.ts";
@@ -120,9 +121,9 @@ export class Runner {
         throw refusal("invalid_result", `the result does not match its schema: ${issues}`);
       };
       const value = await parse(handler.definition.result, ending.result, invalid);
-      const result = await attempt.fit(
-        encode(value ?? null, "the task's result", { blobField: attempt.link.blobField, repairs: true }),
-      );
+      const { json, warning } = encodeResult(value, attempt.link.blobField);
+      if (warning !== undefined) invocation.run.warningsAtEnd.set(warning, { code: "value_changed", message: warning });
+      const result = await attempt.fit(json);
       attempt.spans?.complete();
       await warn(invocation.run);
       const isChanged = invocation.changes.isChanged && assignment.session !== undefined;
