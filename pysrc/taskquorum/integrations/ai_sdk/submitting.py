@@ -12,7 +12,7 @@ from taskquorum.client.task import Task
 from taskquorum.common.surrogates import well_formed
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum.integrations.ai_sdk.streams import require_async
-from taskquorum.integrations.chat.files import Files, content_of_url
+from taskquorum.integrations.chat.files import Files, content_of_url, least_size_of_url
 from taskquorum.integrations.chat.records import Json, is_message
 
 PARTS_MAX: Final = 100
@@ -93,6 +93,8 @@ def _replaced_id(body: Mapping[str, Any], message_id: str) -> str | None:
 
 def _checked_parts(given: list[Json], text_bytes_max: int, file_bytes_max: int) -> list[Json]:
     _check_size(len(given), PARTS_MAX, "parts")
+    least_file_bytes = sum(least_size_of_url(part.get("url")) for part in given if part["type"] == "file")
+    _check_size(least_file_bytes, file_bytes_max, "bytes of files")
     parts = [_checked_part(part) for part in given]
     _check_size(sum(len(part.get("text", "").encode()) for part in parts), text_bytes_max, "bytes of text")
     _check_size(sum(len(part.get("data", b"")) for part in parts), file_bytes_max, "bytes of files")

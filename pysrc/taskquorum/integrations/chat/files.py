@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import base64
+import binascii
 import hashlib
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol
-from urllib.parse import unquote_to_bytes
+from typing import Any, Final, Protocol, TypeGuard
 
 from taskquorum.common.blob import Blob
 
 _FILE: Final = "$file"
 _ENCODED_CHARACTERS_MIN: Final = 1_024
+_PIECE_CHARACTERS: Final = 64 << 10
+_ESCAPE_SIGN: Final = re.compile(rb"%(?=[0-9A-Fa-f]{2})")
 _ENCODED: Final = re.compile(r"(?P<prefix>data:[^,]{0,300};base64,|)(?P<content>[A-Za-z0-9+/]+={0,2})")
 
 
@@ -77,13 +79,53 @@ async def _replaced(value: Any, is_wanted: Callable[[Any], bool], replace: Calla
 
 def content_of_url(url: Any) -> bytes | None:
     """Returns the bytes of a valid `data:` URL, and None for any other value."""
-    if not isinstance(url, str) or not url.startswith("data:") or "," not in url:
+    if not _is_data_url(url):
         return None
     header, _, text = url.partition(",")
     try:
-        return base64.b64decode(text, validate=True) if header.endswith(";base64") else unquote_to_bytes(text)
+        return base64.b64decode(text, validate=True) if header.endswith(";base64") else _unescaped(text)
     except ValueError:
         return None
+
+
+def least_size_of_url(url: object) -> int:
+    """Returns a lower bound on the bytes in a `data:` URL without decoding it, and 0 for any other value.
+
+    The result is exact if the URL is correctly encoded.
+    """
+    if not _is_data_url(url):
+        return 0
+    comma = url.index(",")
+    characters = len(url) - comma - 1
+    if url.endswith(";base64", 0, comma):
+        padding = url[-2:].count("=")
+        return (characters - padding) * 3 // 4
+    escapes_max = min(url.count("%", comma), characters // 3)
+    return characters - 2 * escapes_max
+
+
+def _is_data_url(value: Any) -> TypeGuard[str]:
+    return isinstance(value, str) and value.startswith("data:") and "," in value
+
+
+def _unescaped(text: str) -> bytes:
+    """Decodes percent escapes in pieces, because replacing them takes many times the text's length in memory."""
+    pieces = []
+    start = 0
+    while start < len(text):
+        end = start + _PIECE_CHARACTERS
+        cut_escape = text.rfind("%", end - 2, end)
+        if cut_escape >= 0:
+            end = cut_escape
+        pieces.append(_unescaped_piece(text[start:end]))
+        start = end
+    return b"".join(pieces)
+
+
+def _unescaped_piece(text: str) -> bytes:
+    """Equals `urllib.parse.unquote_to_bytes`, but is several times faster. Quoted-printable has the same escapes with `=`."""
+    with_escaped_equals = text.encode().replace(b"=", b"=3D")
+    return binascii.a2b_qp(_ESCAPE_SIGN.sub(b"=", with_escaped_equals))
 
 
 def url_of_content(content: bytes, media_type: str) -> str:
