@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, 
 from taskquorum import responses
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
+from taskquorum.common.pickles import PickledState, restore_with_defaults
 from taskquorum.common.protocol import END_STATUSES, WhenBusy
 
 T = TypeVar("T")
@@ -257,6 +258,9 @@ class Task:
     """The session's title, of at most 255 bytes. It applies only if this turn creates the session."""
     resume_over_budget: bool = False
     """Whether a task that has steps resumes if its budget is exhausted by then. Its function can then catch the next refusal."""
+
+    def __setstate__(self, state: PickledState) -> None:
+        restore_with_defaults(self, state)
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
