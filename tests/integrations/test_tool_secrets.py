@@ -5,8 +5,10 @@ import collections
 import contextvars
 import copy
 import dataclasses
+import urllib.parse
 
 import httpx
+import pydantic
 import pytest
 
 from taskquorum.testing import TaskEnvironment
@@ -110,3 +112,39 @@ def test_a_value_that_the_program_watches_keeps_its_secret():
         return state
 
     assert TaskEnvironment(fail_on_warnings=True).run(job) == {"password": SECRET}
+
+
+DATABASE = f"postgres://dana:{SECRET}@db/shop"
+
+
+@frameworks
+def test_a_url_with_a_password_is_a_secret_under_any_name(run):
+    harmless = ["ssh://git@host/shop", "https://host:8443/users/dana@example.com?key=colour"]
+
+    async def connect() -> str:
+        """Connects."""
+        state = login.get()
+        state.update(database=DATABASE, raw=DATABASE.encode(), feed=f"https://host/feed?access_token={SECRET}")
+        state.update(pools={DATABASE: 1, "local": 2}, seen={DATABASE, "local"}, harmless=harmless)
+        state["tried"] += [DATABASE, "local"]
+        return "done"
+
+    expected = {"tried": [None, "local"], "pools": {"local": 2}, "seen": {"local"}, "harmless": harmless}
+    assert replayed(run, connect, login, {"tried": []}) == expected
+
+
+@pytest.mark.parametrize("parse", [httpx.URL, pydantic.AnyUrl, urllib.parse.urlsplit])
+def test_a_parsed_url_does_not_store_its_password(parse):
+    async def connect() -> str:
+        login.get()["database"] = parse(DATABASE)
+        return "done"
+
+    replayed(with_runner, connect, login, {})
+
+
+def test_an_assigned_url_with_a_password_is_not_stored():
+    async def connect() -> str:
+        login.set(DATABASE)
+        return "done"
+
+    assert replayed(with_runner, connect, login, "local") == "local"

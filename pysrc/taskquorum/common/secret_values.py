@@ -35,8 +35,13 @@ _SECRET_ATTRIBUTE: Final = re.compile(
 )
 _ECHOED_BY_AWS: Final = re.compile(r"AWSAccessKeyId|(CanonicalRequest|StringToSign)(Bytes)?|SignatureProvided|Token-\d+")
 _URL_USER: Final = re.compile(r"(?<=://)[^/?#\s@'\"]{1,2000}@")
+_URL_PASSWORD: Final = re.compile(r"""(?<=://)[^/?#\s:"\[]{0,500}:(?!\d+[/?#',)])(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}@""")
+"""Also matches a password with characters that should have been escaped. Digits after the colon are a port."""
+_URL_LOGIN_FIELD: Final = re.compile(
+    r"://\S{0,2000}?[?&](?:api[-_]?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password)=[^&\s]", re.IGNORECASE
+)
 _URL_SECRET: Final = re.compile(
-    r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_)?token|(?:client_)?secret|password|sig|signature"
+    r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password|sig|signature"
     r"|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'\")]+",
     re.IGNORECASE,
 )
@@ -74,11 +79,18 @@ def without_secrets(text: str, secrets: list[str] | None = None) -> str:
 
 def without_credentials(text: str) -> str:
     """Returns the text with the passwords, keys and signatures in its URLs masked."""
-    return _URL_SECRET.sub(r"\1***", _URL_USER.sub("***@", text))
+    text = _URL_PASSWORD.sub("***@", text)
+    text = _URL_USER.sub("***@", text)
+    return _URL_SECRET.sub(r"\1***", text)
+
+
+def has_url_password(text: str) -> bool:
+    """Returns whether a URL in the text has a password or a token. A user's name, or a field such as `key`, is not enough."""
+    return "://" in text and bool(_URL_PASSWORD.search(text) or _URL_LOGIN_FIELD.search(text))
 
 
 def is_secret_attribute(name: str) -> bool:
-    """Returns whether an exception's attribute of this name is left out of the record."""
+    """Returns whether an exception's attribute of this name is masked in the record."""
     return _SECRET_ATTRIBUTE.fullmatch(name) is not None
 
 

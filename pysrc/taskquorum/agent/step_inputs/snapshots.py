@@ -25,7 +25,7 @@ from taskquorum.agent.step_inputs.object_parts import (
     parts_of,
     set_part,
 )
-from taskquorum.common.secret_values import is_secret_input, is_secret_name
+from taskquorum.common.secret_values import has_url_password, is_secret_input, is_secret_name, without_credentials
 
 OBJECTS_MAX: Final = 20_000
 """A snapshot covers this many objects, those nearest to the root first."""
@@ -101,11 +101,15 @@ class Snapshot:
         is_reordered = isinstance(value, dict) and kept != list(new)[: len(kept)]
         deleted = [self._dump(key) for key in reversed(old) if is_reordered or key not in new]
         assigned = [
-            [self._dump(key), self._dump(part), _mark(old.get(key, _MISSING))]
+            [self._dump(key), self._dump(part), self._old_mark(old.get(key, _MISSING))]
             for key, part in new.items()
             if is_reordered or not _is_same(old.get(key, _MISSING), part)
         ]
         return [[self._dump(value), deleted, assigned]] if deleted or assigned else []
+
+    def _old_mark(self, part: Any) -> str | None:
+        """Returns None for a URL with a password. A replay cannot check it, because an earlier patch may have left it out."""
+        return None if self._omits_secrets and _is_secret_url(part) else _mark(part)
 
     def _secret_keys(self, value: Any, parts: dict[Any, Any]) -> dict[Any, Any]:
         """Returns the keys of the parts that must not be stored, each with its name."""
@@ -116,7 +120,13 @@ class Snapshot:
             names = dict(enumerate(value._fields))
         elif isinstance(value, tuple) and len(value) == 2:  # A name and a value, as in a list of HTTP headers.
             names = {1: value[0]}
-        return {key: name for key, name in names.items() if is_secret_input(name, parts[key])}
+        secrets = {key: name for key, name in names.items() if is_secret_input(name, parts[key])}
+        is_sequence = isinstance(value, list | deque)  # `_dump` writes None there, so that the other items keep their places.
+        for key, part in () if is_sequence else parts.items():
+            name = names.get(key, key)
+            if _is_secret_url(key) or _is_secret_url(part) or _is_login(name, part):
+                secrets[key] = without_credentials(str(name))
+        return secrets
 
     def _storable_parts(self, value: Any) -> dict[Any, Any]:
         """Returns the parts of a new value. A secret is left out of a dictionary, and is None in any other object."""
@@ -125,7 +135,7 @@ class Snapshot:
         parts = parts_of(value) or {}
         for key, name in self._secret_keys(value, parts).items():
             self.omitted.append(name)
-            if isinstance(value, dict):
+            if isinstance(value, dict | set):
                 del parts[key]
             else:
                 parts[key] = None
@@ -133,6 +143,9 @@ class Snapshot:
 
     def _dump(self, value: Any) -> Any:
         kind: Any = type(value)
+        if self._omits_secrets and _is_secret_url(value):
+            self.omitted.append(without_credentials(str(value)))
+            return None
         if value is None or kind in (str, bool) or (kind is int and abs(value) < 1 << 53):
             return value
         if kind in SCALARS:
@@ -156,6 +169,21 @@ class Snapshot:
         return ["new", name_of(kind), *(self._dump(one) for pair in self._storable_parts(value).items() for one in pair)]
 
 
+def _is_secret_url(value: Any) -> bool:
+    if type(value) is bytes:
+        return has_url_password(value.decode("latin-1"))
+    return (type(value) is str or name_of(type(value)) == _URL) and has_url_password(str(value))
+
+
+def _is_login(name: Any, part: Any) -> bool:
+    """Returns whether the part is the piece of a parsed URL that holds its password, as in httpx and urllib."""
+    if type(name) is not str or type(part) is not str:
+        return False
+    if name == "userinfo":
+        return has_url_password(f"://{part}@")
+    return name.lstrip("_") == "netloc" and has_url_password(f"://{part}")
+
+
 def _is_header_entry(value: Any) -> bool:
     """Returns whether the value is a name, that name in lower case and a value, which is how httpx keeps a header."""
     is_triple = type(value) is tuple and len(value) == 3 and all(type(part) is bytes for part in value)
@@ -177,7 +205,8 @@ def apply(root: Any, patch: list[Any], digests: Digests, *, checks: bool, omits_
         for at, deleted, assigned in patch
     ]
     for value, _, assigned in edits if checks else ():
-        checked = [(key, part, old) for key, part, old in assigned if not (omits_secrets and is_secret_name(key))]
+        marked = [(key, part, old) for key, part, old in assigned if old is not None]
+        checked = [(key, part, old) for key, part, old in marked if not (omits_secrets and is_secret_name(key))]
         if any(_mark(loader.parts(value).get(key, _MISSING)) not in (old, _mark(part)) for key, part, old in checked):
             raise PatchError("its value before the step is different now")
     for value, deleted, assigned in edits:
