@@ -17,6 +17,7 @@ from taskquorum.agent.exceptions import (
 from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.step_errors.error_keys import masked_text
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
 from taskquorum.errors import StaleEpochError
 
@@ -90,7 +91,7 @@ def ended_by(error: BaseException, stop: Stop | None = None) -> Ended:
             f"the task function raised an exception whose message could not be formatted ({type(broken).__name__}). Check "
             "the exception's __str__ method."
         )
-        return Ended(failure(type(error).__name__, text), trace=traceback_of(error))
+        return Ended(failure(type(error).__name__, text), trace=_trace(error))
 
 
 def apply_retry(ended: Ended, error: BaseException, retry: Retry) -> None:
@@ -105,7 +106,7 @@ def apply_retry(ended: Ended, error: BaseException, retry: Retry) -> None:
         shown["retryable"] = bool(is_selected and (retry.is_repeatable is None or retry.is_repeatable()))
     except Exception as broken:  # noqa: BLE001 — these functions are the user's code.
         shown["retryable"] = False
-        ended.trace = traceback_of(broken)
+        ended.trace = _trace(broken)
 
 
 def _ended_by(error: BaseException, stop: Stop | None) -> Ended:
@@ -114,16 +115,17 @@ def _ended_by(error: BaseException, stop: Stop | None) -> Ended:
     if isinstance(error, Suspended):
         return Ended(question=error.question)
     if isinstance(error, TaskFailed):
-        return Ended(failure(error.code, error.message, error.attempt_retryable, error.retry_after_ms))
+        message = masked_text(str(error.message), error)
+        return Ended(failure(error.code, message, error.attempt_retryable, error.retry_after_ms))
     if isinstance(error, Cancelled) or (isinstance(error, asyncio.CancelledError) and stop is Stop.CANCEL):
         return Ended(
-            failure("cancelled", text_of(error) if isinstance(error, Cancelled) else "the task was cancelled", retryable=False)
+            failure("cancelled", _message(error) if isinstance(error, Cancelled) else "the task was cancelled", retryable=False)
         )
     if stop is Stop.TIMEOUT and isinstance(error, asyncio.CancelledError | LeaseLost):
         return timed_out()
     if isinstance(error, LeaseLost):
         is_lost = isinstance(error, LeaseSuspended) or isinstance(error.__cause__, StaleEpochError)
-        return Ended(failure("lease_lost", text_of(error)), is_lost=is_lost)
+        return Ended(failure("lease_lost", _message(error)), is_lost=is_lost)
     if isinstance(error, asyncio.CancelledError):
         return Ended(
             failure(
@@ -131,25 +133,23 @@ def _ended_by(error: BaseException, stop: Stop | None) -> Ended:
                 "the task function awaited an asyncio task or future that was cancelled. Catch asyncio.CancelledError there "
                 "if this is expected.",
             ),
-            trace=traceback_of(error),
+            trace=_trace(error),
         )
     if isinstance(error, NotJsonError):
-        return Ended(failure(f"{error.what}_not_json", text_of(error), retryable=False))
+        return Ended(failure(f"{error.what}_not_json", _message(error), retryable=False))
     if isinstance(error, TooLargeError):
-        return Ended(failure(f"{error.what}_too_large", text_of(error), retryable=False))
+        return Ended(failure(f"{error.what}_too_large", _message(error), retryable=False))
     if isinstance(error, SystemExit):
-        return Ended(
-            failure("SystemExit", f"the task function called sys.exit({error}). Return a result or raise an exception instead."),
-            trace=traceback_of(error),
-        )
+        message = f"the task function called sys.exit({_message(error)}). Return a result or raise an exception instead."
+        return Ended(failure("SystemExit", message), trace=_trace(error))
     if isinstance(error, MemoryError):
         return Ended(
             failure(
                 "MemoryError", str(error) or "the task function ran out of memory. Give the agent more memory or fewer slots."
             ),
-            trace=traceback_of(error),
+            trace=_trace(error),
         )
-    return Ended(failure(type(error).__name__, text_of(error), not provider_errors.is_final(error)), trace=traceback_of(error))
+    return Ended(failure(type(error).__name__, _message(error), not provider_errors.is_final(error)), trace=_trace(error))
 
 
 def _ended_by_group(group: BaseExceptionGroup[Any], stop: Stop | None) -> Ended:
@@ -161,14 +161,22 @@ def _ended_by_group(group: BaseExceptionGroup[Any], stop: Stop | None) -> Ended:
     leaves = _leaves(group if asked is None else asked)
     if asked is not None or len(leaves) == 1:
         alone = ended_by(leaves[0], stop)
-        return alone if not alone.trace else Ended(alone.wire, trace=traceback_of(group))
+        return alone if not alone.trace else Ended(alone.wire, trace=_trace(group))
     kinds = {type(leaf).__name__ for leaf in leaves}
-    named = "; ".join(f"{type(leaf).__name__}: {text_of(leaf)}" for leaf in leaves[:ERRORS_NAMED_MAX])
+    named = "; ".join(f"{type(leaf).__name__}: {_message(leaf)}" for leaf in leaves[:ERRORS_NAMED_MAX])
     more = f"; and {len(leaves) - ERRORS_NAMED_MAX} more" if len(leaves) > ERRORS_NAMED_MAX else ""
     ends = [leaf for leaf in leaves if isinstance(leaf, TaskFailed)]
     retryable = all(leaf.attempt_retryable for leaf in ends) and not any(map(provider_errors.is_final, leaves))
     code = kinds.pop() if len(kinds) == 1 else type(group).__name__
-    return Ended(failure(code, f"{len(leaves)} errors: {named}{more}", retryable), trace=traceback_of(group))
+    return Ended(failure(code, f"{len(leaves)} errors: {named}{more}", retryable), trace=_trace(group))
+
+
+def _message(error: BaseException) -> str:
+    return masked_text(text_of(error), error)
+
+
+def _trace(error: BaseException) -> str:
+    return masked_text(traceback_of(error), error)
 
 
 def _leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:

@@ -119,6 +119,15 @@ def _attributes(error: BaseException) -> Iterator[tuple[str, Any]]:
     yield from list(vars(error).items())
 
 
+def _masked_attribute(value: Any) -> Any:
+    """Returns the value to record for an attribute that is named like a secret. A dictionary keeps the names in it."""
+    if value is None or isinstance(value, bool):
+        return value
+    if type(value) is dict:
+        return {name: "***" for name in value if type(name) is str}
+    return "***"
+
+
 def _is_own_class(kind: type) -> bool:
     """Returns False for the errors of libraries, which often hold a connection that no handler of another error looks at."""
     file = str(getattr(sys.modules.get(kind.__module__), "__file__", ""))
@@ -163,9 +172,11 @@ class _Writer:
             details["args"] = self._items(error.args[: max(self._limits.items, 8)], depth)
         if type(error).__name__ == "ValidationError" and type(error).__module__.startswith("pydantic_core"):
             details["validation"] = self._validation(error, depth)
-        named = ((name, value) for name, value in _attributes(error) if not secret_values.is_secret_attribute(name))
         written = {}
-        for name, value in islice(named, max(self._limits.items, 50)):
+        for name, value in islice(_attributes(error), max(self._limits.items, 50)):
+            if secret_values.is_secret_attribute(name):
+                written[name] = self._value(_masked_attribute(value), depth + 1)
+                continue
             public = name.lstrip("_")
             self._part = f"its attribute {public!r}" if is_raised and (name == public or hasattr(type(error), public)) else None
             if not is_raised and name == public and _is_own_class(type(error)):

@@ -1,29 +1,35 @@
-"""Masks API keys in the exception of a step, because errors are recorded and some servers echo a key that they reject.
+"""Masks API keys and the secrets of failed commands in exceptions, because errors are recorded and some servers echo a key.
 
-The exception is changed in place, so that the first attempt sees the same text as a replay. An exception that cannot be changed,
-such as Pydantic's, is masked only in the step's record (see error_details.py).
+A step's exception is changed in place, so that the first attempt sees the same text as a replay. An exception that cannot be
+changed, such as Pydantic's, is masked only in the step's record (see error_details.py).
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
+import subprocess
 import traceback
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from taskquorum.agent.step_errors.error_details import slots
+from taskquorum.common.secret_arguments import MaskedCommand
 from taskquorum.common.secret_values import known_secrets, without_credentials
 
 _ERRORS_MAX: Final = 100
 _DEPTH_MAX: Final = 40
+_ARGUMENT_LENGTH_MIN: Final = 6
+"""A shorter secret of a command is masked only in the command itself. Masking it everywhere would garble the command's output."""
 
 
 def mask_keys(error: BaseException) -> None:
     """Masks the keys in an exception, its causes and the exceptions that it holds. Never raises."""
     errors = _related(error)
-    mask = KeyMask(source for one in errors for source in _sources(one))
+    mask = _mask_of(errors)
     for one in errors:
+        with contextlib.suppress(Exception):
+            _mask_command(one)
         with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
             mask.apply_to_attributes(one, list(vars(one)))
             one.args = tuple(map(_message, mask.apply(one.args)))
@@ -39,22 +45,61 @@ def mask_keys(error: BaseException) -> None:
             mask.apply_to_attributes(getattr(one, "response", None), ("_content", "_text"))
 
 
+def masked_text(text: str, error: BaseException) -> str:
+    """Masks the secrets in a message or traceback of an exception, which itself stays as it is. Never raises."""
+    with contextlib.suppress(Exception):  # Reading an exception runs code of the user's own classes.
+        text = _mask_of(_related(error)).apply(text)
+    return without_credentials(text)
+
+
+def _mask_of(errors: list[BaseException]) -> KeyMask:
+    mask = KeyMask(source for one in errors for source in _sources(one))
+    for command in filter(None, map(_command_of, errors)):
+        with contextlib.suppress(Exception):  # An argument may be an object of the user's own class.
+            mask.add_command(command)
+    return mask
+
+
+def _command_of(error: BaseException) -> Any:
+    return vars(error).get("cmd") if isinstance(error, subprocess.SubprocessError) else None
+
+
+def _mask_command(error: BaseException) -> None:
+    """Masks the command of a `subprocess` error, from which that error builds its message."""
+    if command := _command_of(error):
+        shown = MaskedCommand(command).command
+        vars(error)["cmd"] = shown
+        error.args = tuple(shown if argument is command else argument for argument in error.args)
+
+
 class KeyMask:
     """Masks the secrets in the environment, and the keys in the `request` of each of the given objects."""
 
     def __init__(self, sources: Iterable[Any]) -> None:
-        self.keys = known_secrets(sources)
+        self._replacements = dict.fromkeys(known_secrets(sources), "***")
         self._seen: dict[int, tuple[Any, Any]] = {}
         """Each container and its masked form by id. Containers may be shared or contain themselves."""
+
+    def add_command(self, command: Any) -> None:
+        """Also masks the secrets of a command, which its output and the messages of other errors can repeat."""
+        masked = MaskedCommand(command)
+        if masked.command == command:
+            return
+        found = {secret: "***" for secret in masked.secrets if len(secret) >= _ARGUMENT_LENGTH_MIN}
+        found[str(command)] = str(masked.command)
+        found |= self._replacements
+        self._replacements = {text: found[text] for text in sorted(found, key=len, reverse=True)}
 
     def apply(self, value: Any, depth: int = 0) -> Any:
         """Returns a masked copy of text or plain data, or the value itself if it contains no key."""
         if type(value) in (str, bytes):
-            for key in self.keys:
-                old, new = (key, "***") if isinstance(value, str) else (key.encode(errors="replace"), b"***")
-                value = value.replace(old, new)
+            for secret, shown in self._replacements.items():
+                if isinstance(value, str):
+                    value = value.replace(secret, shown)
+                else:
+                    value = value.replace(secret.encode(errors="replace"), shown.encode(errors="replace"))
             return value
-        if type(value) not in (dict, list, tuple) or depth > _DEPTH_MAX or not self.keys:
+        if type(value) not in (dict, list, tuple) or depth > _DEPTH_MAX or not self._replacements:
             return value
         if id(value) not in self._seen:
             self._seen[id(value)] = (value, value)

@@ -11,6 +11,7 @@ from taskquorum import Context, LeaseLost, TaskFailed
 from taskquorum.agent.exceptions import is_budget_exhausted
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.step_errors.error_keys import masked_text
 from taskquorum.agent.step_inputs.request_digests import bookkeeping, noted
 from taskquorum.agent.steps import replies
 from taskquorum.agent.steps.model_costs import warn
@@ -152,8 +153,9 @@ class _Turn:
             return ending
 
         if ending["ended"] != "stopped":
-            self._ctx.log(traceback_of(error), "error")
-            warn(self._ctx, "reply_failed", f"the reply has ended early: {type(error).__name__}: {text_of(error):.500}")
+            self._ctx.log(masked_text(traceback_of(error), error), "error")
+            message = masked_text(text_of(error), error)
+            warn(self._ctx, "reply_failed", f"the reply has ended early: {type(error).__name__}: {message:.500}")
         # A full journal or a stop at this moment must not cost the turn its record.
         try:
             with contextlib.suppress(TaskFailed):

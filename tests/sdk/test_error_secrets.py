@@ -1,0 +1,178 @@
+"""Checks that the errors of real HTTP clients and of commands are stored without their secrets, in steps and in tasks."""
+
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import aiohttp
+import httpx
+import pytest
+import requests
+
+from taskquorum import Context, TaskFailed
+from taskquorum.agent.runner.outcome import ended_by
+from taskquorum.agent.step_errors.failures import decode_error
+from taskquorum.common.secret_arguments import MaskedCommand
+from taskquorum.common.secret_values import without_credentials
+from taskquorum.testing import TaskEnvironment
+
+SECRET = "correct-horse-battery"
+SHORT = "horse"
+REQUEST: dict[str, Any] = {"json": {"pin": SECRET}, "headers": {"X-Private": SECRET}}
+
+
+class _Refusing(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        if self.path.startswith("/reset"):
+            return
+        self.send_response(400)
+        self.send_header("Set-Cookie", f"id={SECRET}")
+        self.send_header("Content-Length", "6")
+        self.end_headers()
+        self.wfile.write(b"locked")
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+@pytest.fixture(scope="module")
+def server_url() -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), _Refusing) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield f"http://ann:{SECRET}@127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def caught(work: Callable[[], Any]) -> list[Any]:
+    """Returns the error of the first attempt and of a replay, after checking that neither a step nor a task stores the secret."""
+    seen: list[Exception] = []
+    unhandled: list[Exception] = []
+
+    async def handles(ctx: Context, data: Any) -> None:
+        try:
+            await ctx.step("call", work, match=None)
+        except Exception as error:  # noqa: BLE001
+            seen.append(error)
+        await ctx.sleep(60)
+
+    async def fails(ctx: Context, data: Any) -> None:
+        try:
+            await work()
+        except Exception as error:  # noqa: BLE001
+            unhandled.append(error)
+
+    environment = TaskEnvironment()
+    environment.run(handles)
+    assert SHORT not in repr(environment.journal)
+    TaskEnvironment().run(fails)
+    ended = ended_by(unhandled[0])
+    assert SHORT not in repr([ended.wire, ended.trace])
+    return [seen[0], seen[-1]]
+
+
+async def with_httpx(url: str) -> None:
+    httpx.post(url, trust_env=False, **REQUEST).raise_for_status()
+
+
+async def with_requests(url: str) -> None:
+    with requests.Session() as session:
+        session.trust_env = False
+        session.post(url, timeout=10, **REQUEST).raise_for_status()
+
+
+async def with_aiohttp(url: str) -> None:
+    async with aiohttp.ClientSession(raise_for_status=True) as session:
+        await session.post(url, **REQUEST)
+
+
+@pytest.mark.parametrize("path", ["login", "reset"])
+@pytest.mark.parametrize("post", [with_httpx, with_requests, with_aiohttp])
+def test_a_failed_request_stores_no_secret(server_url: str, post: Any, path: str) -> None:
+    async def work() -> None:
+        await post(f"{server_url}/{path}?refresh_token={SECRET}")
+
+    first, again = caught(work)
+    assert isinstance(again, type(first))
+    if path == "login":
+        assert getattr(again, "response", again).status == 400
+
+
+SCRIPT = 'echo "bad option $1" >&2; exit 3'
+ARGUMENTS = ["sh", "-c", SCRIPT, "sh", f"--token={SECRET}", "--password", SHORT, f"postgres://ann:{SECRET}@db/shop"]
+
+
+async def run_command() -> None:
+    subprocess.run(ARGUMENTS, capture_output=True, check=True)
+
+
+async def run_shell() -> None:
+    subprocess.run(f"PGPASSWORD={SHORT} false --api-key '{SECRET} 2'", shell=True, check=True)
+
+
+async def run_too_long() -> None:
+    subprocess.run(["sh", "-c", "exec sleep 10", "--token", SECRET], timeout=0.05, check=True)
+
+
+async def run_and_wrap() -> None:
+    try:
+        await run_command()
+    except subprocess.CalledProcessError as error:
+        raise TaskFailed("no_deploy", f"{error} {error.stderr}", retryable=False) from error
+
+
+@pytest.mark.parametrize("work", [run_command, run_shell, run_too_long, run_and_wrap])
+def test_a_failed_command_has_the_same_message_in_a_replay(work: Any) -> None:
+    first, again = caught(work)
+    assert str(again) == str(first)
+
+
+def test_a_failed_command_keeps_its_attributes() -> None:
+    for error in caught(run_command):
+        assert error.cmd == ["sh", "-c", SCRIPT, "sh", "--token=***", "--password", "***", "postgres://***@db/shop"]
+        assert (error.returncode, error.stderr) == (3, b"bad option --token=***\n")
+    assert SHORT in ARGUMENTS
+
+
+def test_an_attribute_that_is_named_like_a_secret_is_kept_and_masked() -> None:
+    async def work() -> None:
+        error = PermissionError("no login")
+        vars(error).update(user="ann", password=SECRET, auth=None, cookies={"id": SECRET})
+        raise error
+
+    assert vars(caught(work)[1]) == {"user": "ann", "password": "***", "auth": None, "cookies": {"id": "***"}}
+
+
+def test_an_earlier_record_is_replayed_as_it_was_written() -> None:
+    command = ["deploy", "--token", SECRET]
+    attributes = {"returncode": 1, "cmd": command, "output": None, "stderr": None}
+    details = {"classes": ["subprocess:CalledProcessError"], "args": [1, command], "attributes": attributes}
+    error = decode_error({"code": "raised:subprocess:CalledProcessError", "details": details}, "call", None)
+    assert str(error) == str(subprocess.CalledProcessError(1, command))
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        (
+            ["curl", "-u", "ann:pw", "-H", "Authorization: Bearer pw"],
+            ["curl", "-u", "ann:***", "-H", "Authorization: Bearer ***"],
+        ),
+        ("""curl -d '{"user": "ann", "password": "p w"}'""", """curl -d '{"user": "ann", "password": "***"}'"""),
+        ("curl -d user=ann&password=pw -H 'X-Api-Key: pw'", "curl -d user=ann&password=*** -H 'X-Api-Key: ***'"),
+        ((b"login", b"--password", b"pw"), (b"login", b"--password", b"***")),
+        (["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=pw"], ["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=***"]),
+        ("psql --no-password shop --max-tokens 5 --token-file a.txt", None),
+        (["kubectl", "get", "secret", "shop"], None),
+    ],
+)
+def test_only_the_secrets_of_a_command_are_masked(command: Any, shown: Any) -> None:
+    assert MaskedCommand(command).command == (shown or command)
+
+
+@pytest.mark.parametrize("password", ["p@ss", "p/s#s", "it's", "1234"])
+def test_a_password_that_is_not_escaped_is_masked_whole(password: str) -> None:
+    harmless = "http://host:8080/users/ann@example.com"
+    assert without_credentials(f"postgres://ann:{password}@db/shop {harmless}") == f"postgres://***@db/shop {harmless}"
