@@ -40,7 +40,9 @@ export function contentOfUrl(url: unknown): Uint8Array | undefined {
   try {
     if (!header.endsWith(";base64")) return new TextEncoder().encode(decodeURIComponent(text));
     const binary = atob(text);
-    return new Uint8Array(binary.length).map((_, position) => binary.charCodeAt(position));
+    const bytes = new Uint8Array(binary.length);
+    for (let position = 0; position < bytes.length; position++) bytes[position] = binary.charCodeAt(position);
+    return bytes;
   } catch {
     return undefined;
   }
@@ -49,7 +51,8 @@ export function contentOfUrl(url: unknown): Uint8Array | undefined {
 export function urlOfContent(content: Uint8Array, mediaType: string): string {
   let binary = "";
   for (let start = 0; start < content.length; start += PIECE_BYTES) {
-    binary += String.fromCharCode(...content.subarray(start, start + PIECE_BYTES));
+    // Spreading the bytes into the call would run an iterator, which is several times slower.
+    binary += Reflect.apply(String.fromCharCode, undefined, content.subarray(start, start + PIECE_BYTES));
   }
   return `data:${mediaType};base64,${btoa(binary)}`;
 }
