@@ -347,6 +347,7 @@ test-replay-earlier: build earlier-sdks
 	$(REPLAY) --compare --earlier build/earlier/a3fc37f --strict --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/72b1a2e --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/9e414c9 --mix full --runs $(or $(REPLAY_RUNS),13000)
+	$(REPLAY) --compare --earlier build/earlier/58dda50 --mix full --runs $(or $(REPLAY_RUNS),13000)
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

@@ -23,8 +23,8 @@ from typing import Final
 from tools.build_backend import toolchain, wheel
 from tools.build_backend.progress import Progress
 
-COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9")
-"""The released versions, oldest first. 9e414c9 is release 0.6.0."""
+COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9", "58dda50")
+"""The released versions, oldest first. 9e414c9 is release 0.6.0, and 58dda50 is release 0.7.0."""
 PREVIOUS: Final = COMMITS[-1]
 INSTALLED: Final = toolchain.ROOT / "build" / "earlier"
 BASELINE: Final = "b6dcb7e"

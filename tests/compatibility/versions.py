@@ -16,7 +16,7 @@ from tests.support.waiting import until
 from tools.earlier_versions import INSTALLED, PREVIOUS, is_compiled
 
 CURRENT = "current"
-MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11, "9e414c9": 12}
+MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11, "9e414c9": 12, "58dda50": 13}
 # Compiling the placement kernels of this earlier build would take minutes, so it runs them as plain Python.
 _INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
 _NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}

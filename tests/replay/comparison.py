@@ -6,22 +6,27 @@ program's runs were correct earlier, all of them must be correct now.
 
 A program is not compared if a temporary error failed its run without faults on the earlier SDK. The oracle allows that failure,
 but the program never had a result that a user could rely on.
+
+From release 0.7.0 on, the decisions are compared too. A run may not ask `verify` or a person about an effect more often than before.
 """
 
 from __future__ import annotations
 
 import functools
+import operator
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from tests.replay.campaign import Setup, for_each_seed, prepare, runs_of
 from tests.replay.driver import Plan, Run
 from tests.replay.oracle import FAILED, Allowed
-from tests.replay.programs import MIXES
+from tests.replay.programs import MIXES, generate
 from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 _HANDLER_RAN = "An error handler runs before its step is retried, with a warning. b6dcb7e suspended before it saw the error."
+WITH_OTHER_DECISIONS = ("b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9")
+"""The releases that repeated some effects without a decision."""
 KNOWN_DIFFERENCES = {
     84: _HANDLER_RAN,
     114: "After a crash that follows the record of an error, a deploy adds an earlier step. Every attempt replays the error.",
@@ -66,6 +71,8 @@ class Comparison:
 def compare_seed(setup: Setup, seed: int) -> Comparison:
     """Compares one program. A known difference is no regression, but an entry that no longer applies is reported as one."""
     found = _compare_runs(setup, seed)
+    if setup.earlier is not None and setup.earlier.name not in WITH_OTHER_DECISIONS:
+        found.regressions += _new_decisions(setup, seed)
     is_b6dcb7e = setup.earlier is not None and setup.earlier.name == "b6dcb7e"
     is_known = is_b6dcb7e and setup.mix == MIXES["compatible"] and seed in KNOWN_DIFFERENCES
     if not is_known:
@@ -103,6 +110,22 @@ def _compare_runs(setup: Setup, seed: int) -> Comparison:
                 if fails_anew:
                     found.other_races = [seed]
         return found
+
+
+def _new_decisions(setup: Setup, seed: int) -> list[str]:
+    """Describes the program's first run that needs a decision which the earlier SDK did not need, if there is one."""
+    with abandoning_coroutines():
+        program = generate(seed, setup.mix)
+        before = list(runs_of(program, replace(setup, mode="earlier")))
+        by_plan = {str(run.plan): run.world.decisions for run in before}
+        in_any_run = functools.reduce(operator.or_, by_plan.values())
+        now = list(runs_of(program, replace(setup, mode=setup.own_mode)))
+        has_same_points = now[0].points == before[0].points
+        for run in now:
+            known = by_plan[str(run.plan)] if has_same_points else in_any_run
+            if new := run.world.decisions - known:
+                return [f"  seed {seed}, --mode {setup.own_mode}, {run.plan}: needs new decisions: {list(new)}"]
+        return []
 
 
 def _is_wrong_after_restart(setup: Setup, run: Run, allowed: Allowed) -> bool:

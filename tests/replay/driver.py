@@ -23,7 +23,7 @@ from taskquorum.errors import ProblemError, ServerUnreachableError
 from taskquorum.testing.memory_task import ENDED, SUSPENDED
 from tests.replay.oracle import CANCELLED, FAILED
 from tests.replay.programs import Program
-from tests.replay.sdks import Sdk, renamed
+from tests.replay.sdks import Sdk, TaskFunction, renamed
 from tests.replay.task_function import task_function
 from tests.replay.verdicts import HUNG, Observed
 from tests.replay.virtual_loop import Halted, Stuck, VirtualLoop
@@ -76,12 +76,15 @@ class Run:
         try:
             while self.world.task.status not in ENDED:
                 if earlier is not None and self.world.task.attempt < self.plan.upgrade_after:
-                    _Agent(self, earlier, last_attempt=self.plan.upgrade_after).live()
+                    SimulatedAgent(self, earlier, last_attempt=self.plan.upgrade_after).live()
                 else:
-                    _Agent(self, sdk).live()
+                    SimulatedAgent(self, sdk).live()
         except Stuck as stuck:
             self.result, self.error = HUNG, {"code": "hung", "message": str(stuck)}
         return self
+
+    def function_for(self, agent: SimulatedAgent, task_class: Callable[..., Any]) -> TaskFunction:
+        return task_function(self.program, agent, task_class)
 
     def take_snapshot(self, now: float) -> None:
         if self.snapshots is not None:
@@ -120,7 +123,7 @@ class _Function:
     """Resolves with the suspension when the task is suspended and the function is kept in memory."""
 
 
-class _Agent:
+class SimulatedAgent:
     """A simulated agent process. It runs attempts until it crashes, an upgrade replaces it, or the task finishes."""
 
     def __init__(self, run: Run, sdk: Sdk, last_attempt: int | None = None) -> None:
@@ -128,7 +131,7 @@ class _Agent:
         self._world, self._task, self._chance = run.world, run.world.task, run.world.chance
         self.loop = VirtualLoop(run.world.now, run.world.chance)
         self._histories = sdk.modules.history.HistoryCache()
-        self._function = task_function(run.program, self, sdk.modules.task.Task)
+        self._function = run.function_for(self, sdk.modules.task.Task)
         self._running: _Function | None = None
         self._kept: _Function | None = None
         self._reporting = asyncio.Lock()
@@ -358,6 +361,7 @@ class _Agent:
                 self._world.violations.append(f"the task was suspended during {seconds} s of work in another branch")
 
     def has_acted(self, label: str) -> bool:
+        self._world.decisions[f"verify {label}"] += 1
         return self._world.done[label] > 0
 
     def begin_sleep(self, label: str) -> None:

@@ -42,6 +42,8 @@ class World:
         """Steps that have run but whose results are not in the journal yet."""
         self.excused: Counter[str] = Counter()
         """Steps that were not yet recorded when an agent died. Only these steps may run a second time."""
+        self.decisions: Counter[str] = Counter()
+        """Number of times that `verify` or a person was asked about each effect."""
         self.violations: list[str] = []
         """Violations of guarantees that are not visible in the result or the effects."""
         self._failed_once: set[str] = set()
@@ -150,6 +152,8 @@ class World:
         for question in self.task.open_questions:
             if question.get("prompt") and not any(question is seen for seen in self._questions_seen):
                 self._questions_seen.append(question)
+                if question.get("name", "").startswith("effect "):
+                    self.decisions[question["prompt"].partition("\n")[0]] += 1
                 self._after(self.chance.choice([0.5, 3.0]), partial(self._answer, question))
 
     def _answer(self, question: Mapping[str, Any]) -> None:
