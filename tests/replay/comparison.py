@@ -7,7 +7,7 @@ program's runs were correct earlier, all of them must be correct now.
 A program is not compared if a temporary error failed its run without faults on the earlier SDK. The oracle allows that failure,
 but the program never had a result that a user could rely on.
 
-From release 0.7.0 on, the decisions are compared too. A run may not ask `verify` or a person about an effect more often than before.
+From release 0.7.0 on, decisions are compared too. No run may ask `verify` or a person about an effect more often than before.
 """
 
 from __future__ import annotations
