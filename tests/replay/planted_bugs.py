@@ -19,12 +19,12 @@ from taskquorum.agent.replay import call as calls
 from taskquorum.agent.replay import lineage, recording, reopening
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery, Event
+from taskquorum.agent.replay.effects.hidden import HiddenCalls
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.matching import Matcher
-from taskquorum.agent.replay.repeated_effects import RepeatedEffects
 from taskquorum.agent.replay.waits import Waits
 from taskquorum.agent.runtime import persistence
 from taskquorum.agent.step_errors import failures
@@ -261,8 +261,8 @@ BUGS: Final = (
     Bug(
         "effects",
         "An effect is repeated after a checkpoint",
-        RepeatedEffects,
-        "may_repeat",
+        HiddenCalls,
+        "repeated_by",
         _returning(None),
         ("setup-effects",),
         (),

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.replay.doubt_prompts import EARLIER_CALL
+from taskquorum.agent.replay.effects.prompts import EARLIER_CALL
 from taskquorum.agent.replay.history import HistoryCache
 from taskquorum.agent.runner.invocation import invoke
 from taskquorum.agent.runner.outcome import ended_by

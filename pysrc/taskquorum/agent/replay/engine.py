@@ -10,7 +10,7 @@
    that is the task's only pending work cannot race with anything, so it does not wait for the function to be idle.
 
 4. An effect is recorded as begun before its function is called. If it may have happened, it is called again only after `verify`
-   or a person has said that it has not (doubts.py).
+   or a person has said that it has not (effects/doubts.py).
 
 5. To end an attempt, the engine raises an exception in every pending call, and starts nothing new. The attempt ends as decided
    even if the function catches that exception.
@@ -46,7 +46,7 @@ from taskquorum.agent.replay.checkpoints import Checkpoints
 from taskquorum.agent.replay.costs import Costs
 from taskquorum.agent.replay.delivery import Delivery
 from taskquorum.agent.replay.divergence import Divergence
-from taskquorum.agent.replay.doubts import Doubts
+from taskquorum.agent.replay.effects.doubts import Doubts
 from taskquorum.agent.replay.execution import Execution
 from taskquorum.agent.replay.finishing import Finishing
 from taskquorum.agent.replay.history import Entry, History
@@ -655,7 +655,7 @@ class Replay:
             self.create(call)
             if call.kind == "effect" and self.doubts.on_created(call, avoids_warning=self.state.fails_on_warnings):
                 self._warn_of_repetition(call)
-            elif call.kind == "child" and (self.doubts.repeats.may_repeat(call) or call.may_repeat_effect):
+            elif call.kind == "child" and (self.doubts.hidden.repeated_by(call) or call.may_repeat_effect):
                 self._note_repeated_child(call)
         if self.ledger.ending is None and call.stage is not Stage.OVER:
             if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:

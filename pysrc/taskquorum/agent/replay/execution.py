@@ -18,7 +18,7 @@ from types import FunctionType
 from typing import Any, Final, Protocol, TypeVar
 
 from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFailed
-from taskquorum.agent.replay import doubt_prompts, doubts, effect_threads, values
+from taskquorum.agent.replay import effect_threads, values
 from taskquorum.agent.replay.branches import Branch, running_step
 from taskquorum.agent.replay.call import (
     Activity,
@@ -32,6 +32,7 @@ from taskquorum.agent.replay.call import (
     scope,
 )
 from taskquorum.agent.replay.costs import Costs
+from taskquorum.agent.replay.effects import doubts, prompts
 from taskquorum.agent.replay.host import Host
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.ledger import Ledger, Life
@@ -397,7 +398,7 @@ class Execution:
             # instead of the old answer being reused.
             asked = f"{call.id} {entry.epoch if entry is not None and entry.status == 'begun' else 0}".encode()
             question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
-            prompt = doubt_prompts.prompt(doubt, call)
+            prompt = prompts.prompt(doubt, call)
             question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
             question.extra_notes["optional"] = True
             ledger.positions.count(question)

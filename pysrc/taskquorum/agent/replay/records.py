@@ -18,13 +18,13 @@ task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
 Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
-"""The reason why an effect may already have happened. `_PROMPTS` in doubt_prompts.py describes the reasons.
+"""The reason why an effect may already have happened. `_PROMPTS` in effects/prompts.py describes the reasons.
 
 `checkpoint` means that a task has resumed from a checkpoint and reached an effect that it may have run before saving it.
 `unverifiable` is the same case with possibly different arguments in the two calls, so `verify` could miss the first call.
 """
 Shared: TypeAlias = Literal["key", "inputs", "line"]
-"""What an effect has in common with a record that it may repeat, besides its name (see resemblance.py)."""
+"""What an effect has in common with a record that it may repeat, besides its name (see effects/comparison.py)."""
 
 
 class Notes(TypedDict, total=False):
@@ -86,7 +86,7 @@ class Notes(TypedDict, total=False):
     # The cost that the SDK charged to this step. It is not charged again if the step's caller reports it with `ctx.add_cost`.
     unreported: dict[str, int]
 
-    # Effects (doubts.py).
+    # Effects (effects/doubts.py).
     effect: list[str]  # Digests of the name and keys, of the inputs, and of the branch.
     failure: Literal["known", "unknown"]  # Whether the error leaves the outcome unknown.
     doubt: Doubt
@@ -96,7 +96,7 @@ class Notes(TypedDict, total=False):
     recovered: bool  # The result came from `verify` or a person.
     uncharged: bool  # The call was charged nothing, because its error looked like a refusal.
     claims_kept: bool  # An effect inside this step has claimed a record that a retry, a fork or a rollback had kept.
-    follows: list[Any]  # The earlier call that this one may be retrying, as its `mark` and `_Likeness` (see doubts.py).
+    follows: list[Any]  # The earlier call that this one may be retrying, as its `mark` and `_Likeness` (see effects/doubts.py).
 
     # Questions and signals.
     opens_effect: bool  # The wait is the first call of an effect's function.
@@ -133,7 +133,7 @@ class TaskNotes(TypedDict, total=False):
     forgotten: list[str]  # Marks for the effects and children that `forget_steps` has deleted.
     forgotten_keys: list[str]  # Digests of the names and keys of those effects.
     forgotten_places: dict[str, list[list[str]]]  # The `site` and `line` of those effects, by a digest of the name.
-    forgotten_kept: list[list[str]]  # Those effects that a retry or fork had kept, and no call had claimed (kept_effects.py).
+    forgotten_kept: list[list[str]]  # Those effects that a retry or fork had kept, and no call had claimed (effects/kept.py).
     unknown_outcomes: list[list[Any]]  # The effects with unknown outcomes whose records `forget_steps` has deleted.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.

@@ -1,4 +1,4 @@
-"""Keeps digests of the effects and children that `forget_steps` deletes, by which a later attempt recognises those calls."""
+"""Writes digests of the effects and children that `forget_steps` deletes to the task's notes, and reads them as outlines."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.effects.comparison import EarlierCall
+from taskquorum.agent.replay.effects.outline import Outline, Place, digest_of, inputs_of, place_of
 from taskquorum.agent.replay.history import Entry, Group
-from taskquorum.agent.replay.records import Notes, Shared, TaskNotes
-from taskquorum.agent.replay.resemblance import Place, digest_of, place_of
+from taskquorum.agent.replay.records import Notes, TaskNotes
 from taskquorum.agent.step_inputs.digests import short_digest
 
 MARKS_MAX: Final = 128
@@ -17,6 +18,26 @@ KEYS_MAX: Final = 48
 """Maximum number of keys of deleted effects that the task's notes keep."""
 PLACES_MAX: Final = 24
 """Maximum number of lines of deleted effects that the task's notes keep."""
+KEPT_MAX: Final = 16
+"""Maximum number of outlines of kept effects that the task's notes keep."""
+
+
+def notes_of_kept(kept: list[Entry]) -> TaskNotes:
+    """Returns the notes with the outlines of effects that a retry or fork has kept."""
+    outlines = [
+        [digest_of(entry.id.name), entry.notes.get("own_key", ""), inputs_of(entry.notes), entry.notes.get("line", "")]
+        for entry in kept[:KEPT_MAX]
+    ]
+    return {"forgotten_kept": outlines} if outlines else {}
+
+
+def kept_namesakes(notes: TaskNotes, name: str) -> list[EarlierCall]:
+    """Returns the effects with this name from `notes_of_kept`."""
+    return [
+        EarlierCall(Outline((key,), inputs, Place("", line)))
+        for name_digest, key, inputs, line in notes.get("forgotten_kept", ())
+        if name_digest == digest_of(name)
+    ]
 
 
 def includes(kept: TaskNotes, call: DurableCall) -> bool:
@@ -26,24 +47,29 @@ def includes(kept: TaskNotes, call: DurableCall) -> bool:
     return not set(_marks(call.group, call.notes())).isdisjoint(kept["forgotten"])
 
 
-def shared_with(kept: TaskNotes, call: DurableCall) -> Shared | None:
-    """Returns what an effect for which `includes` is true has in common with a deleted record, besides its name."""
+def namesakes(kept: TaskNotes, call: DurableCall) -> list[EarlierCall]:
+    """Returns what is known about the deleted effects with the name of a call for which `includes` is true.
+
+    The notes have separate digests for inputs, keys and places, so each outline has only one of those parts. A digest cannot be
+    read, only tested against the call's own.
+    """
     notes = call.notes()
-    if _marks(call.group, notes)[-1] in kept["forgotten"]:
-        return "inputs"
+    own = Outline.of_call(call)
+    marks = kept["forgotten"]
+    if _marks(call.group, notes)[-1] in marks:
+        return [EarlierCall(Outline(inputs=own.inputs))]
     if call.has_own_key:
         is_listed = digest_of(call.name, notes["own_key"]) in kept.get("forgotten_keys", ())
-        if is_listed or digest_of(*call.group) in kept["forgotten"]:
-            return "key"
-    if digest_of(call.name, call.site) in kept["forgotten"]:
-        return "line"
+        if is_listed or digest_of(*call.group) in marks:
+            return [EarlierCall(Outline(keys=own.keys))]
     places = kept.get("forgotten_places", {}).get(_mark(call.name))
-    if places is None:
-        return "line" if call.site is None else None
-    return "line" if any(place_of(notes).may_equal(Place(*place)) for place in places) else None
+    is_place_unknown = places is None and call.site is None
+    if is_place_unknown or digest_of(call.name, call.site) in marks:
+        return [EarlierCall(Outline(place=own.place))]
+    return [EarlierCall(Outline(place=Place(*place))) for place in places or ()]
 
 
-def notes_to_keep(kept: TaskNotes, deleted: list[Entry]) -> TaskNotes:
+def notes_of_deleted(kept: TaskNotes, deleted: list[Entry]) -> TaskNotes:
     """Returns the task's notes about deleted records, with the records in `deleted` added."""
     found = [_marks(entry.group, entry.notes) for entry in deleted]
     of_places = [mark for marks in found for mark in marks[:-1]]

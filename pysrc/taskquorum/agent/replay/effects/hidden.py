@@ -1,39 +1,31 @@
-"""Recognises an effect or a child that a function starts a second time, because a checkpoint has hidden its record."""
+"""Chooses the effects and children whose records a checkpoint hides, and with which a resumed function's calls are compared."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from taskquorum.agent.replay import forgotten_effects
 from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.effects import forgotten
+from taskquorum.agent.replay.effects.comparison import EarlierCall, EarlierCalls, Repetition
+from taskquorum.agent.replay.effects.outline import Outline
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.matching import Matcher
-from taskquorum.agent.replay.records import Shared, TaskNotes
-from taskquorum.agent.replay.resemblance import SimilarRecords
+from taskquorum.agent.replay.records import TaskNotes
 
 KINDS: Final = ("effect", "child")
 
 
-class Repetition(NamedTuple):
-    """An earlier call that a new call may repeat."""
-
-    entry: Entry | None
-    """The earlier call's record, or None if `forget_steps` has deleted it."""
-    shared: Shared | None
-    """What the two calls have in common, or None if that is only their name."""
-
-
-class RepeatedEffects:
+class HiddenCalls:
     """Holds the effects and children that were recorded outside the loops that save checkpoints."""
 
     def __init__(self, history: History, matcher: Matcher) -> None:
         self._history = history
         self._matcher = matcher
         self._earlier: defaultdict[Hashable, list[Entry]] = defaultdict(list)
-        self._similar: dict[Hashable, SimilarRecords] = {}
-        self._repeated: set[tuple[Hashable, Entry]] = set()
+        self._similar: dict[Hashable, EarlierCalls] = {}
+        self._repeated: set[tuple[Hashable, Entry | None]] = set()
         for entry in history.entries.values():
             if entry.kind in KINDS and entry.status != "open" and "in_loop" not in entry.notes:
                 for group in self._groups_of(entry):
@@ -51,20 +43,24 @@ class RepeatedEffects:
         if entry.notes.get("doubt") == "checkpoint":
             yield "doubted", entry.group
 
-    def may_repeat(self, call: DurableCall) -> Repetition | None:
+    def repeated_by(self, call: DurableCall) -> Repetition | None:
         """Returns the earlier call that a call without a record may repeat. Each earlier record counts for one call."""
-        kept = self._history.notes
-        namesake = None
-        if forgotten_effects.includes(kept, call):
-            namesake = Repetition(None, forgotten_effects.shared_with(kept, call) if call.kind == "effect" else None)
-            if namesake.shared is not None:
-                return namesake
+        namesake = self._among_forgotten(call)
+        if namesake is not None and namesake.shared is not None:
+            return namesake
         for group in self._groups_for(call):
             if (found := self._find(group, call)) is not None:
                 return found
             if namesake is None and group[0] in ("group", "single"):
                 namesake = self._namesake(group)
         return namesake
+
+    def _among_forgotten(self, call: DurableCall) -> Repetition | None:
+        notes = self._history.notes
+        if not forgotten.includes(notes, call):
+            return None
+        namesakes = forgotten.namesakes(notes, call) if call.kind == "effect" else []
+        return EarlierCalls(namesakes).find(Outline.of_call(call)) or Repetition(None, None)
 
     def _groups_for(self, call: DurableCall) -> Iterator[tuple[Hashable, ...]]:
         """Yields the groups of records with which a call is compared."""
@@ -94,14 +90,11 @@ class RepeatedEffects:
         if group not in self._earlier:
             return None
         if group not in self._similar:
-            self._similar[group] = SimilarRecords(compares_callers=True)
-            for entry in self._earlier[group]:
-                self._similar[group].add(entry)
-        found = self._similar[group].find(call, lambda found: self._counts(group, found.entry))
-        if found is None:
-            return None
-        self._repeated.add((group, found.entry))
-        return Repetition(*found)
+            self._similar[group] = EarlierCalls(EarlierCall(Outline.of_record(entry), entry) for entry in self._earlier[group])
+        found = self._similar[group].find(Outline.of_call(call), lambda entry, shared: self._counts(group, entry))
+        if found is not None:
+            self._repeated.add((group, found.entry))
+        return found
 
     def _namesake(self, group: Hashable) -> Repetition | None:
         entries = self._earlier.get(group, [])
@@ -124,4 +117,4 @@ class RepeatedEffects:
     def notes_to_keep(self) -> TaskNotes:
         """Returns the notes by which a later attempt recognises these calls after `forget_steps` has deleted their records."""
         deleted = [entry for entry in self._history.entries.values() if entry.kind in KINDS and entry.status != "open"]
-        return forgotten_effects.notes_to_keep(self._history.notes, deleted)
+        return forgotten.notes_of_deleted(self._history.notes, deleted)

@@ -13,12 +13,13 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall, Stage
+from taskquorum.agent.replay.effects.comparison import Repetition
+from taskquorum.agent.replay.effects.hidden import HiddenCalls
+from taskquorum.agent.replay.effects.kept import KeptEffects
+from taskquorum.agent.replay.effects.outline import digest_of, inputs_of, mark_of
 from taskquorum.agent.replay.history import Entry, History, StepId
-from taskquorum.agent.replay.kept_effects import KeptEffects
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.records import Doubt, Notes, TaskNotes
-from taskquorum.agent.replay.repeated_effects import RepeatedEffects, Repetition
-from taskquorum.agent.replay.resemblance import digest_of, inputs_of, mark_of
 from taskquorum.agent.step_errors import failures
 from taskquorum.agent.step_inputs.digests import BRANCH
 
@@ -96,7 +97,7 @@ class Doubts:
         self._history = history
         self._matcher = matcher
         self._restarted = restarted
-        self.repeats = RepeatedEffects(history, matcher)
+        self.hidden = HiddenCalls(history, matcher)
         self._kept = KeptEffects(history, matcher)
         self._records: dict[str, Entry] = {}
         """The records of effects, by the marks with which later calls refer to them."""
@@ -135,12 +136,9 @@ class Doubts:
         `avoids_warning`, such a call needs a decision instead.
         """
         if (kept := self._kept.repeated_by(call)) is not None:
-            _note_repetition(call, "restart", Repetition(*kept))
+            _note_repetition(call, "restart", kept)
             return False
-        if (shared := self._kept.shared_with_forgotten(call)) is not None:
-            _note_repetition(call, "restart", Repetition(None, shared))
-            return False
-        if (found := self.repeats.may_repeat(call)) is None:
+        if (found := self.hidden.repeated_by(call)) is None:
             return False
         can_verify = found.entry is not None or found.shared == "inputs"
         if can_verify and self._is_restarted(call):
@@ -192,7 +190,7 @@ class Doubts:
         ended = {one.mark: one for calls in self._ended.values() for one in calls.values() if self._is_unknown(one)}
         oldest_first = sorted(ended.values(), key=lambda one: one.id is not None)
         kept = [[*one[:4], settled] for one in oldest_first if (settled := self._settled(one)) < _Likeness.INPUTS]
-        notes = self.repeats.notes_to_keep()
+        notes = self.hidden.notes_to_keep()
         notes.update(self._kept.notes_to_keep())
         if kept:
             notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]
