@@ -214,6 +214,19 @@ async def _beats(cluster: Any, server: Any, count: int) -> None:
     await cluster.until(lambda: beats() >= wanted)
 
 
+async def test_heartbeats_continue_after_an_unexpected_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_once(_: Any) -> None:
+        monkeypatch.undo()
+        raise RuntimeError("broken")
+
+    monkeypatch.setattr("taskquorum.agent.worker.heartbeat.Load.read", fail_once)
+    async with fake_servers() as (cluster, servers):
+        agent = Agent(servers[0].url)
+        agent.add("unused", lambda ctx, data: None)
+        async with running(agent):
+            await _beats(cluster, servers[0], 2)
+
+
 async def test_an_attempt_missing_from_a_heartbeat_response_is_abandoned() -> None:
     async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url)

@@ -62,6 +62,19 @@ async def test_an_older_server_causes_one_warning_and_no_delay(caplog: pytest.Lo
     assert warnings[0].startswith("ctx.emit output is being dropped") and "the server is too old" in warnings[0]
 
 
+async def test_output_is_sent_again_after_a_malformed_response() -> None:
+    seen: list[dict] = []
+    malformed = [web.json_response({"items": [{}]})]
+
+    async def answer(writes: list[dict]) -> web.Response:
+        return malformed.pop() if malformed else await taking(seen)(writes)
+
+    async with sending_to(answer) as sender, asyncio.timeout(20):
+        sender.emit(KEY, "text")
+        assert await sender.flush(KEY, is_whole=True) == 0
+    assert seen[0]["text"] == "text"
+
+
 async def test_flushing_output_at_the_end_of_an_attempt_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def leaderless(_: list[dict]) -> web.Response:
         return web.json_response({"status": 503, "code": "no_leader"}, status=503)

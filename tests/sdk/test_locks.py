@@ -111,6 +111,18 @@ async def test_a_lost_lock_interrupts_an_async_block() -> None:
         assert "release" not in server.verbs()
 
 
+async def test_a_lock_is_still_renewed_after_an_unexpected_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail_once(*_: Any, **__: Any) -> None:
+        monkeypatch.undo()
+        raise RuntimeError("broken")
+
+    async with lock_server() as (server, url), AsyncClient(url) as client, client.lock("door", ttl=TTL) as lock:
+        server.renewed.clear()
+        monkeypatch.setattr(Link, "call", fail_once)
+        await asyncio.wait_for(server.renewed.wait(), 10)
+        lock.check()
+
+
 async def test_the_loss_of_a_lock_held_by_an_attempt_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The lock has no TTL, but the client still checks it periodically and raises LockLost when the token is rejected."""
     monkeypatch.setattr(lock_hold, "ATTEMPT_CHECK_S", 0.05)

@@ -228,7 +228,7 @@ class Hold:
                 await self._renew(max(0.001, within_s))
             except ConflictError:
                 break
-            except TaskquorumError:
+            except Exception:  # noqa: BLE001 — after any error, the lock must either be renewed or be reported as lost.
                 continue
         self._until = 0.0
         for callback in list(self.on_lost):

@@ -352,7 +352,10 @@ class OutputSender:
             server = self._link.server
             try:
                 await self._send(batch)
-            except (ProblemError, ServerUnreachableError, aiohttp.ClientError, OSError, TimeoutError) as error:
+            except Exception as error:
+                is_expected = isinstance(error, ProblemError | ServerUnreachableError | aiohttp.ClientError | OSError)
+                if not is_expected and not failures:
+                    log.exception("sending output failed unexpectedly and will be retried. Please report this bug.")
                 failures += 1
                 self._link.next_server(server)
                 for output, _ in batch:

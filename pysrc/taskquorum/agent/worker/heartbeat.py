@@ -101,6 +101,7 @@ class HeartbeatThread:
         """The prefix to put before API paths in requests on the current connection."""
         self._route_headers: dict[str, str] = {}
         """Headers with the proxy credentials for the current connection."""
+        self._has_logged_error = False
         self._thread = threading.Thread(target=self._run, name="taskquorum-heartbeat", daemon=True)
 
     def start(self) -> None:
@@ -145,10 +146,8 @@ class HeartbeatThread:
         failures = 0
         while not self._stop.is_set():
             began = time.monotonic()
-            if self._send():
+            if self._beat():
                 failures = 0
-                if self.reports_starts:
-                    self._report_starts()
                 pause = self._interval_s - (time.monotonic() - began)
             else:
                 failures += 1
@@ -166,6 +165,20 @@ class HeartbeatThread:
                     late_s,
                 )
         self._close()
+
+    def _beat(self) -> bool:
+        """Sends a heartbeat and the reports that follow it. Returns False if the next server should be tried."""
+        try:
+            is_accepted = self._send()
+            if is_accepted and self.reports_starts:
+                self._report_starts()
+        except Exception:  # Top-level handler: without this thread, the agent would lose every task that it gets.
+            if not self._has_logged_error:
+                self._has_logged_error = True
+                log.exception("a heartbeat failed unexpectedly and will be retried. Please report this bug.")
+            return False
+        self._has_logged_error = False
+        return is_accepted
 
     def note_reported(self, keys: Sequence[Key]) -> None:
         """Notes that a poll has reported the start of these attempts."""
