@@ -21,12 +21,15 @@ TYPED = {
 # With --strict, mypy reports a `type: ignore` that is not needed, so each one asserts an error.
 SAMPLE = """
 from collections.abc import Mapping
-from typing import Any, assert_type
+from typing import Any
 
 from taskquorum import AsyncClient, Client, Page, responses
 
 def keys(client: Client) -> responses.Question:
-    assert_type(client.inbox()["questions"][0]["task_id"], str)
+    number: int = client.inbox()["questions"][0]["task_id"]  # type: ignore[assignment]
+    client.inbox()["questions"][0]["question"]["promt"]  # type: ignore[typeddict-item]
+    client.events("id")[0]["typ"]  # type: ignore[typeddict-item]
+    client.list().items[0]["error"]["cod"]  # type: ignore[typeddict-item]
     client.inbox()["qestions"]  # type: ignore[typeddict-item]
     client.list().items[0]["stauts"]  # type: ignore[typeddict-item]
     client.get("id").questions[0]["promt"]  # type: ignore[typeddict-item]
@@ -34,6 +37,22 @@ def keys(client: Client) -> responses.Question:
 
 async def earlier_annotations(client: AsyncClient) -> tuple[Mapping[str, Any], Page]:
     return await client.budget("team"), await client.list()
+
+def post(text: str) -> None: ...
+
+def values_that_the_program_knows_to_be_set(client: Client) -> None:
+    for item in client.inbox()["questions"]:
+        post(item["question"]["prompt"])
+    for task in client.list(status="failed").items:
+        post(task["error"]["message"] + task["completed_at"])
+
+def lists_of_mappings(client: Client) -> list[list[Mapping[str, Any]]]:
+    events: list[Mapping[str, Any]] = client.events("id")
+    events.sort(key=lambda event: event["at"])
+    return [events, client.inbox()["questions"], client.cluster_status()["nodes"]]
+
+def lists_of_our_types(client: Client) -> tuple[list[responses.TimelineEvent], list[responses.InboxQuestion]]:
+    return client.events("id"), client.inbox()["questions"]
 """
 
 

@@ -340,7 +340,7 @@ class AsyncClient(
         answer = await self.link.call("GET", f"/tasks/{segment(task_id)}/result")
         return await self._loaded(answer, answer.body)
 
-    async def events(self, task_id: str) -> list[responses.TimelineEvent]:
+    async def events(self, task_id: str) -> list[responses.TimelineEvent | Any]:
         """Returns the events in a task's history, oldest first."""
         body = (await self.link.call("GET", f"/tasks/{segment(task_id)}/events")).body
         return list(body["items"] if "items" in body else body["events"]) if isinstance(body, dict) else list(body)

@@ -1265,7 +1265,7 @@ class Client(SyncBase):
         """
         return self._run(self.aio.result(task_id))
 
-    def events(self, task_id: str) -> list[responses.TimelineEvent]:
+    def events(self, task_id: str) -> list[responses.TimelineEvent | Any]:
         """Returns the events in a task's history, oldest first."""
         return self._run(self.aio.events(task_id))
 
