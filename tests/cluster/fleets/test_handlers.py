@@ -209,6 +209,33 @@ def test_a_handler_needs_its_scopes_and_serves_one_tenant():
             expect(admin, Counter(), "plain")
 
 
+@pytest.mark.parametrize("bound_by", ["label", "token"])
+def test_handlers_with_one_name_get_only_their_own_tenants_events(bound_by):
+    cluster = Cluster(1)
+    (node,) = cluster.nodes.values()
+    node.token = node.environment["TASKQUORUM_ADMIN_TOKEN"] = "an-admin-token-that-is-long-enough-to-pass"
+    handled = []
+
+    def team(name, **options):
+        async def notify(ctx, event):
+            await asyncio.sleep(0.05)  # A busy agent makes the scheduler consider the other one.
+            handled.append((name, event["task_id"]))
+
+        agent = Agent(cluster.servers, slots=1, drain_grace_s=0, **options)
+        agent.add("notify", notify, on="failed")
+        return agent_in_thread(agent)
+
+    with cluster, Client(node.url, token=node.token) as admin:
+        token = admin.create_token(["work", "read", "submit"], tenant="red")["token"]
+        binding = {"token": token} if bound_by == "token" else {"token": node.token, "labels": {"taskquorum.tenant": "red"}}
+        with team("red", **binding), team("default", token=node.token):
+            until(lambda: len(admin.agents().items) == 2, "both agents have registered")
+            tenants = ["red"] * 12 + ["default"] * 2
+            expected = [(tenant, admin.submit(Task("unserved", queue_ms=50, tenant=tenant)).id) for tenant in tenants]
+            until(lambda: len(handled) >= len(expected), "every event is handled", 60)
+    assert sorted(handled) == sorted(expected)
+
+
 def test_a_watch_with_a_status_sends_only_those_events(shared):
     with Client(shared.servers) as client, agent_in_thread(worker(shared)):
         first = client.list().revision + 1

@@ -15,6 +15,7 @@ from taskquorum.agent.notices.subscription import Subscription
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.task import Task
 from taskquorum.common.money import DEFAULT_CURRENCY, format_amount
+from taskquorum.common.protocol import DEFAULT_TENANT, TENANT_LABEL
 from taskquorum.errors import ConflictError, NotFoundError
 
 HANDLER_LABEL: Final = "taskquorum.handler"
@@ -73,8 +74,10 @@ class Announcer:
             if not is_id_reused:
                 return
             task_id = uuid.uuid5(task_id, source["created_at"])
+        agent_labels = _required_labels(source["tenant"])
+        task = Task(self._handler, event, id=str(task_id), labels={HANDLER_LABEL: event["kind"]}, agent_labels=agent_labels)
         try:
-            await self._client.submit(Task(self._handler, event, id=str(task_id), labels={HANDLER_LABEL: event["kind"]}))
+            await self._client.submit(task)
         except ConflictError as error:
             if error.code != "exists":
                 raise
@@ -97,6 +100,14 @@ class Announcer:
                 raise
             return None
         return task
+
+
+def _required_labels(tenant: str) -> dict[str, str]:
+    """Returns the labels that keep a handler's task from agents that work for all tenants, whose handlers serve only `default`.
+
+    Every agent whose handler serves another tenant has this label, because the node adds it for a tenant's token.
+    """
+    return {} if tenant == DEFAULT_TENANT else {TENANT_LABEL: tenant}
 
 
 def _about(task: Json) -> Json:
