@@ -10,7 +10,7 @@ No request ever waits for a span: an OpenTelemetry thread exports spans and drop
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Any, Final
@@ -101,7 +101,7 @@ class Tracing:
     def submit(self, call: Caller, propose: Propose, commands: Sequence[cmd.Grows], then: OnOutcomes) -> None:
         """Passes submits to `propose` inside a span that runs from the start of the request until they are applied."""
         began_ns = time_ns() - int((monotonic() - call.started) * 1e9)
-        parent = self._context.extract({name: call.headers.get(name, "") for name in ("traceparent", "tracestate")})
+        parent = self._context.extract(_context_of_request(call.headers))
         span = self._tracer.start_span("submit", parent, self._trace.SpanKind.SERVER, start_time=began_ns)
         carrier: dict[str, str] = {}
         self._context.inject(carrier, self._trace.set_span_in_context(span))
@@ -158,6 +158,17 @@ def _ns(moment: datetime) -> int:
 
 def _trace_context(task: _Traced) -> dict[str, str]:
     return {name: task.labels[name] for name in (LABEL, STATE_LABEL) if name in task.labels}
+
+
+def _context_of_request(headers: Mapping[str, str]) -> dict[str, str]:
+    """Returns the last `traceparent`, and the last `tracestate` entry for each key.
+
+    An instrumented HTTP library appends its values to those that the SDK has set. Repeated headers arrive joined by commas.
+    """
+    traceparent = headers.get("traceparent", "").rpartition(",")[2].strip()
+    entries = (entry.strip() for entry in headers.get("tracestate", "").split(","))
+    entries_by_key = {entry.partition("=")[0]: entry for entry in entries if entry}
+    return {"traceparent": traceparent, "tracestate": ",".join(entries_by_key.values())}
 
 
 def add_label(command: cmd.Grows, traceparent: str, tracestate: str = "") -> None:
