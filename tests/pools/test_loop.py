@@ -38,9 +38,12 @@ class LocalEngine:
         self.running: dict[str, tuple[Launch, Process]] = {}
         self.stopped: set[str] = set()
         self.outage = ""
+        self.opening_error: Exception | None = None
         self.command: tuple[str, ...] = ()
 
     def open(self, pool: Any) -> "LocalEngine":
+        if self.opening_error is not None:
+            raise self.opening_error
         self.command = pool.command
         return self
 
@@ -145,6 +148,16 @@ def test_a_changed_file_replaces_an_agent_after_its_task(pool: Pool, tmp_path: P
     assert (pool.result(long), pool.result(later)) == ("1", "2")
     remove_jobs(pool.engine, 120)
     assert not pool.engine.running
+
+
+def test_a_changed_file_whose_engine_cannot_be_opened_does_not_stop_the_pool(
+    pool: Pool, caplog: pytest.LogCaptureFixture
+) -> None:
+    pool.start()
+    pool.engine.opening_error = EngineError("the engine refuses these settings")
+    pool.change(env={"VERSION": "2"})
+    pool.until(lambda: "the engine refuses these settings" in caplog.text, "the error is logged")
+    assert pool.result(pool.submit()) == "1"
 
 
 def test_the_pool_outlasts_outages_of_the_engine_and_the_cluster(pool: Pool, cluster: Cluster) -> None:

@@ -20,7 +20,7 @@ from taskquorum.errors import NotFoundError, ProblemError, TaskquorumError
 from taskquorum.pools.decision import AgentView, Backoff, Memory, Observation, Plan, Policy, decide, has_ended
 from taskquorum.pools.engine import Engine, EngineError, Job, Launch
 from taskquorum.pools.pool_file import PoolFile, parse_pool_file
-from taskquorum.pools.yaml_section import PoolFileError, read_bytes
+from taskquorum.pools.yaml_section import read_bytes
 
 POOL_LABEL: Final = "taskquorum.pool"
 ROUND_S: Final = 0.5
@@ -252,7 +252,7 @@ class PoolLoop:
                     "and the old file, and then start the new pool",
                     "name" if file.name != self.file.name else self._engine_name,
                 )
-        except PoolFileError as error:
+        except Exception as error:  # noqa: BLE001 — no changed file may stop a pool that has working settings.
             log.warning("the pool keeps its previous settings: %s", error)
             return
         self.engine.close()
