@@ -294,6 +294,21 @@ tests:
               runbook: docs/operations/alerts.md#policy_failures
       - {eval_time: 2m, alertname: policy_failures}
 
+  - name: reload_failing fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="reload_failing"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: reload_failing}
+      - eval_time: 40s
+        alertname: reload_failing
+        exp_alerts:
+          - exp_labels: {job: t, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot reload a token, key or certificate file"
+              runbook: docs/operations/alerts.md#reload_failing
+      - {eval_time: 2m, alertname: reload_failing}
+
   - name: webhook_failing fires and clears
     interval: 5s
     input_series:

@@ -243,6 +243,13 @@ groups:
           summary: "the scheduling policy has failed on {{ $labels.instance }}. Check that node's log."
           runbook: docs/operations/alerts.md#policy_failures
 
+      - alert: reload_failing
+        expr: max by (job, instance) (taskquorum_alert{name="reload_failing"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload a token, key or certificate file"
+          runbook: docs/operations/alerts.md#reload_failing
+
       - alert: webhook_failing
         expr: max by (job, instance) (taskquorum_alert{name="webhook_failing"}) > 0
         labels: {severity: warning}

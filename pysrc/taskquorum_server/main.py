@@ -43,6 +43,7 @@ from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import Node
 from taskquorum_server.process import client_limits, file_limits
 from taskquorum_server.process.client_limits import REQUEST_CONNECTIONS, StreamLimits
+from taskquorum_server.process.timers import RepeatingTimer
 from taskquorum_server.scheduling.policy_thread import PolicyThread
 from taskquorum_server.settings import reload, startup
 from taskquorum_server.settings.config import Address, Config
@@ -276,13 +277,14 @@ class _Process:
             ssl=tls,
             ssl_handshake_timeout=None if tls is None else HANDSHAKE_S,
         )
-        periodic = [
-            _repeat(loop, SWEEP_S, server.sweep),
-            *(_repeat(loop, seconds, function) for seconds, function in parts.periodic),
-            reload.poll_files(
-                loop, reload.refreshers(config, access.authenticator, self._native, self._certificate, self._certificates)
-            ),
-        ]
+        reloader = reload.Reloader(
+            loop, reload.refreshers(config, access.authenticator, self._native, self._certificate, self._certificates)
+        )
+        reloader.start()
+        alerts.reload_failures = reloader.failing
+        timers = [_sweeping_timer(loop, server), *(RepeatingTimer(loop, seconds, job) for seconds, job in parts.periodic)]
+        for timer in timers:
+            timer.start()
         waiting = loop.call_later(NOT_READY_WARNING_S, self._warn_not_ready)
         await self._stop.wait()
         waiting.cancel()
@@ -292,8 +294,9 @@ class _Process:
         server.drain()
         code = await self._shut_down(server, policy)
         parts.blobs.service.stop()
-        for stop in periodic:
-            stop()
+        reloader.stop()
+        for timer in timers:
+            timer.stop()
         if delivery is not None:
             delivery.cancel()
         server.abort()
@@ -354,16 +357,16 @@ class _Process:
         return 0 if stopped and self._failure is None else 1
 
 
-def _repeat(loop: asyncio.AbstractEventLoop, seconds: float, function: Callable[[], bool | None]) -> Callable[[], None]:
-    """Calls `function` every `seconds`, or sooner when it returns True. Returns a function that stops the calls."""
-    handle: asyncio.TimerHandle
+def _sweeping_timer(loop: asyncio.AbstractEventLoop, server: Server) -> RepeatingTimer:
+    """Returns the timer that closes expired connections."""
 
-    def run() -> None:
-        nonlocal handle
-        handle = loop.call_later(SWEEP_NEXT_S if function() else seconds, run)
+    def sweep() -> None:
+        has_more = server.sweep()
+        if has_more:
+            timer.run_in(SWEEP_NEXT_S)
 
-    handle = loop.call_later(seconds, run)
-    return lambda: handle.cancel()
+    timer = RepeatingTimer(loop, SWEEP_S, sweep)
+    return timer
 
 
 async def _wait_until(loop: asyncio.AbstractEventLoop, condition: Callable[[], bool], seconds: float) -> None:

@@ -93,6 +93,11 @@ def test_tasks_may_wait_a_minute_for_an_agent_that_can_take_them() -> None:
     assert run([(0, waiting), (50, CALM), (61, waiting), (110, waiting)]) == [[], [], [], []]
 
 
+def test_a_file_may_be_invalid_for_thirty_seconds() -> None:
+    invalid = Sample(reload_failures=["--jwt-key"])
+    assert run([(0, invalid), (30, invalid), (31, invalid), (61, CALM)]) == [[], [], ["reload_failing"], []]
+
+
 def test_replicas_may_differ_for_ten_seconds() -> None:
     apart = Sample(inconsistent="the hashes have differed")
     assert run([(0, apart), (10, apart), (11, apart)]) == [[], [], ["state_inconsistent"]]

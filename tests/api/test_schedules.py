@@ -103,6 +103,18 @@ async def test_a_due_time_is_proposed_with_its_task_and_the_next_due_time(api: A
     }  # fmt: skip
 
 
+async def test_schedules_still_fire_after_a_failed_read(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise MemoryError
+
+    await api.native.heard()
+    api.native.looked_us.clear()
+    api.native.schedules = [told(NOW_US)]
+    monkeypatch.setattr(api.native, "due_schedules", fail_once)
+    assert len(await fired(api)) == 1
+
+
 async def test_due_times_that_are_too_late_are_skipped_with_one_command(api: Api) -> None:
     await api.native.heard()
     api.native.looked_us.clear()

@@ -40,14 +40,15 @@ async def test_a_nodes_certificate_is_valid_for_its_id_and_its_hosts(tmp_path: P
         await serial(certificate.context, tmp_path / "c/ca.pem", "node-2")
 
 
-async def test_a_changed_certificate_is_served_and_a_broken_one_is_not(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_changed_certificate_is_served_and_a_broken_one_is_not(tmp_path: Path) -> None:
     init(tmp_path, ["a", "b"])
     cert, key, ca = tmp_path / "a.pem", tmp_path / "a.key", tmp_path / "ca.pem"
     certificate = Certificate(cert, key)
     first = await serial(certificate.context, ca, "localhost")
     cert.write_bytes((tmp_path / "b.pem").read_bytes())
-    certificate.refresh()  # The matching key has not been written yet.
-    assert await serial(certificate.context, ca, "localhost") == first and "the old one stays in use" in caplog.text
+    with pytest.raises(ConfigError, match="certificate and key match"):
+        certificate.refresh()  # The matching key has not been written yet.
+    assert await serial(certificate.context, ca, "localhost") == first
     key.write_bytes((tmp_path / "b.key").read_bytes())
     certificate.refresh()
     assert await serial(certificate.context, ca, "localhost") != first

@@ -201,6 +201,7 @@ ALERT_MEANINGS: Final = {
     "task_failures": "Number of consecutive failed attempts of one task type at which the alert fires.",
     "task_failure_window_s": "A task type stops counting as failing this long after its last failure.",
     "quota_closed_s": "How long a provider's rate limit may keep a quota closed before the alert fires.",
+    "reload_failing_s": "How long a changed token, key or certificate file may be invalid before the alert fires.",
     "webhook_failing_s": "How long deliveries to the alert webhook may fail before the alert fires.",
     "clear_s": "An alert stops firing when its condition has been false for this long.",
 }

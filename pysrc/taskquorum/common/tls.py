@@ -59,7 +59,7 @@ class Certificate:
         return tuple((found.st_ino, found.st_mtime_ns, found.st_size) for found in map(os.stat, self._files))
 
     def refresh(self) -> None:
-        """Reloads the files if they have changed. If the new pair is invalid, logs a warning and keeps the old one."""
+        """Reloads the files if they have changed. Raises ConfigError and keeps the old pair if the new one is invalid."""
         try:
             stamp = self._stamp()
             if stamp == self._seen:
@@ -69,14 +69,10 @@ class Certificate:
             # The pair is tested on a separate context first, because a failed load would leave the live context without a key.
             _serving(*self._files)
             self.context.load_cert_chain(*self._files)
-        except (OSError, ConfigError) as error:
-            LOG.warning(
-                "could not load the changed certificate %s, so the old one stays in use: %s. Check that the certificate "
-                "and key match",
-                self._files[0],
-                error,
-            )
-            return
+        except OSError as error:
+            raise ConfigError(
+                f"cannot load the changed certificate {self._files[0]}: {error}. Check that the certificate and key match"
+            ) from error
         self._seen = stamp
         LOG.warning("reloaded the certificate %s, which new connections now use", self._files[0])
 

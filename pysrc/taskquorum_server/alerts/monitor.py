@@ -105,6 +105,8 @@ class AlertMonitor:
         """Returns the number of open files and their limit. Called on a worker thread, because counting can take milliseconds."""
         self.connections: Callable[[], tuple[int, int]] = lambda: (0, 1)
         """Returns the number of client connections and their limit."""
+        self.reload_failures: Callable[[], Sequence[str]] = lambda: ()
+        """Returns the options whose files cannot be reloaded."""
         self.certificates = Ends({})
         self.expected: Sequence[str] = ()
         """Ids of the nodes listed in `--cluster`."""
@@ -142,8 +144,8 @@ class AlertMonitor:
         """
         if self._checking or self._lifetime.is_stopping:
             return
-        self._checking = True
         future = self._lifetime.loop.run_in_executor(None, self._read)
+        self._checking = True  # Set last, because an error in starting the thread would otherwise block all later checks.
 
         def read(done: Any) -> None:
             self._checking = False
@@ -274,6 +276,7 @@ class AlertMonitor:
             troubles=self._troubles,
             policy=self.policy if node.is_leader else PolicyHealth(self.policy.failures),
             webhook_failure=self._webhook_failure,
+            reload_failures=self.reload_failures(),
         )
 
     def _unknown(self, view: _View) -> list[str]:

@@ -39,21 +39,22 @@ TASKS_PARKED: Final = "tasks_parked"
 QUOTA_CLOSED: Final = "quota_closed"
 POLICY_FAILURES: Final = "policy_failures"
 WEBHOOK_FAILING: Final = "webhook_failing"
+RELOAD_FAILING: Final = "reload_failing"
 NODE_TWIN: Final = "node_twin"
 LOG_RELEASED: Final = "log_released"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
-    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING, RELOAD_FAILING,
 )  # fmt: skip
 PER_NODE: Final = frozenset({
     AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
-    WEBHOOK_FAILING, LOG_RELEASED,
+    WEBHOOK_FAILING, RELOAD_FAILING, LOG_RELEASED,
 })  # fmt: skip
 """Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
 WARNINGS: Final = frozenset({
     ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
-    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING, RELOAD_FAILING,
 })  # fmt: skip
 """Alerts with the severity "warning". All others are critical, unless their rule sets a severity."""
 WITHOUT_NAMES: Final = {
@@ -103,6 +104,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A task type stops counting as failing this long after its last failure."""
     quota_closed_s: float = 300
     webhook_failing_s: float = 60
+    reload_failing_s: float = 30
     clear_s: float = 30
 
 
@@ -200,6 +202,8 @@ class Sample(NamedTuple):
     policy: PolicyHealth = PolicyHealth()
     webhook_failure: str = ""
     """Reason why webhook deliveries are failing, or "" if they succeed."""
+    reload_failures: Sequence[str] = ()
+    """Options whose files have changed but cannot be loaded."""
 
 
 class _Window:
@@ -261,6 +265,7 @@ class Alerts:
         self._unplaceable = _Duration()
         self._blobs_missing = _Duration()
         self._webhook_failing = _Duration()
+        self._reload_failing = _Duration()
         self._closed_quotas = ClosedQuotas()
         self._policy_failures = 0
         self._firing: dict[str, tuple[Alert, float]] = {}
@@ -382,6 +387,13 @@ class Alerts:
         lasted_s = self._webhook_failing.seconds(bool(sample.webhook_failure), now_s)
         text = f"the alert webhook has been failing for {lasted_s:.0f} s: {sample.webhook_failure}. Check the receiver."
         yield WEBHOOK_FAILING, _Finding(lasted_s > limits.webhook_failing_s, lasted_s, limits.webhook_failing_s, text)
+
+        lasted_s = self._reload_failing.seconds(bool(sample.reload_failures), now_s)
+        text = (
+            f"this node has been unable to reload some files for {lasted_s:.0f} s, so their previous contents stay in use: "
+            f"{'; '.join(sample.reload_failures)}. See its log."
+        )
+        yield RELOAD_FAILING, _Finding(lasted_s > limits.reload_failing_s, lasted_s, limits.reload_failing_s, text)
 
     def _judge_work(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """Evaluates the rules about work that cannot start without intervention."""

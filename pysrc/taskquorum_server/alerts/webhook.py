@@ -101,7 +101,7 @@ class Webhook:
         async with aiohttp.ClientSession(timeout=timeout) as session:
             while True:
                 alerts = await self._next_message()
-                if await self._deliver(session, list(alerts.values())):
+                if await self._try_to_deliver(session, list(alerts.values())):
                     self.sent += 1
                 else:
                     self.failed += 1
@@ -131,11 +131,20 @@ class Webhook:
             url = urlsplit(self._url)
             async with asyncio.timeout(TIMEOUT_S):
                 _, writer = await asyncio.open_connection(url.hostname, url.port or (443 if url.scheme == "https" else 80))
-        except (OSError, TimeoutError, ValueError) as error:
+        except Exception as error:  # noqa: BLE001 — the alert `webhook_failing` reports it, and the probes continue.
             self._failure = _unreachable(error)
         else:
             writer.close()
             self._failure = ""
+
+    async def _try_to_deliver(self, session: aiohttp.ClientSession, alerts: list[dict[str, Any]]) -> bool:
+        try:
+            return await self._deliver(session, alerts)
+        except Exception as error:  # noqa: BLE001 — later alerts must still be sent.
+            # Show only the class, because the message may contain secret parts of the URL.
+            self._failure = f"sending has failed unexpectedly ({type(error).__name__})"
+            LOG.error("alert webhook: %s. If this keeps happening, please report it as a bug.", self._failure)
+            return False
 
     async def _deliver(self, session: aiohttp.ClientSession, alerts: list[dict[str, Any]]) -> bool:
         """Posts the alerts, with retries. Returns whether the receiver accepted them."""

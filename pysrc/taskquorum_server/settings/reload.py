@@ -1,7 +1,7 @@
 """Reloads certificates, administrator tokens and JWT keys while the node is running.
 
 The files are checked every POLL_S, and immediately on SIGHUP. If a file is invalid, the error is logged and the previous contents
-stay in use.
+stay in use. The file is then read again at every check, and the alert `reload_failing` fires if it stays invalid.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from asyncio import AbstractEventLoop, TimerHandle
-from collections.abc import Callable
+from asyncio import AbstractEventLoop
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from taskquorum.errors import ConfigError
+from taskquorum_server._native import NativeError
+from taskquorum_server.process.timers import RepeatingTimer
 from taskquorum_server.settings.config import Config, check_admin_tokens, read_admin_tokens
 
 if TYPE_CHECKING:
@@ -25,9 +27,54 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("taskquorum.reload")
 POLL_S: Final = 10.0
 
+Refreshers = Mapping[str, Callable[[], None]]
+"""Callbacks that reload their files if those have changed, and raise if they are invalid. A key names the files' options."""
+
+
+class Reloader:
+    """Runs the refreshers periodically and on SIGHUP. The failure of one does not affect the others."""
+
+    def __init__(self, loop: AbstractEventLoop, refreshers: Refreshers) -> None:
+        self._loop = loop
+        self._refreshers = refreshers
+        self._errors: dict[str, str] = {}
+        self._timer = RepeatingTimer(loop, POLL_S, self.refresh)
+
+    def start(self) -> None:
+        self._loop.add_signal_handler(signal.SIGHUP, self.refresh)
+        self._timer.start()
+
+    def stop(self) -> None:
+        self._timer.stop()
+
+    def failing(self) -> list[str]:
+        """Returns the options whose files could not be loaded at the last check."""
+        return list(self._errors)
+
+    def refresh(self) -> None:
+        for options, refresh in self._refreshers.items():
+            try:
+                refresh()
+            except Exception as error:  # noqa: BLE001 — the other files must still be reloaded.
+                self._on_error(options, error)
+            else:
+                self._errors.pop(options, None)
+
+    def _on_error(self, options: str, error: Exception) -> None:
+        if self._errors.get(options) == str(error):
+            return
+        self._errors[options] = str(error)
+        is_expected = isinstance(error, ConfigError | NativeError | OSError | ValueError)
+        LOG.error(
+            "reload of %s failed, so the previous contents stay in use until the file is corrected: %s",
+            options,
+            error,
+            exc_info=None if is_expected else error,
+        )
+
 
 class FileWatcher:
-    """Calls `read` when one of the files has changed since the last check. Symbolic links are followed."""
+    """Calls `read` when one of the files has changed since it last succeeded. Symbolic links are followed."""
 
     def __init__(self, files: tuple[Path, ...], read: Callable[[], None]) -> None:
         self._files = files
@@ -41,14 +88,9 @@ class FileWatcher:
         stamps = self._stamps()
         if stamps == self._loaded_stamps:
             return
+        self._read()
         self._loaded_stamps = stamps
-        names = ", ".join(map(str, self._files))
-        try:
-            self._read()
-        except (ConfigError, OSError, ValueError) as error:
-            LOG.error("reload of %s failed, so the previous contents stay in use until the file is corrected: %s", names, error)
-        else:
-            LOG.info("reloaded %s", names)
+        LOG.info("reloaded %s", ", ".join(map(str, self._files)))
 
 
 def _stamp(file: Path) -> tuple[int, int, int] | None:
@@ -61,16 +103,18 @@ def _stamp(file: Path) -> tuple[int, int, int] | None:
 
 def refreshers(
     config: Config, authenticator: Authenticator | None, native: _native.Node, certificate: Certificate | None, ends: Ends
-) -> list[Callable[[], None]]:
-    """Returns a callback for each reloadable file. Each callback reloads its file if it has changed."""
-    callbacks: list[Callable[[], None]] = []
+) -> Refreshers:
+    """Returns the refreshers for the files in a node's configuration."""
+    callbacks: dict[str, Callable[[], None]] = {}
     if certificate is not None:
-        callbacks += [certificate.refresh, ends.refresh]
+        callbacks["--tls-cert or --tls-key"] = certificate.refresh
+        callbacks["the certificates' expiry times"] = ends.refresh
     ca = config.tls_ca
     cert = config.tls_cert
     key = config.tls_key
     if ca is not None and cert is not None and key is not None:
-        callbacks.append(FileWatcher((ca, cert, key), lambda: native.reload_tls(str(ca), str(cert), str(key))).refresh)
+        between_nodes = FileWatcher((ca, cert, key), lambda: native.reload_tls(str(ca), str(cert), str(key)))
+        callbacks["--tls-ca, --tls-cert or --tls-key"] = between_nodes.refresh
     tokens = config.admin_token_file
     if authenticator is not None and tokens is not None:
 
@@ -79,26 +123,7 @@ def refreshers(
             check_admin_tokens(text)
             authenticator.set_admin_tokens(text)
 
-        callbacks.append(FileWatcher((tokens,), reload_tokens).refresh)
+        callbacks["--admin-token-file"] = FileWatcher((tokens,), reload_tokens).refresh
     if authenticator is not None and config.jwt_key is not None and authenticator.jwt_verifier is not None:
-        callbacks.append(FileWatcher((config.jwt_key,), authenticator.jwt_verifier.refresh).refresh)
+        callbacks["--jwt-key"] = FileWatcher((config.jwt_key,), authenticator.jwt_verifier.refresh).refresh
     return callbacks
-
-
-def poll_files(loop: AbstractEventLoop, refresh: list[Callable[[], None]]) -> Callable[[], None]:
-    """Runs the `refresh` callbacks periodically and on SIGHUP. Returns a function that stops the polling."""
-
-    def refresh_all() -> None:
-        for refresh_file in refresh:
-            refresh_file()
-
-    timer: TimerHandle
-
-    def poll() -> None:
-        nonlocal timer
-        refresh_all()
-        timer = loop.call_later(POLL_S, poll)
-
-    loop.add_signal_handler(signal.SIGHUP, refresh_all)
-    timer = loop.call_later(POLL_S, poll)
-    return lambda: timer.cancel()

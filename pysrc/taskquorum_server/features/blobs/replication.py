@@ -115,7 +115,7 @@ class Replicator:
     async def _watch_bucket(self, bucket: Bucket) -> None:
         try:
             await self._store.in_background(bucket.check)
-        except OSError as error:
+        except Exception as error:  # noqa: BLE001 — the periodic scans must still start.
             LOG.error(
                 "cannot use the bucket in --blob-bucket, so blob requests may fail. Check its name, the endpoint and the "
                 "credentials: %s",
@@ -193,7 +193,7 @@ class Replicator:
         """
         try:
             await self._reconcile(key)
-        except _FAILURES as error:
+        except Exception as error:  # noqa: BLE001 — this blob and those behind it must still be copied.
             LOG.log(logging.DEBUG if key in self._failed else logging.WARNING, "blob %s: %s; retrying", key[1], error)
             self._failed.add(key)
             await asyncio.sleep(RETRY_S)
@@ -329,7 +329,7 @@ class Replicator:
                 if store.bucket is not None and store.node.is_leader:
                     for name in await self._garbage(await store.in_background(store.bucket.names), self._compare_object):
                         await self._delete(name)
-            except _FAILURES as error:
+            except Exception as error:  # noqa: BLE001 — the error is logged, and the scan is repeated.
                 self._scan_later(error)
 
     async def _garbage(self, names: set[str], visit: Callable[[BlobShown, bool], None]) -> list[str]:

@@ -54,12 +54,17 @@ class Renewals:
         if not self._node.is_leader:
             self._checked_minute = None
         elif self._checked_minute != minute and not self._is_busy:
-            self._checked_minute = minute
-            self._is_busy = True
             self._scan(("", ""))
+            self._checked_minute = minute
 
     def _scan(self, after: tuple[str, str]) -> None:
-        self._loop.run_in_executor(None, self._portion, after, self._clock()).add_done_callback(self._propose)
+        self._is_busy = True
+        try:
+            scan = self._loop.run_in_executor(None, self._portion, after, self._clock())
+        except Exception:
+            self._give_up()
+            raise
+        scan.add_done_callback(self._propose)
 
     def _portion(self, after: tuple[str, str], now_s: float) -> _Portion:
         due = self._node.native.due_budgets(int(now_s * 1e6), after, RENEWED_MAX)

@@ -21,6 +21,7 @@ from msgspec import Raw, Struct
 
 from taskquorum.common.protocol import END_STATUSES
 from taskquorum_server.node.node import Node
+from taskquorum_server.process.timers import RepeatingTimer
 
 TICK_S: Final = 0.5
 LOOP_SHARE: Final = 0.01
@@ -94,7 +95,7 @@ class DashboardFeed:
         self._status = status
         self._pages: list[Callable[[int], None]] = []
         self._idle_since = 0.0
-        self._cancel: Callable[[], None] | None = None
+        self._timer = RepeatingTimer(loop, TICK_S, self._tick)
         self._samples: deque[_Sample] = deque(maxlen=WINDOW_TICKS + 1)
         self._rows: deque[list[float | None]] = deque(maxlen=HISTORY_TICKS)
         self._revision = 0
@@ -110,9 +111,9 @@ class DashboardFeed:
     def follow(self, page: Callable[[int], None]) -> Callable[[], None]:
         """Calls `page` after every sample until the returned function is called."""
         self._pages.append(page)
-        if self._cancel is None:
+        if not self._timer.is_started:
             self._samples.clear()
-            self._tick()
+            self._timer.run_now()
 
         def unfollow() -> None:
             if page in self._pages:
@@ -122,9 +123,7 @@ class DashboardFeed:
         return unfollow
 
     def stop(self) -> None:
-        if self._cancel is not None:
-            self._cancel()
-            self._cancel = None
+        self._timer.stop()
 
     def message_since(self, tick: int, tenant: str | None = None) -> bytes | None:
         """Returns the next message for a browser that last received sample number `tick` (0 if none), or None if there is nothing
@@ -150,15 +149,13 @@ class DashboardFeed:
     def _tick(self) -> None:
         started_s = self._loop.time()
         if not self._pages and started_s - self._idle_since > LINGER_S:
-            self._cancel = None
+            self._timer.stop()
             return
-        try:
-            self._take_sample(started_s)
-            for page in tuple(self._pages):
-                page(self.tick)
-        finally:
-            took_s = self._loop.time() - started_s
-            self._cancel = self._loop.call_later(max(TICK_S, took_s / LOOP_SHARE), self._tick).cancel
+        self._take_sample(started_s)
+        for page in tuple(self._pages):
+            page(self.tick)
+        took_s = self._loop.time() - started_s
+        self._timer.run_in(max(TICK_S, took_s / LOOP_SHARE))
 
     def _take_sample(self, now: float) -> None:
         native = self._node.native

@@ -9,7 +9,7 @@ Invariants:
 from __future__ import annotations
 
 import math
-from asyncio import AbstractEventLoop, TimerHandle
+from asyncio import AbstractEventLoop
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -29,6 +29,7 @@ from taskquorum_server.features.output.task_states import HELD_STATUSES, TaskSta
 from taskquorum_server.http.lifetime import Endable
 from taskquorum_server.node.node import Node
 from taskquorum_server.process.client_limits import StreamLimits
+from taskquorum_server.process.timers import RepeatingTimer
 
 HELD: Final = frozenset(map(STATUSES.index, HELD_STATUSES))
 EARLY_MS: Final = 20
@@ -105,7 +106,7 @@ class OutputService:
         self._leaderships: set[tuple[str | None, int]] = set()
         """The leaders and terms under which the open streams may have started."""
         self._tenant_streams: Counter[str] = Counter()
-        self._timer: TimerHandle | None = None
+        self._timer = RepeatingTimer(loop, TERM_CHECK_S, self._check_term)
         self.writes_refused = self._deferred = 0
 
     def counters(self) -> dict[str, int]:
@@ -299,7 +300,7 @@ class OutputService:
         self._leaderships.add(leadership)
         self._streams[stream] = (tenant, leadership)
         self._tenant_streams[tenant] += 1
-        self._timer = self._timer or self._loop.call_later(TERM_CHECK_S, self._check_term)
+        self._timer.start()
 
     def _refusal(self, tenant: str) -> str | None:
         limits = self._limits
@@ -324,8 +325,9 @@ class OutputService:
         """
         current = (self._node.leader, self._node.term)
         if self._leaderships != {current}:
-            self._leaderships = {current}
             for stream, (_, began) in list(self._streams.items()):
                 if began != current:
                     stream.end()
-        self._timer = self._loop.call_later(TERM_CHECK_S, self._check_term) if self._streams else None
+            self._leaderships = {current}
+        if not self._streams:
+            self._timer.stop()

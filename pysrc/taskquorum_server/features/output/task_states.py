@@ -7,7 +7,7 @@ the cluster's events, so those are scanned at short intervals while any task is 
 from __future__ import annotations
 
 import re
-from asyncio import AbstractEventLoop, Future, TimerHandle
+from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -23,6 +23,7 @@ from taskquorum_server._native import BLOB_REFERENCE, LongRead, limit_reads
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http.reads import LOOP_ROWS_MAX
 from taskquorum_server.node.node import Node
+from taskquorum_server.process.timers import RepeatingTimer
 
 HELD_STATUSES: Final = ("assigned", "running", "cancelling")
 SCAN_S: Final = 0.1
@@ -111,13 +112,13 @@ class TaskStates:
         self._followed: dict[bytes, _Followed] = {}
         self._has_held_back: set[bytes] = set()
         self._scanned = 0
-        self._timer: TimerHandle | None = None
+        self._timer = RepeatingTimer(loop, SCAN_S, self._scan)
 
     def subscribe(self, task_id: bytes, wake: Callable[[int], None]) -> Callable[[], None]:
         """Calls `wake` soon after each event of the task, until the returned function is called."""
-        if self._timer is None:
+        if not self._timer.is_started:
             self._scanned = self._node.native.task_status(task_id)[0]
-            self._timer = self._loop.call_later(SCAN_S, self._scan)
+            self._timer.start()
         followed = self._followed.setdefault(task_id, _Followed())
         followed.wakers.add(wake)
         # Read the state again, because a reconnecting client may already have seen a newer state than the cached one.
@@ -170,9 +171,11 @@ class TaskStates:
         return {"cost": cost.total, "currency": cost.currency}
 
     def _scan(self) -> None:
-        self._timer = self._loop.call_later(SCAN_S, self._scan) if self._followed else None
+        if not self._followed:
+            self._timer.stop()
+        rows = self._new_events()
         changed, self._has_held_back = self._has_held_back, set()
-        if (rows := self._new_events()) is None:
+        if rows is None:
             changed.update(self._followed)
             parents = set(self._followed)
         else:

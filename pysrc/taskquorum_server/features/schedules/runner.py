@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import time
-from asyncio import AbstractEventLoop, Future, TimerHandle
+from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -36,6 +36,7 @@ from taskquorum_server.http import problems
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Node, Outcome
 from taskquorum_server.process import turns
+from taskquorum_server.process.timers import RepeatingTimer
 
 LOG = logging.getLogger("taskquorum.schedules")
 
@@ -74,7 +75,7 @@ class ScheduleRunner:
         self._loop = loop
         self._turns = turns.Turns(loop)
         self._now_us = clock or (lambda: time.time_ns() // 1000)
-        self._timer: TimerHandle | None = None
+        self._timer = RepeatingTimer(loop, RETRY_S, self._fire_due)
         self._proposed = False
         self._stopped = False
         self._failing: dict[tuple[str, str], tuple[int, str]] = {}
@@ -99,28 +100,30 @@ class ScheduleRunner:
 
     def wake(self) -> None:
         """Fires the due schedules and sets the timer to the next due time. Call it whenever a schedule has changed."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.run_now()
+
+    def _fire_due(self) -> None:
+        """Moves or stops the timer only after the reads have succeeded, so that it retries them otherwise."""
         if not self._node.is_leader:
             self._clock_us = None
         if self._proposed or self._stopped or not self._node.is_leader:
+            self._timer.stop()
             return
         now_us = self._now_us()
         self._check_clock(now_us)
         text, next_us = self._node.native.due_schedules(now_us, SCHEDULES_FIRED_MAX)
         if text != b"[]":
-            self._fire_in_turns((item, _fire(item, now_us, True, self._context)) for item in read_listed(self._node.native, text))
+            due = read_listed(self._node.native, text)
+            self._timer.stop()
+            self._fire_in_turns((item, _fire(item, now_us, True, self._context)) for item in due)
         elif next_us:
-            self._wait(min(CLOCK_CHECK_S, (next_us - now_us) / 1e6))
+            self._timer.run_in(min(CLOCK_CHECK_S, (next_us - now_us) / 1e6))
+        else:
+            self._timer.stop()
 
     def stop(self) -> None:
         self._stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _wait(self, delay_s: float) -> None:
-        self._timer = self._loop.call_later(delay_s, self.wake)
+        self._timer.stop()
 
     def _check_clock(self, now_us: int) -> None:
         """Scans for due times that are too far ahead, after an election or after the clock was set back.
@@ -181,13 +184,13 @@ class ScheduleRunner:
                 due, firings = _one_proposal(prepared)
             except Exception:
                 self._proposed = False
-                self._wait(RETRY_S)
+                self._timer.run_in(RETRY_S)
                 raise
             if firings and not self._stopped:
                 self._propose(due, firings, is_first)
             else:
                 self._proposed = False
-                self._wait(0)
+                self._timer.run_in(0)
 
         self._turns.start(fire)
 
@@ -213,7 +216,7 @@ class ScheduleRunner:
             self._proposed = False
             if not self._stopped:
                 LOG.warning("could not fire the due schedules, retrying in %g s: %s", RETRY_S, problem)
-                self._wait(RETRY_S)
+                self._timer.run_in(RETRY_S)
 
         self._node.propose(firings, on_outcomes, failed)
 

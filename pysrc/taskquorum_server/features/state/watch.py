@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from asyncio import TimerHandle
 from collections.abc import Callable
 from typing import Final
 
@@ -17,6 +16,7 @@ from taskquorum_server.features.state.event_tail import (
 )
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.streams import EventStream
+from taskquorum_server.process.timers import RepeatingTimer
 
 KINDS: Final = ("task", "node", "agent", "lock", "kv", "budget", "quota", "conflict", "negotiation")
 SELECTION_S: Final = 0.1
@@ -91,18 +91,9 @@ def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
 
 
 def _wake_regularly(call: Call, wake: Callable[[int], None]) -> Callable[[], None]:
-    timer: TimerHandle
-
-    def tick() -> None:
-        nonlocal timer
-        timer = call.loop.call_later(SELECTION_S, tick)
-        wake(0)
-
-    def stop() -> None:
-        timer.cancel()
-
-    timer = call.loop.call_later(SELECTION_S, tick)
-    return stop
+    timer = RepeatingTimer(call.loop, SELECTION_S, lambda: wake(0))
+    timer.start()
+    return timer.stop
 
 
 def first_revision(call: Call) -> int:
