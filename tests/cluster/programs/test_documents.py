@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -169,15 +169,36 @@ def test_alerts(shared: Cluster, tmp_path: Path) -> None:
     run_page("operations/alerts.md", shared, tmp_path, {"https://example.org": f"http://127.0.0.1:{port}"})
 
 
-def test_the_upgrade_script_finds_a_stored_secret(tmp_path: Path) -> None:
-    async def work(ctx, name):
-        await ctx.step("changes", lambda: {"context variable login": {name: "made-up"}})
+def test_the_upgrade_commands_delete_the_tasks_with_a_stored_secret(tmp_path: Path) -> None:
+    def sign_in():
+        error = ConnectionError("refused")
+        error.response = {"config": {"data": "made-up"}}
+        raise error
+
+    async def work(ctx, kind):
+        if kind == "variable":
+            await ctx.step("changes", lambda: {"context variable login": {"access_token": "made-up"}})
+        elif kind == "request":
+            with suppress(ConnectionError):
+                await ctx.step("sign in", sign_in)
+        elif kind == "traceback" and ctx.attempt == 1:
+            ctx.log("OSError: no postgres://ann:made-up@db/shop", "error")
+            raise OSError("try again")
+        elif kind == "parent":
+            await ctx.call(site.task(work, "variable"))
+        elif kind == "masked":
+            raise OSError("no postgres://ann:made-up@db/shop?password=made-up")
 
     with LocalCluster() as local, closing(Site(local, is_strict=True)) as site:
-        affected = site.run(work, "access_token")
-        command = [sys.executable, save_program("operations/upgrade-notes.md", tmp_path)]
-        environment = {**os.environ, "TASKQUORUM_SERVER": local.url}
-        assert subprocess.check_output(command, env=environment, text=True, timeout=60).split() == [affected.id]
+        site.serve(work)
+        tasks = {kind: site.task(work, kind) for kind in ("variable", "request", "traceback", "parent", "masked")}
+        ids = {kind: site.finish(site.client.submit(task).id).id for kind, task in tasks.items()}
+        Path(save_program("operations/upgrade-notes.md", tmp_path)).rename(tmp_path / "find_secrets.py")
+        (commands,) = re.findall(r"^```bash\n(.*?)^```", (DOCS / "operations/upgrade-notes.md").read_text(), re.M | re.S)
+        path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
+        environment = {**os.environ, "TASKQUORUM_SERVER": local.url, "PATH": path}
+        subprocess.run(["bash", "-ec", commands], cwd=tmp_path, env=environment, check=True, timeout=60)
+        assert [task.id for task in site.client.search()] == [ids["masked"]]
 
 
 def test_the_webhook_example_accepts_only_recent_messages_with_the_right_signature(tmp_path: Path) -> None:
