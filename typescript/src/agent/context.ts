@@ -23,6 +23,7 @@ import { askUntilValid, formSchemaOf, isLibrarySchema } from "./answers.ts";
 import type { LogLevel } from "./log.ts";
 import { type SessionChanges, TurnSession } from "./session.ts";
 import { withSpan } from "./spans.ts";
+import { warnOfRepeats } from "./warnings.ts";
 
 const EVENT_BYTES_MAX = 64 << 10;
 const LOG_LEVELS = ["debug", "info", "warning", "error"];
@@ -150,7 +151,10 @@ export class Context {
       run.working++;
       try {
         const task_data = await run.attempt.fit(json);
-        if (run.isPending(call)) void run.journal.write({ ...call.entry, task: { ...fields, task_type, task_data } });
+        const { effects: effects_in_doubt, warning } = run.keptEffects.forChild(run.journal);
+        if (warning !== undefined) await warnOfRepeats(run, [warning]);
+        const child = { ...fields, task_type, task_data };
+        if (run.isPending(call)) void run.journal.write({ ...call.entry, task: child, effects_in_doubt });
       } catch (error) {
         run.refuse(asRefusal(error));
       }

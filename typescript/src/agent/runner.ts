@@ -15,15 +15,13 @@ import { encodeResult } from "./result.ts";
 import { SessionChanges } from "./session.ts";
 import type { Settings } from "./settings.ts";
 import { AttemptSpans, inTrace } from "./spans.ts";
+import { warn, warnOfRepeats } from "./warnings.ts";
 
 /** The delay before an attempt's start is reported. A task that finishes sooner reports only its result. */
 const REPORT_START_MS = 50;
 const CHILD_POLL_MS = 200;
-const WARNINGS_MAX = 16;
 /** The maximum number of effects with unknown outcomes that are remembered across `ctx.restart`. */
 const UNKNOWN_EFFECTS_MAX = 400;
-/** The maximum number of effects that a retry or fork has kept, and that are remembered until the next `ctx.restart`. */
-const KEPT_EFFECTS_MAX = 100;
 
 export interface Handler {
   definition: TaskDefinition;
@@ -125,7 +123,7 @@ export class Runner {
       if (warning !== undefined) invocation.run.warningsAtEnd.set(warning, { code: "value_changed", message: warning });
       const result = await attempt.fit(json);
       attempt.spans?.complete();
-      await warn(invocation.run);
+      await warn(invocation.run, [...invocation.run.warningsAtEnd.values()]);
       const isChanged = invocation.changes.isChanged && assignment.session !== undefined;
       const session = isChanged ? await invocation.changes.toWire((json, bytesMax) => attempt.fit(json, bytesMax)) : undefined;
       await attempt.channel.report(
@@ -198,29 +196,22 @@ async function drive(attempt: Attempt, { run, lost }: Invocation): Promise<Endin
 }
 
 /** Replaces the journal with a checkpoint. */
-async function forget({ attempt, journal, unknownEffects, keptEffects }: Run, json: Raw): Promise<void> {
+async function forget(run: Run, json: Raw): Promise<void> {
+  const { attempt, journal, unknownEffects, keptEffects } = run;
   // Wait for all child tasks to end. Even a child whose call was aborted may still be stopping.
   while ([...journal.rows.values()].some(({ status }) => status === "called")) {
     await attempt.wait(CHILD_POLL_MS);
     await journal.read();
   }
   const { generation, notes } = journal.page;
-  const unclaimed = [...keptEffects.values()].filter(({ row }) => row !== undefined);
-  const kept = {
+  const kept = keptEffects.forRestart({
     restarts: Number(notes.restarts ?? 0) + 1,
     unknown_effects: [...unknownEffects.keys()].slice(-UNKNOWN_EFFECTS_MAX),
-    kept_effects: unclaimed.slice(0, KEPT_EFFECTS_MAX).map(({ digest }) => digest),
-  };
-  const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept };
+  });
+  await warnOfRepeats(run, kept.warnings);
+  const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept.notes };
   await attempt.request("POST", "/steps/forget", body);
   attempt.assignment = { ...attempt.assignment, has_steps: true, checkpoint: await load(attempt.link, attempt.call, json.text) };
-}
-
-async function warn({ attempt, journal, warningsAtEnd }: Run): Promise<void> {
-  if (warningsAtEnd.size === 0) return;
-  const warnings = [...warningsAtEnd.values()].slice(0, WARNINGS_MAX);
-  // A rejected warning must not cost the task its result.
-  await attempt.request("POST", "/steps", { steps: [], generation: journal.page.generation, warnings }).catch(() => {});
 }
 
 async function fail(attempt: Attempt, thrown: unknown, isFinal = false): Promise<void> {

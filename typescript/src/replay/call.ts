@@ -128,6 +128,11 @@ export function doubtsOf(call: Call): string[] {
   return call.hints.inputs ? [group, fingerprint([group, call.hints.inputs.digest], "an effect").slice(0, 12)] : [group];
 }
 
+/** Returns a short value that is the same for effects with the same key and inputs. `inputs` is a fingerprint. */
+export function digestOfCall(key: string, inputs: string | undefined): string {
+  return hash("sha256", JSON.stringify([key, inputs]), "base64url").slice(0, 12);
+}
+
 export function titleOf({ kind, name, key, n }: Identity & { kind?: string }): string {
   const own = key.replace(/\?$/, "");
   return `the ${kind} ${JSON.stringify(name)}${own && ` with the key ${JSON.stringify(own)}`}${n ? ` (call ${n + 1})` : ""}`;

@@ -2,22 +2,16 @@
 // function or by a person (invariants.md: effect-needs-decision).
 
 import { sleep } from "../link.ts";
-import { type Call, doubtsOf, type Execution, fingerprint, scope, titleOf } from "./call.ts";
+import { type Call, doubtsOf, type Execution, scope, titleOf } from "./call.ts";
 import { cut } from "./error-parts.ts";
 import { refusal, StepError } from "./failures.ts";
-import { type Identity, idOf, type Row } from "./journal.ts";
+import { idOf, type Row } from "./journal.ts";
+import { type KeptEffect, listedDoubts } from "./kept.ts";
 import type { Run } from "./run.ts";
 
 export type Verify<T> = (step: {
   signal: AbortSignal;
 }) => T | false | null | undefined | PromiseLike<T | false | null | undefined>;
-
-/** An effect that a retry or fork from a step has kept. `digest` stands for its name. It has no row after `ctx.restart`. */
-export type KeptEffect = { id: string; digest: string; row?: Row };
-
-export function digestOfName({ name }: Identity): string {
-  return fingerprint(name, "an effect").slice(0, 8);
-}
 
 const [ABANDONED_POLL_MS, ABANDONED_POLLS_MAX] = [20, 1_500];
 /** A question shows the inputs of two calls, and must fit into 4 KiB. */
@@ -51,20 +45,21 @@ export async function decide(
   const { journal, attempt } = run;
   const { entry } = call;
   const row = journal.rows.get(call.id);
-  const isDiscarded = attempt.assignment.effects_in_doubt?.some(
-    ({ name = entry.name, key = entry.key }) => name === entry.name && key === entry.key,
-  );
+  const listed = listedDoubts(attempt.assignment.effects_in_doubt ?? [], call);
   const hasBegun = row?.status === "begun";
-  const kept = hasBegun ? undefined : keptEffectFor(run, call);
+  const kept = hasBegun ? undefined : run.keptEffects.repeatedBy(call);
+  // Either decision about an identical call settles the kept effect, once that call has completed.
+  if (kept?.isExact) entry.notes.settles = kept.identical?.id;
   // Put the try's number into the question's key, so that a person's permission to run the effect again is used only once.
   const question = { name: entry.name, key: `${entry.key}!${entry.n}.${row?.notes?.tries ?? 0}?`, n: 0 };
   const asked = journal.rows.get(idOf(question));
   const doubt = doubtsOf(call).findLast((one) => run.unknownEffects.has(one));
-  const mayRepeat = doubt !== undefined || isDiscarded || kept !== undefined || asked !== undefined;
+  const mayRepeat = doubt !== undefined || listed.length > 0 || kept !== undefined || asked !== undefined;
   if (hasBegun ? row.notes?.failure === "known" : !mayRepeat) return undefined;
 
   const recovered = (value: unknown): { value: unknown } => {
-    entry.notes.repeats = kept?.id;
+    entry.notes.repeats = kept?.shown.id;
+    entry.notes.settles = kept?.identical?.id;
     return { value };
   };
   if (asked?.error) throw new StepError(asked.error);
@@ -83,10 +78,11 @@ export async function decide(
     if (found !== false && found !== undefined && found !== null) return recovered(found);
     // If `verify` returned `false`, the effect may run. Ask a person instead if an aborted effect of this task is still running,
     // or if the earlier call may have used other arguments than those that `verify` has checked.
-    const mayDiffer = kept !== undefined || (isDiscarded && !hasBegun && call.key !== "");
+    const listedMayDiffer = !hasBegun && call.key !== "" && listed.some(({ isExact }) => !isExact);
+    const mayDiffer = listedMayDiffer || (kept !== undefined && !kept.isExact);
     if (found === false && !hasAbandoned(run) && !mayDiffer) return undefined;
     const earlier = hasBegun || doubt === undefined ? undefined : run.unknownEffects.get(doubt);
-    const { skipsOnText, ...asking } = questionAbout(call, earlier, kept);
+    const { skipsOnText, ...asking } = questionAbout(call, earlier, kept?.shown);
     const fields = {
       kind: "question",
       called_after: entry.called_after,
@@ -104,14 +100,6 @@ function isSkipped({ result, notes }: Row): boolean {
   // A question's schema cannot list booleans together with a text, so the cluster accepts any text.
   if (String(result).trim().toLowerCase() === "skip") return true;
   throw refusal("invalid_answer", `the answer must be true, false or "skip". Retry the task from that question`);
-}
-
-/** Returns the kept effect that the call may repeat: one with its name, and if possible with its key. */
-function keptEffectFor({ keptEffects }: Run, { entry }: Call): KeptEffect | undefined {
-  if (keptEffects.size === 0) return undefined;
-  const own = digestOfName(entry);
-  const namesakes = [...keptEffects.values()].filter(({ digest }) => digest === own);
-  return namesakes.find(({ row }) => row?.key === entry.key) ?? namesakes[0];
 }
 
 /** Words the question. With `skipsOnText`, it is not `true` that keeps the call from being made, but "skip". */

@@ -14,7 +14,7 @@ export type Notes = Record<string, unknown>;
 export type Entry = Identity & { kind: NonNullable<wire.StepShown["kind"]>; called_after: number; notes: Notes };
 export type Row = Identity & Omit<wire.StepShown, "number" | "epoch" | "revision" | "at">;
 /** A step record to write or, if `task` is set, a child task to start. `value` is the decoded `result`, and is not sent. */
-export type Write = Identity & wire.StepRecord & { task?: object; value?: unknown };
+export type Write = Identity & wire.StepRecord & { task?: object; effects_in_doubt?: wire.EffectInDoubt[]; value?: unknown };
 
 export function idOf({ name, key, n }: Identity): string {
   return `${n} ${name.length} ${name}${key}`;
@@ -175,7 +175,7 @@ export class Journal {
 }
 
 /** Estimates the length of a record's JSON. */
-function sizeOf({ result, task, error, question }: Write): number {
+function sizeOf({ result, task, error, question, effects_in_doubt }: Write): number {
   const data = task !== undefined && "task_data" in task ? task.task_data : result;
-  return 600 + (data instanceof Raw ? data.text.length : 0) + (error || question ? 8_000 : 0);
+  return 600 + (data instanceof Raw ? data.text.length : 0) + (error || question || effects_in_doubt ? 8_000 : 0);
 }

@@ -17,6 +17,7 @@ import type * as wire from "../wire.ts";
 import {
   addTo,
   type Call,
+  digestOfCall,
   doubtsOf,
   fingerprint,
   groupOf,
@@ -26,9 +27,9 @@ import {
   scope,
   titleOf,
 } from "./call.ts";
-import { digestOfName, type KeptEffect } from "./effects.ts";
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
-import { type Entry, idOf, Journal, type Row } from "./journal.ts";
+import { type Entry, idOf, Journal, type Notes, type Row } from "./journal.ts";
+import { isKept, KeptEffects } from "./kept.ts";
 import { unpack } from "./values.ts";
 
 /** How often a running attempt polls the journal, in case a notification from the cluster was lost. */
@@ -53,8 +54,7 @@ export class Run {
   readonly unknownEffects = new Map<string, Call | undefined>();
   /** The warnings that the task gets if its function returns now, by a key that their source has chosen. */
   readonly warningsAtEnd = new Map<string, { code: string; message: string }>();
-  /** The effects that a retry or fork from a step has kept, by id, until a call claims them or is found to repeat them. */
-  readonly keptEffects = new Map<string, KeptEffect>();
+  readonly keptEffects = new KeptEffects();
   /** The number of steps that the run must wait for before it can end. */
   working = 0;
   /** Whether the task's cancellation waits for running effects, so that the function receives their results first. */
@@ -124,8 +124,10 @@ export class Run {
     }
     const isCleanup = this.cancellation.signal.aborted;
     if (isCleanup && kind === "child") throw refusal("cancelled", `a cancelled task cannot start ${title}. Use a step`);
-    const notes = {
-      fingerprint: "match" in options ? fingerprint(options.match, title) : undefined,
+    const matched = "match" in options ? fingerprint(options.match, title) : undefined;
+    const notes: Notes = {
+      fingerprint: matched,
+      digest: kind === "effect" ? digestOfCall(own, hints.inputs?.digest ?? matched) : undefined,
       gist: hints.gist === undefined ? undefined : fingerprint([name, hints.gist, isCleanup], title),
       data_version: this.journal.page.data_version || undefined,
       optional: isCleanup || undefined,
@@ -137,7 +139,7 @@ export class Run {
     // Prefix the keys of cleanup calls after a cancellation, so that a retry of the task does not reuse their records.
     const given = `${isCleanup ? `cleanup ${this.attempt.epoch}/` : ""}${own}${kind === "question" || kind === "signal" ? "?" : ""}`;
     const recorded = isCleanup ? undefined : this.#recordWithGist(notes.gist);
-    if (recorded !== undefined) notes.fingerprint = recorded.notes?.fingerprint as string | undefined;
+    if (recorded !== undefined) notes.fingerprint = recorded.notes?.fingerprint;
     const key = recorded?.key ?? given;
     const group = idOf({ name, key, n: 0 });
     const count = this.#counts.get(group) ?? { n: 0 };
@@ -153,9 +155,10 @@ export class Run {
       count.activation = this.#delivered;
     }
     const usualN = count.n;
-    const matching = kind === "effect" ? this.#effectWithValues(group, notes.fingerprint) : undefined;
-    while (matching === undefined && this.#isPassedOver(idOf({ name, key, n: count.n }), notes.fingerprint)) count.n++;
+    const matching = kind === "effect" ? this.#effectWithValues(group, notes) : undefined;
+    while (matching === undefined && this.#isPassedOver(idOf({ name, key, n: count.n }), notes)) count.n++;
     const entry = { kind, name, key, n: matching?.n ?? count.n++, called_after: this.#delivered, notes };
+    if (kind === "effect" && entry.n !== usualN) notes.moved = true;
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
     const isSecondTry = kind === "step" && entry.n > usualN;
     const call: Call = { id: idOf(entry), key: own, entry, hints, isSecondTry, start, resolve, reject };
@@ -243,23 +246,23 @@ export class Run {
     this.attempt.wake();
   }
 
-  #recordWithGist(gist: string | undefined): Row | undefined {
+  #recordWithGist(gist: unknown): Row | undefined {
     const rows = gist === undefined ? undefined : this.#byGist.get(gist);
     return rows?.find((row) => row.called_after === this.#delivered && !this.#claimed.has(idOf(row)));
   }
 
-  #effectWithValues(group: string, fingerprint: string | undefined): Row | undefined {
-    const rows = this.#effectsByValues.get(group + fingerprint) ?? [];
+  #effectWithValues(group: string, notes: Notes): Row | undefined {
+    const rows = this.#effectsByValues.get(group + notes.fingerprint) ?? [];
     const isFree = (row: Row): boolean => !this.#claimed.has(idOf(row));
     const calledHere = rows.find((row) => !row.rewound && row.called_after === this.#delivered && isFree(row));
-    return calledHere ?? rows.find((row) => row.rewound && isFree(row));
+    return calledHere ?? rows.find((row) => row.rewound && isFree(row) && hasValues(row, notes));
   }
 
   /** A call does not take a rejected result, or the record of a kept effect with other values. It gets a record of its own. */
-  #isPassedOver(id: string, fingerprint: string | undefined): boolean {
+  #isPassedOver(id: string, notes: Notes): boolean {
     const row = this.journal.rows.get(id);
     if (this.#claimed.has(id) || row?.notes?.rejected) return true;
-    return row?.rewound === true && row.status === "completed" && row.notes?.fingerprint !== fingerprint;
+    return row !== undefined && isKept(row) && !hasValues(row, notes);
   }
 
   #noteOutcome(effect: Call, isUnknown: boolean): void {
@@ -273,7 +276,7 @@ export class Run {
     const { entry } = call;
     const row = this.journal.rows.get(call.id);
     this.#claimed.add(call.id);
-    this.keptEffects.delete(call.id);
+    this.keptEffects.claim(call.id);
     // A retry of the task has reset this row (`reopened`), so its call may come at a different point than the recorded one.
     const isReopened = row?.reopened && (row.order === undefined || row.called_after !== entry.called_after);
     if (row === undefined || isReopened || row.status === "open" || row.status === "begun") this.#unstarted.add(call);
@@ -376,17 +379,11 @@ export class Run {
     this.#main = undefined;
     const { page, rows } = this.journal;
     for (const group of (page.notes.unknown_effects ?? []) as string[]) this.unknownEffects.set(group, undefined);
-    for (const [at, digest] of ((page.notes.kept_effects ?? []) as string[]).entries()) {
-      this.keptEffects.set(`deleted ${at}`, { id: `deleted ${at}`, digest });
-    }
-    for (const [id, row] of rows) {
-      const mayHaveHappened = row.rewound && row.status !== "open" && row.notes?.failure !== "known";
-      if (mayHaveHappened) this.keptEffects.set(id, { id, digest: digestOfName(row), row });
-    }
+    this.keptEffects.load(this.journal);
     const inOrder = [...rows.values()].sort((one, other) => one.n - other.n);
     this.#byGist = Map.groupBy(inOrder, (row) => row.notes?.gist);
     const effects = inOrder.filter((row) => row.kind === "effect" && row.notes?.fingerprint !== undefined);
-    if (effects.some((row) => row.rewound || row.reopened)) {
+    if (effects.some((row) => row.rewound || row.reopened || row.notes?.moved)) {
       this.#effectsByValues = Map.groupBy(effects, (row) => idOf({ ...row, n: 0 }) + row.notes?.fingerprint);
     }
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
@@ -479,7 +476,7 @@ export class Run {
     row.result = undefined; // Free the result, because the journal never delivers it again.
     if (row.kind === "effect") {
       this.#noteOutcome(call, error !== undefined && notes?.failure !== "known");
-      if (typeof notes?.repeats === "string") this.keptEffects.delete(notes.repeats);
+      this.keptEffects.settle(row);
     }
     return this.#resume(() =>
       error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
@@ -533,8 +530,8 @@ export class Run {
     for (const [id, row] of this.journal.rows) {
       if (row.notes?.optional) continue;
       if (!this.#claimed.has(id) && !row.reopened) this.#diverge(`the replay did not reach ${titleOf(row)}`);
-      const isKept = row.cancelled_after !== undefined && this.#pending.has(id) && !this.attempt.isCancelled;
-      if (isKept) this.#diverge(`the replay did not abort ${titleOf(row)}`);
+      const isStillPending = row.cancelled_after !== undefined && this.#pending.has(id) && !this.attempt.isCancelled;
+      if (isStillPending) this.#diverge(`the replay did not abort ${titleOf(row)}`);
     }
   }
 
@@ -623,6 +620,12 @@ export class Run {
   #outcomesUntil(order: number): number {
     return this.journal.outcomes.findLastIndex((outcome) => outcome.order <= order) + 1;
   }
+}
+
+/** The `match` of a tool is the id of its call, which a model may use again for other inputs. Its digest then differs. */
+function hasValues(row: Row, notes: Notes): boolean {
+  const { fingerprint, digest = notes.digest } = row.notes ?? {};
+  return fingerprint === notes.fingerprint && digest === notes.digest;
 }
 
 function lastTurnOf(row: Row): number {
