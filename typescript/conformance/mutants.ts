@@ -1,6 +1,8 @@
 // Bugs to plant in the SDK. Each is given as [a file in src, the text to replace, its replacement].
 
-export const MUTANTS: Record<string, [string, string, string]> = {
+export type Mutant = [file: string, before: string, after: string];
+
+export const MUTANTS: Record<string, Mutant> = {
   "outcomes in the order of calls": [
     "replay/journal.ts",
     "(one.order ?? 0) - (other.order ?? 0)",
@@ -17,3 +19,10 @@ export const MUTANTS: Record<string, [string, string, string]> = {
   ],
   "effects need no decision": ["replay/effects.ts", 'const hasBegun = row?.status === "begun";', "const hasBegun = false;"],
 };
+
+/** The bugs that only a retry or fork from a step can show. */
+export const RETRY_MUTANTS = {
+  "a restart drops the kept calls": ["replay/kept.ts", "{ ...notes, kept_calls }", "{ ...notes, kept_calls: [] }"],
+  "a child gets no kept effects": ["agent/context.ts", "task: child, effects_in_doubt", "task: child"],
+  "a call takes any kept record": ["replay/run.ts", "isKept(row) && !hasValues(row, notes)", "false"],
+} satisfies Record<string, Mutant>;

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { campaign } from "../conformance/campaign.ts";
 import { campaignInMemory } from "../conformance/in-memory.ts";
-import { MUTANTS } from "../conformance/mutants.ts";
+import { MUTANTS, RETRY_MUTANTS } from "../conformance/mutants.ts";
 import { startSite } from "./support.ts";
 
 const { servers } = await startSite();
@@ -28,7 +28,7 @@ test("200 programs are right in the test environment, despite crashes", async (t
 });
 
 test("every mutant still applies to the source", () => {
-  for (const [name, [file, part]] of Object.entries(MUTANTS)) {
+  for (const [name, [file, part]] of Object.entries({ ...MUTANTS, ...RETRY_MUTANTS })) {
     assert.ok(readFileSync(new URL(`../src/${file}`, import.meta.url), "utf8").includes(part), name);
   }
 });
