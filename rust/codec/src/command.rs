@@ -45,7 +45,7 @@ pub use conflict::ResolveConflict;
 pub use conversation::{ConversationUpdate, DeleteConversation, Turn, UpdateConversation, WhenBusy};
 pub use document::{DeleteDocument, FireSchedule, Overlap, PutDocument};
 pub use graph::{Expand, Plan};
-pub use journal::{Ask, Entry, Fork, Replacement, SignalTask, StepKind, Warning};
+pub use journal::{Ask, EffectInDoubt, Entry, Fork, Replacement, SignalTask, StepKind, Warning};
 pub use key::{DeleteKey, KeyCondition, PutKey};
 pub use leader::{Assign, Assignment, ClockAdvance, DirectAgent, DirectType};
 pub use leader::{Expire, ExpireReason, ExpiredAgent, ExpiredShared, ExpiredTask};
@@ -303,6 +303,7 @@ impl Body {
             _ => false,
         };
         match () {
+            () if self.is_of_version_14() => 14,
             () if self.is_of_version_13() => 13,
             () if self.is_of_version_12() => 12,
             () if self.is_of_version_11() => 11,
@@ -313,6 +314,10 @@ impl Body {
             () if self.has_fields_of_version_5() => 5,
             () => 1 + u32::from(of_version_2),
         }
+    }
+
+    fn is_of_version_14(&self) -> bool {
+        matches!(self, Self::CallTasks(call) if call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()))
     }
 
     fn is_of_version_13(&self) -> bool {

@@ -21,10 +21,14 @@ class Registered(Struct):
 
 
 class EffectInDoubt(Struct):
-    """The name and key of an effect that may already have happened. A missing field matches every name or every key."""
+    """The name and key of an effect that may already have happened. A missing field matches every name or every key.
+
+    `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
+    """
 
     name: str | UnsetType = UNSET
     key: str | UnsetType = UNSET
+    digest: str | UnsetType = UNSET
 
 
 class Assignment(Struct):

@@ -207,6 +207,8 @@ def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
         command.entries = [cmd.Entry() if entry is None else entry for entry in entries]
         for entry, one in zip(command.entries, body.calls, strict=True):
             entry.may_repeat = one.may_repeat and call.node.has_machine_version(DOUBTS_VERSION)
+            if one.effects_in_doubt:
+                entry.effects_in_doubt = [cmd.EffectInDoubt(name=kept.name, digest=kept.digest) for kept in one.effects_in_doubt]
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         [outcome] = outcomes

@@ -143,6 +143,16 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     """
 
 
+class KeptEffectInDoubt(Struct, forbid_unknown_fields=True):
+    """An effect of the caller that a new child may repeat. An empty field matches every effect.
+
+    `digest` stands for the effect's key and inputs. It starts with a prefix that names the SDK, such as `py:`.
+    """
+
+    name: StepKey = ""
+    digest: Annotated[str, Meta(max_length=64)] = ""
+
+
 class StepCall(EntryFields):
     """A child task to await. `task` cannot have an id or dependencies. It inherits priority, labels, deadline and budget unless
     it sets them.
@@ -155,6 +165,10 @@ class StepCall(EntryFields):
     may_repeat: bool = False
     """True if an earlier attempt may already have started a child for this call. The new child then treats the effects of earlier
     children as possibly done.
+    """
+    effects_in_doubt: Annotated[list[KeptEffectInDoubt], Meta(max_length=32)] = []
+    """The effects that a retry or fork has kept, and that the function has not called again. They are in doubt for the new child
+    and its descendants. Send this field only if the task's steps have `rewound_after`.
     """
 
 
@@ -314,6 +328,10 @@ class StepPage(Struct):
     """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
     version: str | UnsetType = UNSET
     """The version of the agent that recorded the last step. It is missing before machine version 11."""
+    rewound_after: int | UnsetType = UNSET
+    """Present after a retry or fork from a step, from machine version 14 on. It is the number of the last step before the
+    checkpoint that the task had then, or 0.
+    """
     written_revisions: dict[str, int] | UnsetType = UNSET
     """For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key."""
 

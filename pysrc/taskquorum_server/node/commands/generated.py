@@ -584,12 +584,18 @@ class StepId(Part):
     n: int = 0
 
 
+class EffectInDoubt(Part):
+    name: str = ""
+    digest: str = ""
+
+
 class Entry(Part):
     kind: str = "unspecified"
     called_after: int | None = None
     parent: StepId | None = None
     notes: Raw | None = None
     may_repeat: bool = False
+    effects_in_doubt: Sequence[EffectInDoubt] = []
 
 
 class Ask(Part):

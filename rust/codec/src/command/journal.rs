@@ -60,6 +60,20 @@ pub struct Entry {
     /// earlier children as possibly done.
     #[prost(bool, tag = "5")]
     pub may_repeat: bool,
+    /// The caller's effects that the new child may repeat, because a retry or fork has kept them.
+    #[prost(message, repeated, tag = "6")]
+    pub effects_in_doubt: Vec<EffectInDoubt>,
+}
+
+/// An effect that needs a decision in a new child and its descendants. An empty field matches every effect.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct EffectInDoubt {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// A digest of the effect's key and inputs, which only the SDK interprets.
+    #[prost(string, tag = "2")]
+    pub digest: String,
 }
 
 /// A question for a person, or a wait for a signal. The fields have the same meaning as in [`super::Suspend`].

@@ -50,4 +50,7 @@ pub struct EffectName {
     /// The effect's key, or `None` to match every effect with this name.
     #[prost(string, optional, tag = "2")]
     pub key: Option<String>,
+    /// An SDK's digest of the effect's key and inputs, or `None` to match any. Always `None` before machine version 14.
+    #[prost(string, optional, tag = "3")]
+    pub digest: Option<String>,
 }

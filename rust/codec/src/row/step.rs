@@ -220,6 +220,9 @@ pub struct Steps {
     /// The smallest part of the budget that the waiting step accepts. It is empty if the step needs its whole `ceiling`.
     #[prost(message, repeated, tag = "26")]
     pub least_share: Vec<Amount>,
+    /// The value of `checkpoint_number` at the last retry or fork from a step. Always `None` before machine version 14.
+    #[prost(uint32, optional, tag = "27")]
+    pub rewound_after: Option<u32>,
 }
 
 impl Steps {

@@ -136,3 +136,8 @@ fn titles_updates_forced_deletions_and_splits_need_version_13() {
         assert_eq!(body.machine_version(), 13, "{}", body.name());
     }
 }
+
+#[test]
+fn effects_in_doubt_for_a_child_need_version_14() {
+    assert_eq!(common::fleet::call_with_doubts().machine_version(), 14);
+}

@@ -9,7 +9,8 @@ use super::commands::entry;
 use super::sample::*;
 
 pub fn samples() -> Vec<Sample> {
-    let names = vec![EffectName { name: text("pay"), key: Some(text("")) }, EffectName { name: text("send"), key: None }];
+    let effect = |name, key| EffectName { name: text(name), key, digest: None };
+    let names = vec![effect("pay", Some(text(""))), effect("send", None)];
     let effects = UnlistedEffects {
         started: EffectSet { names, has_all: false },
         in_doubt: EffectSet { names: Vec::new(), has_all: true },

@@ -19,6 +19,7 @@ fn journal_entry() -> Entry {
         parent: Some(step_id()),
         notes: b"{\"p\":4}".to_vec(),
         may_repeat: false,
+        effects_in_doubt: Vec::new(),
     }
 }
 

@@ -9,6 +9,7 @@ pub mod conversations;
 pub mod cost_limits;
 pub mod customers;
 mod doubts;
+pub mod fleet;
 pub mod holds;
 pub mod journal;
 mod logs;
@@ -34,6 +35,7 @@ pub fn samples() -> Vec<Sample> {
         cost_limits::samples(),
         constraints::samples(),
         doubts::samples(),
+        fleet::samples(),
         customers::samples(),
         conversations::samples(),
         log_samples(),

@@ -21,6 +21,15 @@ impl StateContext<'_> {
         row.attempts == 0 && row.session().is_some() && self.has_oversized_sessions(&row.tenant)
     }
 
+    /// Works like `lacks_room_for_turn`, but also counts what the current command has added, because the command that completes
+    /// one turn may assign the next.
+    pub(crate) fn may_not_start_turn(&self, row: &TaskRow) -> bool {
+        let is_new_turn = row.attempts == 0 && row.session().is_some();
+        is_new_turn
+            && self.bounds_sessions_at_every_start()
+            && self.bytes_max(&row.tenant).is_some_and(|most| self.staged_conversation_bytes(&row.tenant) / 2 > most)
+    }
+
     /// Sets a timer that checks the tenant's waiting turns again. The current command cannot, because it does not see its own
     /// changes to the limit and to the sessions' size.
     pub(crate) fn wake_turns(&mut self, tenant: &str) {

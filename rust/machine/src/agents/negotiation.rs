@@ -419,6 +419,11 @@ impl ApplyContext<'_> {
         }
         let agent = self.agents.row(&bid.agent_id);
         if self.is_schedulable(&agent) && agent.agent_epoch == bid.agent_epoch {
+            let (task, state) = self.task_and_state(id)?;
+            if state.may_not_start_turn(task) {
+                self.queue_for_bidders(id, row, "its tenant's sessions are too large, so it goes through the queue")?;
+                return Ok(None);
+            }
             if self.is_blocked_otherwise(id)? {
                 self.queue_for_bidders(id, row, "its concurrency key is full, or it is paused: it goes through the queue")?;
                 return Ok(None);

@@ -12,14 +12,19 @@ use crate::state::entities::entity_name;
 use crate::tasks::task::status_of;
 
 impl ApplyContext<'_> {
-    /// The outcome has `succeeded` set unless the items are held.
+    /// The outcome has `succeeded` set unless the items are held. That of a repeated update has the session's `create_revision`,
+    /// which is above its own revision if the session has been deleted and created again.
     pub(crate) fn update_for_client(&mut self, command: &UpdateConversation) -> ApplyResult<Outcome> {
         let UpdateConversation { tenant, id, idempotency_key, body_hash, .. } = command;
         entity_name(tenant, "id", id)?;
-        if let Some(outcome) = self.state.replay_of_key(tenant, idempotency_key, body_hash)? {
-            return Ok(outcome);
-        }
         let name = Name { tenant, id };
+        if let Some(outcome) = self.state.replay_of_key(tenant, idempotency_key, body_hash)? {
+            if !self.state.reports_recreated_sessions() {
+                return Ok(outcome);
+            }
+            let create_revision = self.state.edit_conversation(name)?.row().as_ref().map_or(0, |row| row.create_revision);
+            return Ok(Outcome { create_revision, ..outcome });
+        }
         let bytes_before = self.state.edit_conversation(name)?.row().as_ref().map(|row| row.bytes);
         if bytes_before.is_none() && command.must_exist {
             return refuse_for(Refusal::NotFound, "id", "unknown_session", &[]);

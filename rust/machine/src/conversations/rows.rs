@@ -90,6 +90,18 @@ impl StateContext<'_> {
         self.entity::<ConversationUsageRow>(&key::tenant_scoped(tenant, "")).map_or(0, |used| used.bytes)
     }
 
+    /// Returns the total size of a tenant's sessions with the current command's changes.
+    pub(crate) fn staged_conversation_bytes(&self, tenant: &str) -> u64 {
+        let mut bytes = self.conversation_bytes(tenant);
+        for (row_key, edit) in self.conversations.iter() {
+            if key::conversation_name(row_key).is_some_and(|(owner, _)| owner == tenant) {
+                bytes += edit.after.as_ref().map_or(0, |row| row.bytes);
+                bytes -= edit.before.as_ref().map_or(0, |(row, _)| row.bytes);
+            }
+        }
+        bytes
+    }
+
     pub(super) fn write_conversations(&mut self) {
         while let Some((row_key, ConversationEdit { before, mut after, .. })) = self.conversations.pop_first() {
             let (before, hash) = before.unzip();

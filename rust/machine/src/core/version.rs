@@ -11,7 +11,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
 /// The newest machine version that this release supports. New clusters start at this version.
-pub const MACHINE_VERSION: u32 = 13;
+pub const MACHINE_VERSION: u32 = 14;
 /// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
@@ -50,6 +50,10 @@ const DOUBTS_VERSION: u32 = 12;
 ///
 /// Sessions get titles, revisions, updates by clients and an index of their forks, and budgets can split their spending.
 const CUSTOMERS_VERSION: u32 = 13;
+/// First machine version that notes a retry or fork from a step, and puts the effects that it has kept in doubt for new children.
+/// No kind of assignment starts a turn while sessions are too large, and a repeated update of a session shows whether that
+/// session has been created again.
+const FLEET_VERSION: u32 = 14;
 
 impl Machine {
     pub(crate) fn tracks_conversation_changes(&self) -> bool {
@@ -126,6 +130,18 @@ impl StateContext<'_> {
 
     pub(crate) fn bounds_sessions(&self) -> bool {
         self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn bounds_sessions_at_every_start(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn reports_recreated_sessions(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn notes_rewinds(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
     }
 
     pub(crate) fn shows_abandoned_costs(&self) -> bool {

@@ -86,7 +86,9 @@ impl ApplyContext<'_> {
                     // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
                     // children, in the order in which they were called.
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
-                    let (call, effects) = (Some(step.clone().into()), effects::inherited(self.task(id)?, may_repeat));
+                    let call = Some(step.clone().into());
+                    let kept = command.entries.get(position).map_or(&[][..], |entry| &entry.effects_in_doubt);
+                    let effects = effects::inherited(self.task(id)?, may_repeat, kept);
                     let row = TaskRow { call, body_hash, submit_position, effects, ..inheritance.child(spec) };
                     dropped_children::claim(self.task(id)?, &row);
                     self.insert(child, row, &spec.payload)?;

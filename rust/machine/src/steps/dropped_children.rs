@@ -51,16 +51,23 @@ pub(super) fn claim(parent: &mut TaskRow, child: &TaskRow) {
     }
 }
 
-/// Records that the task forgets its steps.
-pub(super) fn age(row: &mut TaskRow) {
-    let Some(effects) = &mut row.effects else { return };
-    effects.dropped.take_if(|dropped| dropped.is_forgotten);
-    if let Some(dropped) = &mut effects.dropped {
-        dropped.is_forgotten = true;
-    }
-}
-
 impl ApplyContext<'_> {
+    /// Records that the task forgets its steps. It gets a warning if that ends the doubts about a child that is still unclaimed.
+    pub(super) fn age_dropped_children(&mut self, id: TaskId) -> ApplyResult {
+        let Some(effects) = &mut self.task(id)?.effects else { return Ok(()) };
+        let ended = effects.dropped.take_if(|dropped| dropped.is_forgotten);
+        if let Some(dropped) = &mut effects.dropped {
+            dropped.is_forgotten = true;
+        }
+        let is_unclaimed = ended.is_some_and(|dropped| !dropped.unclaimed.is_empty() || dropped.has_unclaimable);
+        if is_unclaimed && self.state.notes_rewinds() {
+            let message = "A retry or fork has dropped a child with effects. The task has forgotten its steps twice since then, \
+                           so those effects can now run again without a decision.";
+            self.warn(id, "effects_may_repeat", message)?;
+        }
+        Ok(())
+    }
+
     /// Drops these awaited children of the task, and those that its function has added with `expand`.
     pub(super) fn drop_rewound_children(&mut self, id: TaskId, awaited: &[TaskId]) -> ApplyResult {
         if !self.state.doubts_dropped_children() {

@@ -4,6 +4,7 @@
 //! descendants lists them, and the agent calls none of them without a decision (invariants.md: effect-needs-decision).
 
 use codec::TaskId;
+use codec::command::EffectInDoubt;
 use codec::row::{EffectName, EffectSet, StepRow, TaskRow, UnlistedEffects};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
@@ -14,11 +15,16 @@ use crate::tasks::task::parent_of;
 /// includes the outer step's position, which can change when the work runs again.
 pub(super) fn name_of(step: &StepRow) -> EffectName {
     let id = step.id.clone().unwrap_or_default();
-    EffectName { name: id.name, key: step.parent.is_none().then_some(id.key) }
+    EffectName { name: id.name, key: step.parent.is_none().then_some(id.key), digest: None }
 }
 
 fn contains(set: &EffectSet, effect: &EffectName) -> bool {
-    set.has_all || set.names.iter().any(|one| one.name == effect.name && (one.key.is_none() || one.key == effect.key))
+    let covers = |one: &EffectName| {
+        let has_key = one.key.is_none() || one.key == effect.key;
+        let has_digest = one.digest.is_none() || one.digest == effect.digest;
+        one.name == effect.name && has_key && has_digest
+    };
+    set.has_all || set.names.iter().any(covers)
 }
 
 fn is_too_large(set: &EffectSet) -> bool {
@@ -31,7 +37,10 @@ pub(super) fn insert(set: &mut EffectSet, effect: &EffectName) {
     }
     set.names.insert(set.names.partition_point(|one| one < effect), effect.clone());
     if is_too_large(set) {
-        set.names.iter_mut().for_each(|one| one.key = None);
+        for one in &mut set.names {
+            one.key = None;
+            one.digest = None;
+        }
         set.names.dedup();
     }
     if is_too_large(set) {
@@ -69,14 +78,22 @@ pub(crate) fn has_unlisted_work(row: &TaskRow) -> bool {
     row.has_forgotten_steps || has_called || row.children > 0
 }
 
-/// Returns the value of [`TaskRow::effects`] for a new child. `may_repeat` is true if the child may have run before.
-pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool) -> Option<Box<UnlistedEffects>> {
+/// Returns the value of [`TaskRow::effects`] for a new child. `may_repeat` is true if the child may have run before. `kept`
+/// lists the parent's own effects that the child may repeat.
+pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool, kept: &[EffectInDoubt]) -> Option<Box<UnlistedEffects>> {
     let mut effects = parent.effects.clone()?;
     if may_repeat {
         put_in_doubt(&mut effects);
     }
     if let Some(dropped) = effects.dropped.take() {
         insert_all(&mut effects.in_doubt, &dropped.effects);
+    }
+    for EffectInDoubt { name, digest } in kept {
+        if name.is_empty() {
+            effects.in_doubt = all();
+        }
+        let digest = Some(digest.clone()).filter(|digest| !digest.is_empty());
+        insert(&mut effects.in_doubt, &EffectName { name: name.clone(), key: None, digest });
     }
     effects.started = EffectSet::default();
     Some(effects).filter(|effects| effects.in_doubt != EffectSet::default())
@@ -138,7 +155,7 @@ mod tests {
     use super::*;
 
     fn effect(name: usize, key: usize) -> EffectName {
-        EffectName { name: format!("effect {name}"), key: Some(key.to_string()) }
+        EffectName { name: format!("effect {name}"), key: Some(key.to_string()), digest: None }
     }
 
     #[test]

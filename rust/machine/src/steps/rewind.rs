@@ -184,7 +184,9 @@ impl ApplyContext<'_> {
         let around = enclosing(&outlines, entry);
         let deleted = numbers_to_delete(&outlines, entry, &around);
         let around: BTreeSet<u32> = around.iter().map(|outer| outer.index.number).collect();
+        let notes_rewinds = self.state.notes_rewinds();
         let steps = self.steps_of(id)?;
+        steps.rewound_after = notes_rewinds.then_some(steps.checkpoint_number);
         if has_returned {
             // The function returned normally, so it handled every step that failed or was cancelled. Record that, so that the
             // retry does not run those steps again unless they are deleted below.

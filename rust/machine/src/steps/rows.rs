@@ -220,7 +220,7 @@ impl ApplyContext<'_> {
                 self.note_unlisted_effect(id, &step)?;
             }
         }
-        super::dropped_children::age(self.task(id)?);
+        self.age_dropped_children(id)?;
         self.steps_of(id)?.reads_from_number = 0;
         Ok(())
     }

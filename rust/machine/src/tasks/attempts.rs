@@ -147,7 +147,9 @@ impl ApplyContext<'_> {
     /// Reserves capacity on the assignment's agent, and room under the concurrency limit, for a task that is known to be ready.
     pub(crate) fn reserve_agent(&mut self, id: TaskId, item: &Assignment) -> ApplyResult<Option<SlotReservation>> {
         let Some(agent_id) = self.placeable_agent(id, item)? else { return Ok(None) };
-        if !self.take_key_place(id)? {
+        let (row, state) = self.task_and_state(id)?;
+        // Such a turn is left to the scheduler, whose assignment holds it back.
+        if state.may_not_start_turn(row) || !self.take_key_place(id)? {
             return Ok(None);
         }
         let (row, agent) = self.task_and_agent(id, &agent_id)?;

@@ -91,7 +91,7 @@ impl Inheritance {
             labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
             run: parent_row.run.clone(),
             due_wall_us: parent_row.due_wall_us,
-            effects: effects::inherited(parent_row, false),
+            effects: effects::inherited(parent_row, false, &[]),
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }

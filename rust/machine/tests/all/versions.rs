@@ -285,6 +285,42 @@ fn an_old_log_starts_turns_however_large_the_sessions_are() {
 }
 
 #[test]
+fn an_old_log_assigns_a_turn_directly_however_large_the_sessions_are() {
+    let lines = r#"agent a | document tenant default {"max_bytes":30} | submit t session=s | submit u session=other | wait 1
+                   | assign t a direct=a alike | complete t append=STATE | show u"#;
+    let large = lines.replace("STATE", &"1".repeat(70));
+    assert!(last_output(13, &large).starts_with("> assigned"));
+    assert!(last_output(14, &large).starts_with("> ready"));
+    assert!(last_output(14, &lines.replace("STATE", "1")).starts_with("> assigned"));
+}
+
+#[test]
+fn an_old_log_does_not_warn_when_the_doubts_about_a_dropped_child_end() {
+    let lines = "agent a slots=4 | submit t | assign t a | record t ; one completed result=1 after=0 | call t after=1 ; old \
+                 | assign old a | record old ; pay begun after=0 | complete old | complete t | retry t from=1 | assign t a \
+                 | forget-steps t";
+    let twice = format!("{lines} | forget-steps t | warnings t");
+    assert_eq!(last_output(13, &twice), "> []\n");
+    assert!(last_output(14, &twice).contains("effects_may_repeat"));
+    assert_eq!(last_output(14, &format!("{lines} | warnings t")), "> []\n");
+}
+
+#[test]
+fn an_old_log_does_not_note_a_retry_from_a_step() {
+    for (version, expected) in [(13, None), (14, Some(0))] {
+        let mut scenario = Scenario { cluster: of_version(version).expect("the rows load"), ..Scenario::new() };
+        for line in
+            "agent a | submit t | assign t a | record t ; one completed result=1 | complete t | retry t from=1".split(" | ")
+        {
+            scenario.step(line);
+        }
+        let (_, stored) = scenario.cluster.rows.family(Cf::Task).next().expect("the task");
+        let task: row::TaskRow = row::decode(stored).expect("a row");
+        assert_eq!(task.steps.expect("steps").rewound_after, expected);
+    }
+}
+
+#[test]
 fn an_old_log_has_no_limit_of_its_own_for_automatic_budgets() {
     let lines =
         r#"document tenant default {"shares":{"automatic_budgets":0}} | budget p tokens:9 each=tokens:1 | submit t budget=p/1"#;

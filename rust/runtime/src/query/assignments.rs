@@ -83,7 +83,7 @@ pub(super) fn write_assignment(
     Ok(())
 }
 
-/// Writes the effects as a JSON array of `{name, key}` objects. A missing field matches any value, so `[{}]` means all effects.
+/// Writes the effects as a JSON array of `{name, key, digest}`. A missing field matches any value, so `[{}]` means all effects.
 fn effects_in_doubt(out: &mut Vec<u8>, effects: &codec::row::UnlistedEffects) {
     let sets = || std::iter::once(&effects.in_doubt).chain(effects.dropped.iter().map(|dropped| &dropped.effects));
     if sets().any(|set| set.has_all) {
@@ -93,6 +93,7 @@ fn effects_in_doubt(out: &mut Vec<u8>, effects: &codec::row::UnlistedEffects) {
         let mut object = Object::new(out);
         object.text("name", &effect.name);
         effect.key.iter().for_each(|key| object.text("key", key));
+        effect.digest.iter().for_each(|digest| object.text("digest", digest));
         object.end();
     });
 }

@@ -51,6 +51,9 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     object.number("failures", task.failures.into());
     object.number("max_attempts", machine::max_attempts_of(&task).into());
     object.number("data_version", steps.data_version.into());
+    if let Some(number) = steps.rewound_after {
+        object.number("rewound_after", number.into());
+    }
     if meta(rows)?.machine_version >= machine::CONSTRAINTS_VERSION {
         object.text("version", &steps.version);
     }

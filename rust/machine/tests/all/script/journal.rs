@@ -18,7 +18,7 @@ fn number(words: &Words<'_>, key: &str) -> Option<u32> {
     words.number(key).map(|number| number as u32)
 }
 
-/// Builds a journal entry from the options `[kind=] [after=] [parent=] [may_repeat]`.
+/// Builds a journal entry from the options `[kind=] [after=] [parent=] [may_repeat] [kept=NAME:DIGEST,...]`.
 pub(super) fn entry(words: &Words<'_>, usual_kind: StepKind) -> Entry {
     let named = words.options.get("kind").map(|name| KINDS.into_iter().find(|kind| kind.name() == *name).expect("a kind"));
     let parent = words.options.get("parent").map(|name| step_id(name));
@@ -28,7 +28,13 @@ pub(super) fn entry(words: &Words<'_>, usual_kind: StepKind) -> Entry {
         parent,
         notes: Vec::new(),
         may_repeat: words.flag("may_repeat"),
+        effects_in_doubt: words.options.get("kept").map_or_else(Vec::new, |list| list.split(',').map(effect_in_doubt).collect()),
     }
+}
+
+fn effect_in_doubt(text: &str) -> codec::command::EffectInDoubt {
+    let (name, digest) = text.split_once(':').expect("a name and a digest");
+    codec::command::EffectInDoubt { name: name.into(), digest: digest.into() }
 }
 
 impl Scenario {

@@ -49,8 +49,11 @@ impl Scenario {
                 let mut set = effects.in_doubt;
                 set.names.extend(dropped.names);
                 set.has_all |= dropped.has_all;
-                let names =
-                    set.names.iter().map(|one| format!("{}{}", one.name, if one.key.is_none() { " (any key)" } else { "" }));
+                let names = set.names.iter().map(|one| match (&one.key, &one.digest) {
+                    (_, Some(digest)) => format!("{} ({digest})", one.name),
+                    (None, None) => format!("{} (any key)", one.name),
+                    (Some(_), None) => one.name.clone(),
+                });
                 Some(if set.has_all { "all".into() } else { format!("[{}]", names.collect::<Vec<_>>().join(", ")) })
             }
             // `trust AGENT` prints how much trust the agent has lost through inaccurate bids, in basis points.
