@@ -531,7 +531,10 @@ WARNINGS: Final = {
         "An effect or a child started anew, although it may have run before the task's checkpoint. Skip it when the task has a "
         "checkpoint, or give a different call its own `key`. With `fail_on_warnings`, such a child fails the task."
     ),
-    "effects_may_repeat": "Effects may have run again without a decision. Only a cluster with older nodes gives this warning.",
+    "effects_may_repeat": (
+        "An effect may run again without a decision, for example because `ctx.expand` has added children after a retry from a "
+        "step. The message names the reason. Check whether the effect has happened twice."
+    ),
     "error_not_recorded": (
         "The function handled an error of which a replay gets only a part. Catch the error inside the step, and return the "
         "values that you need. With `fail_on_warnings`, this fails the task."
@@ -582,7 +585,7 @@ WARNINGS: Final = {
     ),
     "value_changed": (
         "A stored value has lost the name of a time zone, or the fields of a subclass. Store times in UTC, and name subclasses "
-        "in `returns=`."
+        "in `returns=`. In TypeScript, a `Map` or `Set` in the task's result was stored as an object or an array."
     ),
     "timeout_not_durable": (
         "An asyncio timeout was active when the task was suspended, and starts again with each wait. Use `ctx.timeout` instead."

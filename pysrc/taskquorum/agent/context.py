@@ -28,7 +28,7 @@ from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.retry import Retry
-from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, running_loop
+from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, call_on, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
@@ -1122,6 +1122,8 @@ class Context:
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
         body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children], **join_to_wire(join, count)}
         self._state.has_expanded = True
+        if (replay := self._state.replay) is not None:
+            call_on(replay.loop, replay.note_expansion)
         return Expansion(self._state.requests.expand(self._state, body), _same)
 
     def lock(

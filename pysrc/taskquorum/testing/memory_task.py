@@ -44,6 +44,15 @@ class MemoryTask:
         """For each epoch, the id of the question that was shown in the task's `waits_for` field."""
         self._last_shown: int | None = None
 
+    @property
+    def checkpoint(self) -> Any:
+        return self._checkpoint
+
+    @checkpoint.setter
+    def checkpoint(self, checkpoint: Any) -> None:
+        self._checkpoint = checkpoint
+        self.store.checkpoint_number = self.store.last_number
+
     # ---- attempts ---------------------------------------------------------------------------------
 
     def assign(self) -> dict[str, Any]:

@@ -45,6 +45,7 @@ def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[st
     around = enclosing(store.rows, start)
     affected = rewound(store.rows, start)
     store.generation += 1
+    store.rewound_after = store.checkpoint_number
     if has_returned:
         store.last_called_after = store.last_number
     for entry in reversed(affected):

@@ -75,6 +75,9 @@ class StepStore:
         self.failures = 0
         self.max_attempts = 3
         self.data_version = 0
+        self.checkpoint_number = 0
+        """The value of `last_number` when the newest checkpoint was saved."""
+        self.rewound_after: int | None = None
         self._last_sequence = (0, 0)
         self._children_made = self.questions_asked = 0
         self._closed_signals: set[str] = set()
@@ -111,6 +114,7 @@ class StepStore:
             "failures": self.failures,
             "max_attempts": self.max_attempts,
             "data_version": self.data_version,
+            **({} if self.rewound_after is None else {"rewound_after": self.rewound_after}),
         }
 
     def record(self, body: Mapping[str, Any]) -> dict[str, Any]:
@@ -210,6 +214,7 @@ class StepStore:
         self.generation = page.get("generation", 0)
         self.calls_ended = page.get("calls_ended", 0)
         self.data_version = page.get("data_version", 0)
+        self.rewound_after = page.get("rewound_after")
 
     def send_signal(self, name: str, value: Any) -> None:
         """Queues a signal that is addressed to this task."""

@@ -5,8 +5,8 @@ import uuid
 
 import pytest
 
-from taskquorum import Retry
-from tests.support.replaying import HOUR, result_of
+from taskquorum import Retry, TaskFailed
+from tests.support.replaying import HOUR, assert_warned, result_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -127,6 +127,109 @@ def test_a_kept_effect_counts_after_forget_steps_until_it_is_recovered(site, pla
 
     forked(site, site.run(work), *answers)
     assert shop.paid == [(42, 30), *paid_anew]
+
+
+def in_rounds(shop, rounds, forgets=False):
+    """Returns a loop that saves a checkpoint after each of the model's plans. It fails after the first plan."""
+
+    async def work(ctx, data):
+        for number in range(ctx.checkpoint or 0, rounds):
+            with ctx.scope(number):
+                await shop.work(ctx, data)
+            if len(shop.plans) == rounds:
+                raise TaskFailed("bad_response", retryable=False)
+            await ctx.save_checkpoint(number + 1, forget_steps=forgets)
+
+    return work
+
+
+@pytest.mark.parametrize("forgets", [False, True])
+def test_only_an_identical_call_needs_a_decision_in_a_later_round(site, forgets):
+    shop = Shop([FIRST], [], [("refund", 43, 30)], [], [("voucher", 42, 30), ("refund", 44, 30)], key=str)
+    forked(site, site.run(in_rounds(shop, 4, forgets)), True)
+    assert shop.paid == [(42, 30), (43, 30), (44, 30)]
+
+
+@pytest.mark.parametrize("forgets", [False, True])
+def test_a_loop_that_has_claimed_its_kept_effect_repeats_it_without_a_question(site, forgets):
+    shop = Shop()
+    shop.plans = [[("a", *FIRST)]] * 4
+    shop.plan = lambda: shop.plans.pop()
+    forked(site, site.run(in_rounds(shop, 3, forgets)))
+    assert shop.paid == [(42, 30)] * 3
+
+
+def test_forget_steps_warns_if_it_cannot_remember_all_kept_effects(site):
+    shop = Shop()
+    counts = [130, 0]
+
+    async def work(ctx, data):
+        for order in range(await ctx.step("model", lambda: counts.pop(0), match=None)):
+            await ctx.effect("pay", shop.pay, order, 1, key=order)
+        if not counts:
+            await ctx.save_checkpoint(1, forget_steps=True)
+
+    task = site.run(work)
+    site.client.retry(task.id, from_step=site.number_of(task.id, "model"))
+    assert_warned(site.finish(task.id), "effects_may_repeat", "130 effects", "only 128")
+
+
+@pytest.mark.parametrize("others", [0, 40], ids=["by digest", "by name"])
+def test_a_new_child_needs_a_decision_for_its_parents_kept_effect(site, others):
+    shop = Shop(verify=lambda *payment: checked.append(payment) or payment in shop.paid)
+    checked = []
+
+    async def refund(ctx, order):
+        await shop.refund(ctx, order, 30)
+
+    async def work(ctx, data):
+        if await ctx.step("model", lambda: bool(shop.paid)):
+            await ctx.call(site.task(refund, 42))
+            await ctx.call(site.task(refund, 7))
+        else:
+            for order in range(42, 43 + others):
+                await shop.refund(ctx, order, 30)
+
+    site.serve(work, refund)
+    forked(site, site.run(work))
+    assert shop.paid[1 + others :] == [(7, 30)]
+    assert checked == ([(42, 30), (7, 30)] if others else [(42, 30)])
+
+
+def test_expand_warns_that_its_children_may_repeat_a_kept_effect(site):
+    shop = Shop()
+
+    async def refund(ctx, data):
+        await shop.refund(ctx, 7, 1)
+
+    async def work(ctx, data):
+        if await ctx.step("model", lambda: bool(shop.paid)):
+            await ctx.expand([site.task(refund)])
+        else:
+            await shop.refund(ctx, 42, 30)
+
+    site.serve(work, refund)
+    task = site.run(work)
+    fork = site.client.fork(task.id, from_step=site.number_of(task.id, "model"))
+    assert_warned(site.finish(fork["id"]), "effects_may_repeat", "'pay'", "ctx.expand")
+
+
+@pytest.mark.parametrize("is_from_step", [True, False])
+def test_new_data_does_not_silently_repeat_an_earlier_effect(site, is_from_step):
+    shop = Shop([FIRST], [FIRST])
+
+    async def work(ctx, data):
+        [(call_id, _, *payment)] = await ctx.step("model", lambda _: shop.plan(), data)
+        await ctx.step("refund", shop.refund, ctx, *payment, key=call_id, match=None)
+        await ctx.step("check", int, data)
+
+    task = site.run(work, "no number", retry={"max_attempts": 1})
+    site.client.retry(task.id, data="1", from_step=site.number_of(task.id, "check") if is_from_step else None)
+    finished = site.finish(task.id, lambda prompt: True)
+    if is_from_step:
+        assert (result_of(finished), shop.paid, len(site.asked)) == (None, [(42, 30)], 1)
+    else:
+        assert_warned(finished, "effects_may_repeat", "data has changed")
 
 
 @pytest.mark.parametrize("how", ["retry", "fork"])

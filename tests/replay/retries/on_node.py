@@ -70,10 +70,10 @@ def _finish(client: Client, shop: Shop, task_id: str) -> TaskState:
     """Answers the questions of the task and its descendants until it has ended, and judges it."""
     deadline = time.monotonic() + TIMEOUT_S
     while not (task := client.get(task_id)).ended and time.monotonic() < deadline:
-        for asking in client.list(status="input_required", labels={"seed": str(shop.program.seed)}).items:
-            question = client.get(asking.id).raw.get("waits_for")
+        for asking in client.list(status="input_required", label=f"seed={shop.program.seed}").items:
+            question = client.get(asking["id"]).raw.get("waits_for")
             if question is not None:
-                client.give_input(asking.id, shop.answer(question, list(client.steps(asking.id))), question=question["id"])
+                client.give_input(asking["id"], shop.answer(question, list(client.steps(asking["id"]))), question=question["id"])
         time.sleep(POLL_S)
     shop.judge(task.status, task.result, task.error, task.warnings)
     return task

@@ -185,7 +185,7 @@ class Replay:
     @property
     def doubts(self) -> Doubts:
         if self._doubts is None:
-            self._doubts = Doubts(self.history, self.ledger.matcher, self.state.assignment.get("effects_in_doubt", ()))
+            self._doubts = Doubts(self.ledger, self.warnings, self.state.assignment.get("effects_in_doubt", ()))
         return self._doubts
 
     @property
@@ -660,6 +660,8 @@ class Replay:
         if self.ledger.ending is None and call.stage is not Stage.OVER:
             if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
                 call.doubt = call.extra_notes["doubt"] = doubt
+            elif call.kind == "child" and (in_doubt := self.doubts.for_child()):
+                call.request = {**call.request, "effects_in_doubt": in_doubt}
             call.start()
             self._run(call)
 
@@ -678,6 +680,10 @@ class Replay:
         if "effects_in_doubt" in self.state.assignment:
             call.request = {**call.request, "may_repeat": True}
         self._warn_of_repetition(call)
+
+    def note_expansion(self) -> None:
+        if self.ledger.life is Life.ACTIVE:
+            self.doubts.warn_about_children("because it is added with ctx.expand")
 
     def _warn_of_repetition(self, call: DurableCall) -> None:
         self.warnings.caution(

@@ -123,6 +123,11 @@ class History:
         self.submit_revision = 0
         self.calls_ended = 0
         self.data_version = 0
+        self.rewound_after: int | None = None
+        """The number of the last row before the checkpoint with which the last retry or fork from a step began.
+
+        It is None if there was no such retry or fork, or if it happened before machine version 14.
+        """
         self.version: str | None = None
         """The version of the agent that recorded the last step, or None if the cluster does not keep track of that."""
         self.attempts_left: int | None = None
@@ -213,6 +218,7 @@ class History:
         self.submit_revision = page["submit_revision"]
         self.calls_ended = page["calls_ended"]
         self.data_version = page.get("data_version", 0)
+        self.rewound_after = page.get("rewound_after")
         self.version = page.get("version")
         self.written_revisions = page.get("written_revisions", {})
         given = page.get("replacement")

@@ -134,6 +134,8 @@ class TaskNotes(TypedDict, total=False):
     forgotten_keys: list[str]  # Digests of the names and keys of those effects.
     forgotten_places: dict[str, list[list[str]]]  # The `site` and `line` of those effects, by a digest of the name.
     forgotten_kept: list[list[str]]  # Those effects that a retry or fork had kept, and no call had claimed (effects/kept.py).
+    kept_digests: dict[str, list[str]]  # The same effects by name, until a decision settles them (effects/identical.py).
+    claimed_kept: list[int]  # The journal's generation, followed by the numbers of the kept effects that calls have claimed.
     unknown_outcomes: list[list[Any]]  # The effects with unknown outcomes whose records `forget_steps` has deleted.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
     cost_counted_until: int  # The order up to which `ctx.add_cost` has been charged.

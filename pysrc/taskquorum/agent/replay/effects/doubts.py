@@ -10,16 +10,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
+from itertools import islice
 from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall, Stage
+from taskquorum.agent.replay.effects import forgotten, identical
 from taskquorum.agent.replay.effects.comparison import Repetition
 from taskquorum.agent.replay.effects.hidden import HiddenCalls
 from taskquorum.agent.replay.effects.kept import KeptEffects
 from taskquorum.agent.replay.effects.outline import digest_of, inputs_of, mark_of
-from taskquorum.agent.replay.history import Entry, History, StepId
-from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.history import Entry, StepId
+from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.replay.records import Doubt, Notes, TaskNotes
+from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.step_errors import failures
 from taskquorum.agent.step_inputs.digests import BRANCH
 
@@ -90,12 +93,14 @@ class Doubts:
     whether such a call runs.
     """
 
-    def __init__(self, history: History, matcher: Matcher, restarted: Sequence[Mapping[str, str]]) -> None:
+    def __init__(self, ledger: Ledger, warnings: WarningSink, restarted: Sequence[Mapping[str, str]]) -> None:
         """`restarted` is the assignment's `effects_in_doubt`: the effects of work that the cluster has discarded and now runs
         again.
         """
-        self._history = history
-        self._matcher = matcher
+        self._journal = ledger.journal
+        self._history = history = ledger.history
+        self._matcher = matcher = ledger.matcher
+        self._warnings = warnings
         self._restarted = restarted
         self.hidden = HiddenCalls(history, matcher)
         self._kept = KeptEffects(history, matcher)
@@ -128,6 +133,9 @@ class Doubts:
             call.extra_notes["doubt"] = entry.notes["doubt"]
         if entry.is_reopened and call.outer is not None:
             call.outer.extra_notes["claims_kept"] = True
+        self._kept.unprotected.claim(call, entry)
+        if notes := self._kept.identical.claim(call, entry):
+            self._journal.note(**notes)
 
     def on_created(self, call: DurableCall, *, avoids_warning: bool) -> bool:
         """Compares a new effect with the records that no call has claimed, and notes a doubt if it may repeat one.
@@ -139,6 +147,7 @@ class Doubts:
             _note_repetition(call, "restart", kept)
             return False
         if (found := self.hidden.repeated_by(call)) is None:
+            self._warn_if_repeated_for_new_data(call)
             return False
         can_verify = found.entry is not None or found.shared == "inputs"
         if can_verify and self._is_restarted(call):
@@ -150,6 +159,30 @@ class Doubts:
             return True
         _note_repetition(call, "checkpoint", found)
         return not can_verify
+
+    def _warn_if_repeated_for_new_data(self, call: DurableCall) -> None:
+        found = self._kept.unprotected.repeated_by(call)
+        if found is not None and found.entry is not None and not self.hidden.is_hidden(found.entry):
+            self._warnings.warn(
+                "effects_may_repeat",
+                f"{call.title} is called again with the same inputs, because the task's data has changed. To be asked "
+                "first, retry the task from a step.",
+            )
+
+    def for_child(self) -> list[dict[str, str]]:
+        """Returns the kept effects that are in doubt for a new child. Gives a warning instead if the cluster is too old."""
+        if self._history.rewound_after is not None:
+            return self._kept.identical.in_doubt_for_child()
+        self.warn_about_children("because a retry or fork on an older version of the cluster has kept it")
+        return []
+
+    def warn_about_children(self, reason: str) -> None:
+        """Warns that new children are not compared with the kept effects, if any of those still counts."""
+        for name, _ in islice(self._kept.identical.unclaimed(), 1):
+            self._warnings.warn(
+                "effects_may_repeat",
+                f"a new child may repeat the kept effect {name!r} without a decision, {reason}. Check the child's effects.",
+            )
 
     def on_ended(self, call: DurableCall) -> None:
         if call.id is None or (entry := self._history.entries.get(call.id)) is None:
@@ -194,6 +227,14 @@ class Doubts:
         notes.update(self._kept.notes_to_keep())
         if kept:
             notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]
+        unclaimed = list(self._kept.identical.unclaimed())
+        notes, count = forgotten.with_digests(notes, unclaimed)
+        if count < len(unclaimed):
+            self._warnings.warn(
+                "effects_may_repeat",
+                f"a retry or fork has kept {len(unclaimed):,} effects that the task has not called again, and forget_steps "
+                f"remembers only {count:,} of them. The others may be repeated without a decision, so check the later effects.",
+            )
         return notes
 
     def _add(self, ended: _Ended) -> None:
@@ -273,4 +314,6 @@ def _is_raised(entry: Entry) -> bool:
 
 
 def _is_listed(call: DurableCall, effect: Mapping[str, str]) -> bool:
-    return effect.get("name", call.name) == call.name and effect.get("key", call.key) in (call.key, call.own_key)
+    has_name = effect.get("name", call.name) == call.name
+    has_key = effect.get("key", call.key) in (call.key, call.own_key)
+    return has_name and has_key and identical.has_digest(call, effect.get("digest", ""))

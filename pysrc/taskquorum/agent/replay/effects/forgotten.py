@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+import orjson
+
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.effects.comparison import EarlierCall
 from taskquorum.agent.replay.effects.outline import Outline, Place, digest_of, inputs_of, place_of
@@ -20,6 +22,23 @@ PLACES_MAX: Final = 24
 """Maximum number of lines of deleted effects that the task's notes keep."""
 KEPT_MAX: Final = 16
 """Maximum number of outlines of kept effects that the task's notes keep."""
+DIGESTS_MAX: Final = 128
+"""Maximum number of digests of kept effects that the task's notes keep."""
+NOTES_BYTES_MAX: Final = 6 << 10
+"""Those digests may fill the notes up to this size. The cluster allows 8 KiB, and later attempts add notes of their own."""
+
+
+def with_digests(notes: TaskNotes, kept: list[tuple[str, str]]) -> tuple[TaskNotes, int]:
+    """Adds the names and digests of kept effects to the notes. Returns the new notes and the number of effects that fit."""
+    fitting = notes
+    digests: dict[str, list[str]] = {}
+    for count, (name, digest) in enumerate(kept):
+        digests = {**digests, name: [*digests.get(name, ()), digest]}
+        larger: TaskNotes = {**notes, "kept_digests": digests}
+        if count == DIGESTS_MAX or len(orjson.dumps(larger)) > NOTES_BYTES_MAX:
+            return fitting, count
+        fitting = larger
+    return fitting, len(kept)
 
 
 def notes_of_kept(kept: list[Entry]) -> TaskNotes:

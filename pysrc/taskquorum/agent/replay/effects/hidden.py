@@ -105,9 +105,11 @@ class HiddenCalls:
         return None
 
     def _counts(self, group: Hashable, entry: Entry) -> bool:
+        return self.is_hidden(entry) and (group, entry) not in self._repeated
+
+    def is_hidden(self, entry: Entry) -> bool:
         outermost = self._outermost(entry)
-        is_hidden = outermost.id in self._matcher.unclaimed and self._matcher.is_before_checkpoint(outermost)
-        return is_hidden and (group, entry) not in self._repeated
+        return outermost.id in self._matcher.unclaimed and self._matcher.is_before_checkpoint(outermost)
 
     def _outermost(self, entry: Entry) -> Entry:
         while entry.parent is not None and entry.parent in self._history.entries:

@@ -12,10 +12,11 @@ from collections.abc import Hashable
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.effects import forgotten
 from taskquorum.agent.replay.effects.comparison import EarlierCall, EarlierCalls, Repetition
-from taskquorum.agent.replay.effects.outline import Outline, inputs_of, mark_of
+from taskquorum.agent.replay.effects.identical import IdenticalCalls
+from taskquorum.agent.replay.effects.outline import Outline, digest_of_call, inputs_of, mark_of
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.matching import Matcher
-from taskquorum.agent.replay.records import Notes, Shared, TaskNotes
+from taskquorum.agent.replay.records import Shared, TaskNotes
 
 
 class KeptEffects:
@@ -33,6 +34,12 @@ class KeptEffects:
         The key is the mark of that effect's record. If `forget_steps` has deleted the record, the key is the effect's name.
         """
         self._outside_loops: list[Entry] = []
+        self.identical = IdenticalCalls(history, matcher, self._decisions)
+        self.unprotected = IdenticalCalls(history, matcher, self._decisions)
+        """The effects from before a change of the task's data, unless the cluster has noted a retry or fork from a step."""
+        for name, digests in history.notes.get("kept_digests", {}).items():
+            for digest in digests:
+                self.identical.add_forgotten(name, digest)
         for entry in history.entries.values():
             if entry.kind == "effect":
                 self._add(entry)
@@ -43,7 +50,10 @@ class KeptEffects:
         self._checkpoints[name].add(notes.get("checkpoint"))
         if "repeats" in notes:
             self._decisions[notes["repeats"][0] or name].append(entry.id)
+        if not entry.is_rewound and entry.status == "completed":
+            self._add_if_outdated(entry)
         if entry.is_rewound and entry.status != "open":
+            self.identical.add(entry)
             group = name
         elif entry.is_reopened and entry.status == "completed" and "effect" in notes:
             # A rollback follows a change of the task's inputs, so a call with other keys is new work.
@@ -57,10 +67,21 @@ class KeptEffects:
                 self._records[group].add(earlier)
                 self._outside_loops.append(entry)
 
+    def _add_if_outdated(self, entry: Entry) -> None:
+        """With new data, the steps before the retried one may run again too, and leave their effects unclaimed."""
+        history = self._history
+        if entry.notes.get("data_version", 0) == history.data_version:
+            return
+        if history.rewound_after is None:
+            self.unprotected.add(entry)
+        elif entry.number > history.rewound_after:
+            self.identical.add(entry)
+
     def repeated_by(self, call: DurableCall) -> Repetition | None:
         """Returns the kept effect that a call without a record may repeat."""
         assert call.id is not None
-        found = self._among_records(call) or self._among_forgotten(call)
+        identical = None if _is_inside_decided_repetition(call) else self.identical.repeated_by(call)
+        found = identical or self._among_records(call) or self._among_forgotten(call)
         if found is not None:
             self._decisions[call.name if found.entry is None else mark_of(found.entry)].append(call.id)
         return found
@@ -102,7 +123,7 @@ class KeptEffects:
         entries = self._history.entries
         calls = (entries.get(step) for step in self._decisions.get(mark_of(entry), ()))
         decided = [call.notes for call in calls if call is not None and call.status == "completed"]
-        if any(_is_same_call(entry.notes, notes) for notes in decided):
+        if any(digest_of_call(notes) == digest_of_call(entry.notes) for notes in decided):
             return False
         if shared != "line":
             return True
@@ -115,5 +136,11 @@ class KeptEffects:
         return outer is not None and outer.has_outcome and (outer.kind == "effect" or "claims_kept" in outer.notes)
 
 
-def _is_same_call(notes: Notes, other: Notes) -> bool:
-    return notes.get("own_key") == other.get("own_key") and inputs_of(notes) == inputs_of(other)
+def _is_inside_decided_repetition(call: DurableCall) -> bool:
+    """Returns whether an enclosing effect runs because a decision has found that a call with its inputs has not done the work."""
+    outer = call.outer
+    while outer is not None:
+        if outer.earlier is not None and inputs_of(outer.earlier.notes) == inputs_of(outer.notes()):
+            return True
+        outer = outer.outer
+    return False

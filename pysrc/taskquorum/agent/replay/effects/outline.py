@@ -72,6 +72,11 @@ def inputs_of(notes: Notes) -> str:
     return digest_of(notes.get("fingerprint"), digests)
 
 
+def digest_of_call(notes: Notes) -> str:
+    """Returns a digest that is equal for two calls with the same `key=` and the same inputs."""
+    return digest_of(notes.get("own_key"), inputs_of(notes))
+
+
 def line_of(frames: Iterable[FrameType]) -> str:
     """Returns the note `line` for the call with these frames, innermost first. It is empty if only the SDK made the call."""
     own = []

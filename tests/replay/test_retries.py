@@ -1,0 +1,46 @@
+"""Runs a fixed sample of the generated agent loops with retries and forks. `make test-replay` runs many more."""
+
+from unittest import mock
+
+import pytest
+
+from taskquorum.agent.replay.effects import forgotten
+from taskquorum.agent.replay.effects.doubts import Doubts
+from taskquorum.agent.replay.effects.identical import IdenticalCalls
+from taskquorum.agent.replay.effects.kept import KeptEffects
+from taskquorum.testing import LocalCluster
+from tests.replay.retries.campaign import Tally, check_seed, total
+from tests.replay.retries.on_node import run_on_node
+from tests.replay.retries.programs import generate
+
+SEEDS = range(40)
+SEARCHED_SEEDS = 300
+BUGS = {
+    "later rounds are not compared": (5, IdenticalCalls, "repeated_by", lambda *_: None),
+    "a new child is not told": (14, Doubts, "for_child", lambda *_: []),
+    "forget_steps keeps no digests": (68, forgotten, "with_digests", lambda notes, kept: (notes, len(kept))),
+    "new data is ignored": (13, KeptEffects, "_add_if_outdated", lambda *_: None),
+}
+"""Each bug has the seed at which the search starts, and a replacement for one function."""
+
+
+def test_no_kept_payment_is_made_again():
+    tally = total(map(check_seed, SEEDS))
+    assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
+
+
+@pytest.mark.cluster
+def test_no_kept_payment_is_made_again_on_a_real_node():
+    tally = Tally()
+    with LocalCluster() as cluster:
+        for shop in run_on_node(cluster, map(generate, SEEDS)):
+            tally.count(shop, "on a real node")
+    assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_generator_finds_a_planted_bug(bug):
+    first, *replacement = BUGS[bug]
+    with mock.patch.object(*replacement):
+        found = next((tally for tally in map(check_seed, range(first, first + SEARCHED_SEEDS)) if tally.wrong), None)
+    assert found is not None and "was made again" in str(found)
