@@ -59,9 +59,7 @@ def set_settings(
     """
     with Client(server) as client:
         now = client.document("settings")
-        body = copy.deepcopy({name: value for name, value in now.items() if isinstance(value, dict)})
-        if now.get("currency", DEFAULT_CURRENCY) != DEFAULT_CURRENCY:
-            body["currency"] = now["currency"]
+        body = _settings_body(now)
         for path, value in _pairs(members):
             if path == "currency":
                 body[path] = value
@@ -72,6 +70,35 @@ def set_settings(
                 raise ValueError(f"expected GROUP.NAME=VALUE, such as retention.tasks_max=1000, got {path!r}. Groups: {groups}")
             body.setdefault(group, {})[name] = value
         _print(client.put_document("settings", "", body, if_match=now["revision"]), json)
+
+
+@settings.command("unset")
+def unset_settings(
+    paths: Annotated[list[str], typer.Argument(metavar="GROUP.NAME…")],
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Reset the given settings to their defaults, and keep all others."""
+    with Client(server) as client:
+        now = client.document("settings")
+        body = _settings_body(now)
+        for path in paths:
+            group, _, name = path.partition(".")
+            if path == "currency":
+                body[path] = DEFAULT_CURRENCY
+            elif isinstance(now.get(group), dict) and name in now[group]:
+                body[group].pop(name, None)
+            else:
+                raise ValueError(f"expected a setting such as shares.budgets, got {path!r}. Run `taskquorum settings show`.")
+        _print(client.put_document("settings", "", body, if_match=now["revision"]), json)
+
+
+def _settings_body(shown: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the request body that leaves the settings as they are."""
+    body: dict[str, Any] = copy.deepcopy({name: value for name, value in shown.items() if isinstance(value, dict)})
+    if shown.get("currency", DEFAULT_CURRENCY) != DEFAULT_CURRENCY:
+        body["currency"] = shown["currency"]
+    return body
 
 
 @settings.command("reset")

@@ -143,6 +143,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "cluster verify": ("taskquorum cluster verify",),
     "settings show": ("taskquorum settings show",),
     "settings set": ("taskquorum settings set retention.tasks_max=100000 shares.locks=2000",),
+    "settings unset": ("taskquorum settings unset shares.budgets",),
     "settings reset": ("taskquorum settings reset",),
     "token create": ("taskquorum token create --scope submit --scope read --days 90",),
     "token list": ("taskquorum token list",),

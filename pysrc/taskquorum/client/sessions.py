@@ -95,7 +95,8 @@ class SessionCalls(ClientBase):
             idempotency_key: Sending the same update again with this key changes nothing.
 
         Returns:
-            A dict with the session's new `revision`, and `held`, which is true if the items wait for a turn.
+            A dict with the session's new `revision`, and `held`, which is true if the items wait for a turn. It also has
+            `deleted` if the key belongs to an update whose session has since been deleted. Nothing is stored then.
 
         Raises:
             ConflictError: A running turn prevents the change, or the session is being deleted.

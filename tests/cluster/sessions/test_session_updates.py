@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from typer.testing import CliRunner
 
-from taskquorum import AsyncClient, BudgetExhausted, ConflictError, InvalidError, NotFoundError, ProblemError, Task
+from taskquorum import AsyncClient, BudgetExhausted, Client, ConflictError, InvalidError, NotFoundError, ProblemError, Task
 from taskquorum.cli.commands import application_for
 from tests.support.waiting import until
 
@@ -64,6 +64,56 @@ def test_a_users_sessions_are_listed_newest_first(site, name):
     with pytest.raises(InvalidError):
         request(site, "GET", "/sessions", params={"cursor": cursor})
     client.delete_session(f"{name}/b", force=True)
+
+
+def test_a_repeated_update_reports_that_its_session_was_deleted(site, name):
+    client = site.client
+
+    def update():
+        return client.update_session(name, append=[1], idempotency_key=site.prefix)
+
+    assert "deleted" not in update() | update()
+    client.delete_session(name)
+    assert update()["deleted"]
+    client.update_session(name, append=[2])
+    assert update()["deleted"]
+    assert client.session_items(name) == [2]
+
+
+def test_turns_that_were_ready_wait_once_the_sessions_are_too_large(site):
+    async def grow(ctx, data):
+        ctx.session.set_state("x" * 150_000)
+
+    tenant = site.prefix + "small"
+    site.client.put_document("tenants", tenant, {"max_bytes": 100_000})
+    with Client(site.cluster.url, tenant=tenant) as client:
+        turns = client.submit_many([site.task(grow, session=f"user-{number}") for number in range(20)])
+        site.serve(grow, slots=1)
+
+        def waiting():
+            return [turn for turn in turns if "tenant_bytes" in str(client.explain(turn.id))]
+
+        until(lambda: len(waiting()) == 18, "all turns but two wait")
+        assert sum(session["bytes"] > 150_000 for session in client.sessions()) == 2
+        site.client.put_document("tenants", tenant, {})
+        assert all(site.finish(turn.id).succeeded for turn in turns)
+
+
+def test_an_operator_can_unset_the_limit_on_both_kinds_of_budgets(site):
+    client = site.client
+    budget = site.prefix + "plan"
+    client.put_budget(budget, {"tokens": 9}, each={"tokens": 1})
+    run_command(site, "settings", "set", "shares.budgets=0", "shares.locks=2000")
+    try:
+        with pytest.raises(ProblemError, match=r"shares\.budgets"):
+            client.submit(Task("nobody", budget=f"{budget}/ann"))
+        run_command(site, "settings", "unset", "shares.budgets")
+        assert client.document("settings")["shares"]["locks"] == 2000
+        client.cancel(client.submit(Task("nobody", budget=f"{budget}/ann")).id)
+        with pytest.raises(ValueError, match="expected a setting"):
+            run_command(site, "settings", "unset", "shares.budget")
+    finally:
+        run_command(site, "settings", "reset")
 
 
 def test_an_update_applies_once_and_a_refused_one_changes_nothing(site, name):

@@ -134,5 +134,10 @@ for (const [user, [program, ...args]] of Object.entries(RECIPE_AGENTS)) {
     assert.equal((await feedback())[0]?.value, true);
     await call("deleteUser", user);
     assert.deepEqual([await texts(), await feedback(), (await client.list({ label: `user=${user}` })).items], [[], [], []]);
+    for (const reply of ["Hello", "Hello", "Corrected"]) {
+      for (const _repeat of [1, 2]) await call("importHistory", session, "Old", [["Hi", reply]]);
+      assert.deepEqual(await texts(), ["Hi", reply]);
+      await call("deleteUser", user);
+    }
   });
 }

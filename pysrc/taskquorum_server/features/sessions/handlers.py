@@ -93,9 +93,17 @@ def update(call: Call) -> None:
     check_records(body.append)
 
     def applied(outcome: Outcome) -> None:
-        call.object(SessionWritten(outcome.revision, held=not outcome.succeeded), outcome.revision)
+        written = SessionWritten(outcome.revision, held=not outcome.succeeded)
+        if outcome.replayed and _was_deleted_since(call, tenant, name, outcome):
+            written.deleted = True
+        call.object(written, outcome.revision)
 
     idempotency.propose(call, idempotency.Hashed(command, text, f"session {name}".encode()), applied)
+
+
+def _was_deleted_since(call: Call, tenant: str, name: str, update: Outcome) -> bool:
+    is_created_again = update.create_revision > update.revision
+    return is_created_again or revision_of(call, tenant, name) is None or is_deleting(call, tenant, name)
 
 
 def delete(call: Call) -> None:

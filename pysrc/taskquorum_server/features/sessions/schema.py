@@ -41,10 +41,15 @@ class SessionWrite(SessionUpdate, forbid_unknown_fields=True):
 
 
 class SessionWritten(Struct):
-    """`held` is true if the items wait for the end of a turn."""
+    """`held` is true if the items wait for the end of a turn.
+
+    `deleted` is present if the request repeats an update whose session has since been deleted. Nothing is stored then, so use a
+    new idempotency key.
+    """
 
     revision: int
     held: bool
+    deleted: bool | UnsetType = UNSET
 
 
 class SessionDeleting(Struct):
