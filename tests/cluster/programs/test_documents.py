@@ -181,6 +181,8 @@ def test_the_upgrade_commands_delete_the_tasks_with_a_stored_secret(tmp_path: Pa
         elif kind == "request":
             with suppress(ConnectionError):
                 await ctx.step("sign in", sign_in)
+        elif kind == "unhandled":
+            await ctx.step("sign in", sign_in)
         elif kind == "traceback" and ctx.attempt == 1:
             ctx.log("OSError: no postgres://ann:made-up@db/shop", "error")
             raise OSError("try again")
@@ -191,7 +193,7 @@ def test_the_upgrade_commands_delete_the_tasks_with_a_stored_secret(tmp_path: Pa
 
     with LocalCluster() as local, closing(Site(local, is_strict=True)) as site:
         site.serve(work)
-        tasks = {kind: site.task(work, kind) for kind in ("variable", "request", "traceback", "parent", "masked")}
+        tasks = {kind: site.task(work, kind) for kind in ("variable", "request", "unhandled", "traceback", "parent", "masked")}
         ids = {kind: site.finish(site.client.submit(task).id).id for kind, task in tasks.items()}
         Path(save_program("operations/upgrade-notes.md", tmp_path)).rename(tmp_path / "find_secrets.py")
         (commands,) = re.findall(r"^```bash\n(.*?)^```", (DOCS / "operations/upgrade-notes.md").read_text(), re.M | re.S)
