@@ -77,7 +77,8 @@ test("the code and the response's body are kept, also with fields that are named
   const ofAxios = await caught(() => clients.axios("/login"));
   assert.deepEqual([ofAxios.code, Object(ofAxios.response).data], ["ERR_BAD_REQUEST", BODY]);
   assert.deepEqual((await caught(() => clients.ky("/login"))).data, BODY);
-  assert.equal((await caught(() => clients.got("/login"))).code, "ERR_NON_2XX_3XX_RESPONSE");
+  const ofGot = await caught(() => clients.got("/login"));
+  assert.deepEqual([ofGot.code, JSON.parse(Object(ofGot.response).body)], ["ERR_NON_2XX_3XX_RESPONSE", BODY]);
 });
 
 test("the plain headers of a response are kept", async () => {

@@ -58,7 +58,8 @@ function fittingPartsOf(error: Record<string, unknown>, mask: Mask): Parts {
     return true;
   }
   function fieldsOf(source: unknown): Parts["fields"] {
-    const entries = isRecord(source) ? plainEntries(source, { mask, depth: 0 }) : [];
+    if (!isRecord(source)) return undefined;
+    const entries = [source, streamedResponseOf(source)].flatMap((one) => plainEntries(one, { mask, depth: 0 }));
     const fields = entries.filter((entry) => !LEFT_OUT.test(entry[0]) && fits(entry));
     return fields.length > 0 ? Object.fromEntries(fields) : undefined;
   }
@@ -103,6 +104,18 @@ function summaryOf(cause: unknown, mask: Mask): { name: string; message: string 
   return { name: cut(String(name), 60), message: cut(mask(String(message)), CAUSE_CHARACTERS_MAX) };
 }
 
+/** Returns the status and the body of a `response` that is not plain data. That of got is the stream that Node.js has read. */
+function streamedResponseOf(error: object): { response?: object } {
+  const response = ownValue(error, "response");
+  if (!isRecord(response) || isPlainObject(response)) return {};
+  const body = ownValue(response, "body");
+  return body === undefined ? {} : { response: { statusCode: ownValue(response, "statusCode"), body } };
+}
+
+function ownValue(source: object, name: string): unknown {
+  return Object.getOwnPropertyDescriptor(source, name)?.value;
+}
+
 /** Returns copies of an object's plain fields, without those of a request. It calls no getter, because one may throw. */
 function plainEntries(source: object, place: Place): [string, unknown][] {
   const entries: [string, unknown][] = [];
@@ -110,8 +123,7 @@ function plainEntries(source: object, place: Place): [string, unknown][] {
     const isResponseHeaders = name === "headers" && place.name === "response";
     if (REQUEST_FIELD.test(name) && !place.isInBody && !isResponseHeaders) continue;
     const isInBody = place.isInBody || isBody(name, source, place);
-    const value: unknown = Object.getOwnPropertyDescriptor(source, name)?.value;
-    const copy = plainCopy(value, { mask: place.mask, depth: place.depth + 1, name, isInBody });
+    const copy = plainCopy(ownValue(source, name), { mask: place.mask, depth: place.depth + 1, name, isInBody });
     if (copy !== undefined) entries.push([name.toWellFormed(), isSecretName(name) ? "***" : copy]);
   }
   return entries;
