@@ -419,10 +419,13 @@ export interface components {
         /**
          * EffectInDoubt
          * @description The name and key of an effect that may already have happened. A missing field matches every name or every key.
+         *
+         *         `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
          */
         EffectInDoubt: {
             name?: string;
             key?: string;
+            digest?: string;
         };
         /** FailureError */
         FailureError: {
@@ -1066,10 +1069,14 @@ export interface components {
         /**
          * SessionWritten
          * @description `held` is true if the items wait for the end of a turn.
+         *
+         *         `deleted` is present if the request repeats an update whose session has since been deleted. Nothing is stored then, so use a
+         *         new idempotency key.
          */
         SessionWritten: {
             revision: number;
             held: boolean;
+            deleted?: boolean;
         };
         /**
          * Spending
@@ -1133,6 +1140,8 @@ export interface components {
             replacement?: unknown;
             /** @description The version of the agent that recorded the last step. It is missing before machine version 11. */
             version?: string;
+            /** @description Present after a retry or fork from a step, from machine version 14 on. It is the number of the last step before the checkpoint that the task had then, or 0. */
+            rewound_after?: number;
             /** @description For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key. */
             written_revisions?: {
                 [key: string]: number;
