@@ -148,3 +148,13 @@ def test_an_assigned_url_with_a_password_is_not_stored():
         return "done"
 
     assert replayed(with_runner, connect, login, "local") == "local"
+
+
+def test_a_longer_text_loses_only_the_password_of_its_url():
+    harmless = ["https://host/items?token=next-page-of-the-list", "see https://host/?api_key=YOUR_KEY", "docker://os:1@sha256:ff"]
+
+    async def read() -> str:
+        login.get()["pages"] += [f"Connect to {DATABASE} first.", *harmless]
+        return "done"
+
+    assert replayed(with_runner, read, login, {"pages": []}) == {"pages": ["Connect to postgres://***@db/shop first.", *harmless]}

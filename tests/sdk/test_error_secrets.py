@@ -139,10 +139,11 @@ def test_a_failed_command_keeps_its_attributes() -> None:
 def test_an_attribute_that_is_named_like_a_secret_is_kept_and_masked() -> None:
     async def work() -> None:
         error = PermissionError("no login")
-        vars(error).update(user="ann", password=SECRET, auth=None, cookies={"id": SECRET})
+        vars(error).update(user="ann", password=SECRET, auth=None, cookies={"id": SECRET}, credentials=[SECRET], secret=1234)
         raise error
 
-    assert vars(caught(work)[1]) == {"user": "ann", "password": "***", "auth": None, "cookies": {"id": "***"}}
+    masked = {"password": "***", "auth": None, "cookies": {"id": "***"}, "credentials": ["***"], "secret": 0}
+    assert vars(caught(work)[1]) == {"user": "ann", **masked}
 
 
 def test_an_earlier_record_is_replayed_as_it_was_written() -> None:
@@ -166,6 +167,8 @@ def test_an_earlier_record_is_replayed_as_it_was_written() -> None:
         (["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=pw"], ["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=***"]),
         ("psql --no-password shop --max-tokens 5 --token-file a.txt", None),
         (["kubectl", "get", "secret", "shop"], None),
+        (["docker", "exec", "-u", "postgres:postgres", "db", "load", "--credentials", "service.json"], None),
+        (["copy", "ssh://git@host/repo", "docker://ubuntu:22.04@sha256:00ff", "https://host/items?key=blue"], None),
     ],
 )
 def test_only_the_secrets_of_a_command_are_masked(command: Any, shown: Any) -> None:
@@ -176,3 +179,28 @@ def test_only_the_secrets_of_a_command_are_masked(command: Any, shown: Any) -> N
 def test_a_password_that_is_not_escaped_is_masked_whole(password: str) -> None:
     harmless = "http://host:8080/users/ann@example.com"
     assert without_credentials(f"postgres://ann:{password}@db/shop {harmless}") == f"postgres://***@db/shop {harmless}"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "no https://host/items?key=blue&token=page2",
+        "no ssh://git@host/repo",
+        "no http://{host}:{port}/users/@me",
+        "no docker://ubuntu:22.04@sha256:00ff",
+        "[http://localhost:3000](mailto:ada@example.test) http://intranet:8080;ada@example.test",
+    ],
+)
+def test_a_tasks_own_error_keeps_ordinary_urls(text: str) -> None:
+    assert ended_by(ValueError(text)).wire["error"]["message"] == text
+
+
+def test_a_tasks_own_error_loses_long_keys_in_urls() -> None:
+    error = ValueError(f"no https://{SECRET}@host/items?key={SECRET}&password=pw")
+    assert ended_by(error).wire["error"]["message"] == "no https://***@host/items?key=***&password=***"
+
+
+def test_a_long_argument_with_many_names_is_masked() -> None:
+    """A search from each name to the end of the argument would take hours."""
+    harmless = ",".join(f"x{number}={number}" for number in range(100_000))
+    assert MaskedCommand(["render", f"{harmless},token=pw"]).command == ["render", f"{harmless},token=***"]

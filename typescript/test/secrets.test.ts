@@ -81,6 +81,24 @@ test("the code and the response's body are kept, also with fields that are named
   assert.deepEqual([ofGot.code, JSON.parse(Object(ofGot.response).body)], ["ERR_NON_2XX_3XX_RESPONSE", BODY]);
 });
 
+test("a body beside a status and a list of choices are kept", async () => {
+  const fields = { status: 422, body: { config: { tries: 3 } }, issues: [{ options: ["red", "blue"] }] };
+  const error = await caught(() => Promise.reject(Object.assign(new Error("invalid"), fields)));
+  assert.deepEqual([error.body, error.issues], [fields.body, fields.issues]);
+});
+
+test("a command's output stays in a message that the program has extended", async () => {
+  const error = await caught(() => {
+    try {
+      execFileSync("sh", commandLine, { stdio: "pipe" });
+    } catch (failure) {
+      Object(failure).message += "during the deploy";
+      throw failure;
+    }
+  });
+  assert.equal(error.message, "Command failed: sh ***\nbad option --token=***\nduring the deploy");
+});
+
 test("the plain headers of a response are kept", async () => {
   const response = { status: 429, headers: { "retry-after": "7", "set-cookie": SECRET } };
   const error = await caught(() => Promise.reject(Object.assign(new Error("slow down"), { response })));
@@ -114,6 +132,7 @@ test("only the secrets in a message change", () => {
     ["no postgres://ann:p@ss@db/shop", "no postgres://***@db/shop"],
     ["no postgres://ann:p/s#s@db/shop", "no postgres://***@db/shop"],
     ["no http://host:8080/users/ann@example.com"],
+    ["no http://localhost:undefined/@scope/pkg"],
     ["Command failed: the disk is full"],
     ["the option --token requires a value"],
   ]) {

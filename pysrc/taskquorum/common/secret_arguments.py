@@ -6,20 +6,16 @@ import os
 import re
 from typing import Any, Final
 
-from taskquorum.common.secret_values import is_secret_name, without_credentials
+from taskquorum.common.secret_values import is_secret_name, without_url_passwords
 
-_VALUE: Final = r"""(?P<value>"[^"]+"|'[^']+'|[^\s'"&]+)"""
-_NAMED_VALUE: Final = re.compile(
-    rf"""(?<![\w-])(?=(?P<name>[\w-]+)(?:=|["']?:\s*(?:Bearer\s+|Basic\s+|token\s+)?){_VALUE})""", re.IGNORECASE
-)
-"""Matches `--name=value`, `NAME=value`, a header and a field of JSON. The lookahead allows a match inside another one's value."""
-_FLAG_IN_TEXT: Final = re.compile(rf"(?<!\S)(?=(?P<name>--?[\w-]+)\s+{_VALUE})")
+_VALUE: Final = re.compile(r"""\"[^"]+"|'[^']+'|[^\s'"&]+""")
+_NAMED_VALUE: Final = re.compile(r"""(?<![\w-])([\w-]{1,100})(?:=|["']?:\s*(?:Bearer\s+|Basic\s+|token\s+)?)""", re.IGNORECASE)
+"""Matches the start of `--name=value`, `NAME=value`, a header and a field of JSON."""
+_FLAG_IN_TEXT: Final = re.compile(r"(?<!\S)(--?[\w-]{1,100})\s+")
 _LOGIN_FLAGS: Final = ("-u", "--user", "--proxy-user")
 """The flags with which curl takes `user:password`."""
-_LOGIN: Final = re.compile(r"[^\s:]*:(?P<password>(?!\d+$).+)")
-"""Digits after the colon are a group, as in `docker run -u 1000:1000`."""
-_SWITCH: Final = re.compile(r"--?(no|ask|with|without|use|skip|show)-.*")
-"""Matches flags such as `--no-password`, which take no value."""
+_HARMLESS_FLAG: Final = re.compile(r"--?((no|ask|with|without|use|skip|show)-.*|credentials)")
+"""Matches flags such as `--no-password`, which take no value, and `--credentials`, which takes a file."""
 
 
 class MaskedCommand:
@@ -32,6 +28,7 @@ class MaskedCommand:
 
     def __init__(self, command: Any) -> None:
         self.secrets: list[str] = []
+        self._login_flags = _LOGIN_FLAGS if "curl" in str(command) else ()
         if type(command) in (list, tuple):
             self.command = type(command)(map(self._argument, command, ["", *command]))
         else:
@@ -42,7 +39,7 @@ class MaskedCommand:
             return argument
         text = os.fsdecode(argument)
         flag = os.fsdecode(previous) if isinstance(previous, str | bytes) else ""
-        secret = _secret_after(flag, text) if re.fullmatch(r"--?[\w-]+", flag) else None
+        secret = _secret_in(flag, text) if re.fullmatch(r"--?[\w-]+", flag) and self._takes_secret(flag) else None
         if secret is None:
             shown = self._text(text)
         else:
@@ -52,27 +49,30 @@ class MaskedCommand:
 
     def _text(self, text: str) -> str:
         """Masks one argument, which can itself be a script for a shell."""
-        text = without_credentials(text)
+        text = without_url_passwords(text)
         for pattern in (_FLAG_IN_TEXT, _NAMED_VALUE):
             pieces = []
             position = 0
-            for match in pattern.finditer(text):
-                value = match["value"].strip("'\"")
-                secret = _secret_after(match["name"], value)
-                if secret is None or match.start("value") < position:
+            for named in pattern.finditer(text):
+                if named.end() < position or not self._takes_secret(named[1]):
+                    continue
+                value = _VALUE.match(text, named.end())
+                secret = value and _secret_in(named[1], value[0].strip("'\""))
+                if value is None or secret is None:
                     continue
                 self.secrets.append(secret)
-                start = text.rindex(secret, *match.span("value"))
+                start = text.rindex(secret, *value.span())
                 pieces += [text[position:start], "***"]
                 position = start + len(secret)
             text = "".join(pieces) + text[position:]
         return text
 
+    def _takes_secret(self, name: str) -> bool:
+        return name in self._login_flags or (is_secret_name(name) and not _HARMLESS_FLAG.fullmatch(name))
 
-def _secret_after(name: str, value: str) -> str | None:
-    """Returns the end of the value that is a secret, if the flag or variable with this name takes one."""
+
+def _secret_in(name: str, value: str) -> str | None:
+    """Returns the end of the value that is a secret, given the name of a flag or variable that takes one."""
     if name in _LOGIN_FLAGS:
-        login = _LOGIN.fullmatch(value)
-        return None if login is None or "://" in value else login["password"]
-    takes_secret = is_secret_name(name) and not _SWITCH.fullmatch(name)
-    return value if takes_secret and value and not value.startswith("--") else None
+        return None if "://" in value else value.partition(":")[2] or None
+    return value if value and not value.startswith("--") else None

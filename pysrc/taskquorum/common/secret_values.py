@@ -35,11 +35,20 @@ _SECRET_ATTRIBUTE: Final = re.compile(
 )
 _ECHOED_BY_AWS: Final = re.compile(r"AWSAccessKeyId|(CanonicalRequest|StringToSign)(Bytes)?|SignatureProvided|Token-\d+")
 _URL_USER: Final = re.compile(r"(?<=://)[^/?#\s@'\"]{1,2000}@")
-_URL_PASSWORD: Final = re.compile(r"""(?<=://)[^/?#\s:"\[]{0,500}:(?!\d+[/?#',)])(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}@""")
-"""Also matches a password with characters that should have been escaped. Digits after the colon are a port."""
-_URL_LOGIN_FIELD: Final = re.compile(
-    r"://\S{0,2000}?[?&](?:api[-_]?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password)=[^&\s]", re.IGNORECASE
+_URL_PASSWORD: Final = re.compile(
+    r"""
+    (?<=://) [^/?\#\s:"\[]{0,500} :             # The user's name.
+    (?! \d+[/?\#',;)\]] | \*\*\*@ )             # Neither a port nor a masked password follows.
+    (?: [^\s"@] | @(?=[^/?\#\s"',@]*@) ){1,500}  # The password can have characters that should have been escaped.
+    (?<!/) @ (?!sha256:)                        # Neither a path such as /@scope nor an image's digest.
+    """,
+    re.VERBOSE,
 )
+_URL_LOGIN_FIELD: Final = re.compile(
+    r"""[?&](?:password=(?!\*\*\*)[^&\s]|(?:api[-_]?key|(?:access|auth|refresh)_token|(?:client_)?secret)=[^&\s'")]{12})""",
+    re.IGNORECASE,
+)
+_WHOLE_URL: Final = re.compile(r"[\w+.:-]+://\S*")
 _URL_SECRET: Final = re.compile(
     r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password|sig|signature"
     r"|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'\")]+",
@@ -84,9 +93,29 @@ def without_credentials(text: str) -> str:
     return _URL_SECRET.sub(r"\1***", text)
 
 
+def without_url_passwords(text: str) -> str:
+    """Works like `without_credentials`, but keeps short values that need not be secrets, as in `git@host` or `?key=blue`."""
+
+    def mask_user(match: re.Match[str]) -> str:
+        is_token = len(match[0]) > _SECRET_LENGTH_MIN and ":" not in match[0]
+        return "***@" if is_token else match[0]
+
+    def mask_field(match: re.Match[str]) -> str:
+        is_secret = len(match[0]) - len(match[1]) >= _SECRET_LENGTH_MIN or match[1][1:].lower() == "password="
+        return f"{match[1]}***" if is_secret else match[0]
+
+    text = _URL_PASSWORD.sub("***@", text)
+    text = _URL_USER.sub(mask_user, text)
+    return _URL_SECRET.sub(mask_field, text)
+
+
 def has_url_password(text: str) -> bool:
     """Returns whether a URL in the text has a password or a token. A user's name, or a field such as `key`, is not enough."""
     return "://" in text and bool(_URL_PASSWORD.search(text) or _URL_LOGIN_FIELD.search(text))
+
+
+def is_url(text: str) -> bool:
+    return _WHOLE_URL.fullmatch(text) is not None
 
 
 def is_secret_attribute(name: str) -> bool:

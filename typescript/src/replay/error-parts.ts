@@ -121,9 +121,11 @@ function plainEntries(source: object, place: Place): [string, unknown][] {
   const entries: [string, unknown][] = [];
   for (const name of Object.keys(source).slice(0, ITEMS_MAX)) {
     const isResponseHeaders = name === "headers" && place.name === "response";
-    if (REQUEST_FIELD.test(name) && !place.isInBody && !isResponseHeaders) continue;
+    const value = ownValue(source, name);
+    const isChoices = name === "options" && Array.isArray(value) && !value.some(isRecord);
+    if (REQUEST_FIELD.test(name) && !place.isInBody && !isResponseHeaders && !isChoices) continue;
     const isInBody = place.isInBody || isBody(name, source, place);
-    const copy = plainCopy(ownValue(source, name), { mask: place.mask, depth: place.depth + 1, name, isInBody });
+    const copy = plainCopy(value, { mask: place.mask, depth: place.depth + 1, name, isInBody });
     if (copy !== undefined) entries.push([name.toWellFormed(), isSecretName(name) ? "***" : copy]);
   }
   return entries;
@@ -136,7 +138,7 @@ function isBody(name: string, owner: object, place: Place): boolean {
   const hasStatus = "status" in owner || "statusCode" in owner;
   const hasHeaders = "headers" in owner || "responseHeaders" in owner;
   const hasOwnResponse = "response" in owner && "request" in owner;
-  return (hasStatus && hasHeaders) || hasOwnResponse;
+  return (hasStatus && (hasHeaders || name === "body")) || hasOwnResponse;
 }
 
 function plainCopy(value: unknown, place: Place): unknown {

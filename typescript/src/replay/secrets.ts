@@ -5,8 +5,8 @@ import { isRecord } from "../json.ts";
 const SECRET_NAME =
   /((api|access|secret|private|subscription)[_-]?key|token|secret|authorization|^auth|cookies?|credentials?|password|passwd)$/i;
 const URL_USER = /(:\/\/)[^/\s@]{1,500}@/g;
-/** Also matches a password with characters that should have been escaped. Digits after the colon are a port. */
-const URL_PASSWORD = /(:\/\/)[^/?#\s:"[]{0,500}:(?!\d+[/?#',)])(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}@/g;
+/** Also matches a password with characters that should have been escaped. It matches no port, `/@scope` or image digest. */
+const URL_PASSWORD = /(:\/\/)[^/?#\s:"[]{0,500}:(?!\d+[/?#',;)\]])(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}(?<!\/)@(?!sha256:)/g;
 const URL_SECRET =
   /([?&](?:(?:api[-_]?)?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password|sig|signature|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'")]+/gi;
 /** Matches `--name value`, `name=value` and `Name: Bearer value`. The lookahead allows a value to be the next match's name. */
@@ -63,8 +63,9 @@ function commandsOf(error: Record<string, unknown>): string[] {
   const isSynchronous = "pid" in error && "output" in error;
   if (isSynchronous && typeof message === "string" && message.startsWith(COMMAND_FAILED)) {
     // `execSync` has the command only in its message, where the command's standard error follows it.
-    const ending = `\n${field("stderr")}`;
-    forms.push(message.slice(COMMAND_FAILED.length, message.endsWith(ending) ? -ending.length : undefined));
+    const stderr = String(field("stderr"));
+    const end = stderr === "" ? -1 : message.lastIndexOf(`\n${stderr}`);
+    forms.push(message.slice(COMMAND_FAILED.length, end < 0 ? undefined : end));
   }
   return forms.filter((form): form is string => typeof form === "string" && form !== "");
 }

@@ -120,9 +120,13 @@ def _attributes(error: BaseException) -> Iterator[tuple[str, Any]]:
 
 
 def _masked_attribute(value: Any) -> Any:
-    """Returns the value to record for an attribute that is named like a secret. A dictionary keeps the names in it."""
+    """Returns the value to record for an attribute that is named like a secret. A container keeps its form."""
     if value is None or isinstance(value, bool):
         return value
+    if type(value) in (int, float):
+        return type(value)()
+    if type(value) in (list, tuple):
+        return type(value)("***" for _ in value)
     if type(value) is dict:
         return {name: "***" for name in value if type(name) is str}
     return "***"

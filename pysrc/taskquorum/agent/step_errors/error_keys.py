@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from taskquorum.agent.step_errors.error_details import slots
 from taskquorum.common.secret_arguments import MaskedCommand
-from taskquorum.common.secret_values import known_secrets, without_credentials
+from taskquorum.common.secret_values import known_secrets, without_credentials, without_url_passwords
 
 _ERRORS_MAX: Final = 100
 _DEPTH_MAX: Final = 40
@@ -49,7 +49,7 @@ def masked_text(text: str, error: BaseException) -> str:
     """Masks the secrets in a message or traceback of an exception, which itself stays as it is. Never raises."""
     with contextlib.suppress(Exception):  # Reading an exception runs code of the user's own classes.
         text = _mask_of(_related(error)).apply(text)
-    return without_credentials(text)
+    return without_url_passwords(text)
 
 
 def _mask_of(errors: list[BaseException]) -> KeyMask:

@@ -25,7 +25,14 @@ from taskquorum.agent.step_inputs.object_parts import (
     parts_of,
     set_part,
 )
-from taskquorum.common.secret_values import has_url_password, is_secret_input, is_secret_name, without_credentials
+from taskquorum.common.secret_values import (
+    has_url_password,
+    is_secret_input,
+    is_secret_name,
+    is_url,
+    without_credentials,
+    without_url_passwords,
+)
 
 OBJECTS_MAX: Final = 20_000
 """A snapshot covers this many objects, those nearest to the root first."""
@@ -109,7 +116,7 @@ class Snapshot:
 
     def _old_mark(self, part: Any) -> str | None:
         """Returns None for a URL with a password. A replay cannot check it, because an earlier patch may have left it out."""
-        return None if self._omits_secrets and _is_secret_url(part) else _mark(part)
+        return None if self._omits_secrets and has_url_password(_text_of(part)) else _mark(part)
 
     def _secret_keys(self, value: Any, parts: dict[Any, Any]) -> dict[Any, Any]:
         """Returns the keys of the parts that must not be stored, each with its name."""
@@ -146,6 +153,10 @@ class Snapshot:
         if self._omits_secrets and _is_secret_url(value):
             self.omitted.append(without_credentials(str(value)))
             return None
+        if self._omits_secrets and has_url_password(text := _text_of(value)):
+            self.omitted.append("a password in a URL")
+            masked = without_url_passwords(text)
+            value = masked.encode("latin-1") if kind is bytes else masked
         if value is None or kind in (str, bool) or (kind is int and abs(value) < 1 << 53):
             return value
         if kind in SCALARS:
@@ -169,10 +180,17 @@ class Snapshot:
         return ["new", name_of(kind), *(self._dump(one) for pair in self._storable_parts(value).items() for one in pair)]
 
 
-def _is_secret_url(value: Any) -> bool:
+def _text_of(value: Any) -> str:
+    """Returns the text of a value that can hold a URL, and an empty string for any other value."""
     if type(value) is bytes:
-        return has_url_password(value.decode("latin-1"))
-    return (type(value) is str or name_of(type(value)) == _URL) and has_url_password(str(value))
+        return value.decode("latin-1")
+    return str(value) if type(value) is str or name_of(type(value)) == _URL else ""
+
+
+def _is_secret_url(value: Any) -> bool:
+    """Returns whether the whole value is a URL with a password. In a longer text, such a password is only masked."""
+    text = _text_of(value)
+    return has_url_password(text) and is_url(text)
 
 
 def _is_login(name: Any, part: Any) -> bool:
