@@ -214,7 +214,7 @@ quick: dev
 
 # These tests pin generated pages, public signatures, citations, error texts and private names of the replay engine.
 PINNED_TESTS := tests/manual/test_{help,invariants,threat_model,glossary}.py tests/api/test_{rejection_text,real_answers}.py \
-	tests/replay/test_{generated_programs,memory_journal}.py tests/compatibility/test_interface.py \
+	tests/replay/test_{generated_programs,memory_journal,retries}.py tests/compatibility/test_interface.py \
 	tests/cluster/operations/test_alerts.py \
 	tests/manual/test_pages.py::test_the_error_reference_lists_the_replay_warnings_of_the_sdk
 
@@ -330,6 +330,7 @@ test-previous-typescript: build javascript
 	$(WITH_NODE) $(BIN)/python -m tests.previous_release.typescript --test-reporter=spec
 
 REPLAY := $(BIN)/python -m tests.replay --processes $(or $(PROCESSES),$(CORES))
+RETRIES := $(BIN)/python -m tests.replay.retries --processes $(or $(PROCESSES),$(CORES))
 
 ##: test-replay	Crash generated task programs at every point and check their results [REPLAY_RUNS=100000 PROCESSES=n]
 .PHONY: test-replay
@@ -337,6 +338,8 @@ test-replay: build
 	$(REPLAY) --mode strict --mix full --runs $(or $(REPLAY_RUNS),100000)
 	$(REPLAY) --mode default --mix full --runs 20000
 	$(REPLAY) --mode failing --mix full --runs 20000
+	$(RETRIES) --seeds 1000
+	$(RETRIES) --seeds 300 --real-node
 	$(BIN)/python -m tests.replay.planted_bugs
 	$(BIN)/python -m tests.replay.real_nodes
 
@@ -348,6 +351,7 @@ test-replay-earlier: build earlier-sdks
 	$(REPLAY) --compare --earlier build/earlier/72b1a2e --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/9e414c9 --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/58dda50 --mix full --runs $(or $(REPLAY_RUNS),13000)
+	$(RETRIES) --compare --earlier build/earlier/58dda50 --seeds $$(( $(or $(REPLAY_RUNS),13000) / 5 ))
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

@@ -29,6 +29,12 @@ def test_no_kept_payment_is_made_again():
     assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
 
 
+def test_decisions_about_parallel_effects_inside_effects_come_to_an_end():
+    """In one run of this program, the agent dies in four such effects, and a person answers their questions one by one."""
+    tally = check_seed(378)
+    assert not tally.wrong, str(tally)
+
+
 @pytest.mark.cluster
 def test_no_kept_payment_is_made_again_on_a_real_node():
     tally = Tally()

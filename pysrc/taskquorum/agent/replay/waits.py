@@ -283,11 +283,27 @@ class Waits:
     def _withdraw_unreached_questions(self) -> bool:
         """Withdraws the open questions that the function no longer waits for. Returns whether there were any."""
         waited_for = {call.id for call in self._others}
-        unreached = [entry for entry in self._asked if entry.id not in waited_for]
+        unreached = [entry for entry in self._asked if entry.id not in waited_for and not self._follows_decision(entry)]
         for entry in sorted(unreached, key=lambda one: one.number):
             self._asked.discard(entry)
             self._engine.write_first({**entry.id.to_wire(), "status": "reopen"})
         return bool(unreached)
+
+    def _follows_decision(self, question: Entry) -> bool:
+        """Returns whether the question is about an effect inside another one, which is still waiting for its own decision.
+
+        The inner question suspends the outer effect, which then needs a decision again. Withdrawing the inner question at that
+        point could make a person answer the outer one without end.
+        """
+        ledger = self._ledger
+        if "optional" not in question.notes or question.parent is None:
+            return False
+        entry = ledger.history.entries.get(question.parent)
+        while entry is not None and entry.parent is not None:
+            if (outer := ledger.matcher.claims.get(entry.parent)) is not None:
+                return outer.is_in_doubt and outer in ledger.pending
+            entry = ledger.history.entries.get(entry.parent)
+        return False
 
     def _suspend(self) -> None:
         if not self._state.may_suspend:

@@ -133,6 +133,7 @@ class Doubts:
             call.extra_notes["doubt"] = entry.notes["doubt"]
         if entry.is_reopened and call.outer is not None:
             call.outer.extra_notes["claims_kept"] = True
+        # The claim of an unprotected effect needs no note, because one that a checkpoint hides causes no warning.
         self._kept.unprotected.claim(call, entry)
         if notes := self._kept.identical.claim(call, entry):
             self._journal.note(**notes)

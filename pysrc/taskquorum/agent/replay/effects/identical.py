@@ -79,11 +79,11 @@ class IdenticalCalls:
 
     def _unclaimed_digests(self, name: str) -> Iterator[str]:
         by_digest = self._kept[name]
-        # Drop the settled effects at the front, so that a loop over many children does not check them again for each child.
-        while by_digest and not self._counting(name, first := next(iter(by_digest))):
-            del by_digest[first]
-        for digest in by_digest:
-            yield from [digest] * len(self._counting(name, digest))
+        for digest in list(by_digest):
+            count = len(self._counting(name, digest))
+            if count == 0:
+                del by_digest[digest]  # A loop over many children would otherwise check it again for each child.
+            yield from [digest] * count
 
     def _counting(self, name: str, digest: str) -> list[Entry | None]:
         kept = self._kept[name].get(digest, [])
