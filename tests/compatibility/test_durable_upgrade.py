@@ -194,7 +194,7 @@ def in_background(work: Callable[[], None]) -> Iterator[None]:
             repeating.result()
 
 
-@with_nodes_of(["b6dcb7e", "72b1a2e", PREVIOUS])
+@with_nodes_of(["b6dcb7e", "72b1a2e", "9e414c9", PREVIOUS])
 def test_a_rolling_upgrade_with_tasks_in_flight(earlier: str, tmp_path: Path) -> None:
     """Some tasks wait through the whole upgrade. Others run on agents of both versions while each node restarts."""
     with tasks_on(earlier, tmp_path, nodes=3) as tasks:

@@ -6,12 +6,7 @@ any reason, so the corrected result needs a test in this version. The run fails 
 names no test. With `--commit`, an older release's tests run with no expected differences.
 """
 
-_WINDOW_TEST = "tests/integrations/test_sessions.py::test_each_message_is_stored_once_and_a_window_starts_at_a_question"
-
-EXPECTED_TO_DIFFER: dict[str, str] = {
-    f"{_WINDOW_TEST}[2-remembered2-{framework}]": "After a run with more than `last` messages, the model got no history at all."
-    for framework in ("agents_sdk", "streamed_agents_sdk", "pydantic")
-}
+EXPECTED_TO_DIFFER: dict[str, str] = {}
 """The previous release's tests that must now fail, because they assert a bug that this version fixes. Each value describes the
 bug.
 
@@ -44,19 +39,21 @@ _ADAPTERS = (
     "tool_variables",
 )
 _CLUSTER = (
-    "examples",
-    "replay_calls",
-    "replay_changes",
-    "replay_questions",
-    "replay_unchanged",
-    "replay_warnings",
-    "step_costs",
-    "open_steps",
-    "max_cost",
-    "sessions",
+    "programs/test_examples",
+    "replay/test_replay_calls",
+    "replay/test_replay_changes",
+    "replay/test_replay_questions",
+    "replay/test_replay_unchanged",
+    "replay/test_replay_warnings",
+    "budgets/test_step_costs",
+    "budgets/test_max_cost",
+    "steps/test_kept_effects",
+    "steps/test_open_steps",
+    "sessions/test_sessions",
 )
 _SDK = (
     "effect_rule",
+    "effects_after_checkpoints",
     "environment",
     "replay_checks",
     "replay_rules",
@@ -74,12 +71,12 @@ TESTS = (
     ),
     *(f"tests/manual/test_model_pages.py::test_examples_run_as_printed[docs/{page}.md]" for page in _MODEL_PAGES),
     *(f"tests/integrations/test_{name}.py" for name in _ADAPTERS),
-    *(f"tests/cluster/test_{name}.py" for name in _CLUSTER),
+    *(f"tests/cluster/{name}.py" for name in _CLUSTER),
     *(f"tests/sdk/test_{name}.py" for name in _SDK),
 )
 """Files and tests that use the public interface. Together they must take less than five minutes on two cores."""
 
-RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/test_examples.py")
+RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/programs/test_examples.py")
 """The tests that run the release's manual pages and examples.
 
 `--skip-unchanged` never skips them, because a page or an example can change while its test file stays the same.
@@ -105,5 +102,5 @@ TYPESCRIPT_TOO_SLOW = (
 )
 """Patterns for the names of TypeScript tests that are left out, because they wait long for a timeout or for nodes to start."""
 
-TYPESCRIPT_NO_LONGER_REFUSED = ('not_json: .*"date"',)
+TYPESCRIPT_NO_LONGER_REFUSED: tuple[str, ...] = ()
 """Patterns for the names of TypeScript tests that are left out, because they expect the refusal of something that works now."""
