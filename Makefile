@@ -31,6 +31,9 @@ NPM_PACKAGES := $(addsuffix /node_modules/.package-lock.json,typescript examples
 CORES := $(shell getconf _NPROCESSORS_ONLN)
 # Prefix for a command that runs only on Linux. lossyfs needs Linux's FUSE.
 ON_LINUX := test "$$(uname)" != Linux ||
+# The tests that mount lossyfs need access to /dev/fuse, and either root or fusermount. In CI, a missing program fails them.
+CAN_MOUNT = test -r /dev/fuse -a -w /dev/fuse && { test "$$(id -u)" = 0 -o -n "$${TASKQUORUM_TESTS_NEED_TOOLS:-}" \
+	|| command -v fusermount3 || command -v fusermount; } >/dev/null
 NEXTEST_PROFILE := $(if $(CI),ci,default)
 # SHORT=1 leaves out slow repeats, as CI does for a commit. See docs/internals/testing.md.
 SLOW_REPEATS = $(foreach test,$(shell grep '^tests/' tests/slow_repeats.txt),'--deselect=$(test)')
@@ -255,7 +258,8 @@ test-rust: prepare
 	else \
 		echo "make: cargo test runs the same tests as cargo-nextest, only slower. 'make nextest' installs it."; \
 		$(IN_COPY) tests cargo test $(RUST_TESTS); fi
-	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --quiet --manifest-path rust/testing/lossyfs/Cargo.toml
+	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --manifest-path rust/testing/lossyfs/Cargo.toml \
+		-- $$($(CAN_MOUNT) && echo --include-ignored)
 
 ORDINARY := -m "not (long or install or compatibility or external)"
 

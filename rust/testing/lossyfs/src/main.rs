@@ -71,16 +71,16 @@ fn run(arguments: &Arguments) -> io::Result<()> {
         if unmounter.unmount().is_err() {
             // Files are still open on the mount. Detach it anyway, so that their users get errors.
             detach(&mountpoint);
-            let saved = save(backing.as_deref(), &at_the_end);
-            std::process::exit(i32::from(saved.is_err()));
         }
+        // Do not wait for the session to end. Without root, unmounting only detaches the mount, and an open file keeps it alive.
+        save_and_exit(backing.as_deref(), &at_the_end);
     })?;
     let for_control = disk.clone();
     std::thread::Builder::new().name("control".to_owned()).spawn(move || control::serve(listener, for_control))?;
     println!("ready");
     io::stdout().flush()?;
     session.run()?;
-    save(arguments.backing.as_deref(), &disk)
+    save_and_exit(arguments.backing.as_deref(), &disk)
 }
 
 fn detach(mountpoint: &Path) {
@@ -92,8 +92,16 @@ fn detach(mountpoint: &Path) {
 }
 
 /// Writes the current contents, synced or not, to the backing directory at a clean shutdown.
-fn save(backing: Option<&Path>, disk: &Disk) -> io::Result<()> {
-    backing.map_or(Ok(()), |backing| disk.with(|model, _| image::save(model, backing)))
+///
+/// The process exits while it holds the disk's lock, so that the other thread cannot be cut off in a second save.
+fn save_and_exit(backing: Option<&Path>, disk: &Disk) -> ! {
+    disk.with(|model, _| {
+        let saved = backing.map_or(Ok(()), |backing| image::save(model, backing));
+        if let Err(error) = &saved {
+            eprintln!("lossyfs: {error}");
+        }
+        std::process::exit(i32::from(saved.is_err()))
+    })
 }
 
 /// Calls `end` on a separate thread at the first SIGTERM or SIGINT. Also arranges for SIGTERM to be sent if the parent process

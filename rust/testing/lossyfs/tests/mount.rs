@@ -1,15 +1,22 @@
-//! Tests the mounted file system through the kernel, the way a database uses it. Without FUSE, the tests print a message and
-//! pass.
+//! Tests the mounted file system through the kernel, the way a database uses it.
+//!
+//! The tests are ignored by default. `make test-rust` runs them if this user can mount a FUSE file system.
 
 #![allow(clippy::unwrap_used)]
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
+
+use wait_timeout::ChildExt;
+
+/// Maximum time to wait for a process or for a response.
+const PATIENCE: Duration = Duration::from_secs(90);
 
 struct Mount {
     _directory: tempfile::TempDir,
@@ -20,11 +27,7 @@ struct Mount {
 }
 
 impl Mount {
-    fn new() -> Option<Self> {
-        if OpenOptions::new().read(true).write(true).open("/dev/fuse").is_err() {
-            eprintln!("SKIPPED: /dev/fuse cannot be opened here (it needs FUSE in the kernel, and root or fusermount)");
-            return None;
-        }
+    fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let [root, socket, backing] = ["mount", "control", "backing"].map(|name| directory.path().join(name));
         fs::create_dir(&root).unwrap();
@@ -33,14 +36,17 @@ impl Mount {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lossyfs"));
         command.arg(&root).arg("--control").arg(&socket).arg("--backing").arg(&backing);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert_eq!(line, "ready\n");
-        Some(Self { _directory: directory, process, root, socket, backing })
+        let output = BufReader::new(process.stdout.take().unwrap());
+        let mount = Self { _directory: directory, process, root, socket, backing };
+        let (sender, first_line) = mpsc::channel();
+        std::thread::spawn(move || sender.send(output.lines().next().map(Result::unwrap)));
+        assert_eq!(first_line.recv_timeout(PATIENCE).unwrap().as_deref(), Some("ready"));
+        mount
     }
 
     fn obey(&self, command: &str) -> String {
         let mut stream = UnixStream::connect(&self.socket).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         writeln!(stream, "{command}").unwrap();
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line).unwrap();
@@ -50,17 +56,27 @@ impl Mount {
 
     /// Shuts the file system down cleanly. The backing directory exists until the `Mount` is dropped.
     fn end(&mut self) {
-        assert!(Command::new("kill").arg(self.process.id().to_string()).status().unwrap().success());
-        assert!(self.process.wait().unwrap().success());
+        assert!(succeeds(Command::new("kill").arg(self.process.id().to_string())));
+        assert!(self.process.wait_timeout(PATIENCE).unwrap().expect("lossyfs exits after SIGTERM").success());
     }
 }
 
 impl Drop for Mount {
     fn drop(&mut self) {
         let _ = self.process.kill();
-        let _ = self.process.wait();
-        let _ = Command::new("umount").arg("-l").arg(&self.root).stderr(Stdio::null()).status();
+        let _ = self.process.wait_timeout(PATIENCE);
+        // Only root can use `umount`.
+        let _ = succeeds(Command::new("umount").arg("-l").arg(&self.root))
+            || succeeds(Command::new("fusermount3").args(["-u", "-z"]).arg(&self.root))
+            || succeeds(Command::new("fusermount").args(["-u", "-z"]).arg(&self.root));
     }
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    let Ok(mut process) = command.stderr(Stdio::null()).spawn() else { return false };
+    let status = process.wait_timeout(PATIENCE).unwrap();
+    let _ = process.kill();
+    status.is_some_and(|status| status.success())
 }
 
 fn sync_directory(path: &Path) {
@@ -74,8 +90,9 @@ fn read(path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn an_unsynced_write_is_dropped_and_a_synced_one_kept() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     assert_eq!(read(&mount.root.join("before")), "from the backing directory");
     let path = mount.root.join("file");
     let mut file = File::create(&path).unwrap();
@@ -90,8 +107,9 @@ fn an_unsynced_write_is_dropped_and_a_synced_one_kept() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_rename_without_a_directory_sync_is_dropped() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let (old, new) = (mount.root.join("draft"), mount.root.join("final"));
     for synced in [false, true] {
         File::create(&old).unwrap().sync_all().unwrap();
@@ -107,8 +125,9 @@ fn a_rename_without_a_directory_sync_is_dropped() {
 
 /// One sync fails with EIO and the next one succeeds. The data is still missing after a power loss.
 #[test]
+#[ignore = "needs FUSE"]
 fn a_sync_fails_once_and_its_data_is_gone() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let file = File::create(mount.root.join("wal")).unwrap();
     sync_directory(&mount.root);
     mount.obey("rule sync error=EIO path=wal count=1");
@@ -120,8 +139,9 @@ fn a_sync_fails_once_and_its_data_is_gone() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rules_inject_short_writes_enospc_and_delays() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let file = File::create(mount.root.join("wal")).unwrap();
     mount.obey("rule write short path=wal count=1");
     assert_eq!(file.write_at(b"12345678", 0).unwrap(), 4);
@@ -137,8 +157,9 @@ fn rules_inject_short_writes_enospc_and_delays() {
 /// When one FUSE request fails, the writing process gets the error, even if its write crosses pages or is split into several
 /// requests.
 #[test]
+#[ignore = "needs FUSE"]
 fn a_single_write_error_reaches_the_process() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     for bytes in [1_000, 3_000, 2 << 20] {
         for skip in 0..6 {
             let mut file = File::create(mount.root.join("wal")).unwrap();
@@ -152,8 +173,9 @@ fn a_single_write_error_reaches_the_process() {
 /// Resizing a file does not trigger a rule for writes. `wait-hits` times out before the first write, and reports the hit after
 /// it.
 #[test]
+#[ignore = "needs FUSE"]
 fn a_resize_does_not_trigger_a_rule_for_writes() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let file = File::create(mount.root.join("wal")).unwrap();
     mount.obey("rule write error=EIO path=wal count=1");
     file.set_len(10).unwrap();
@@ -165,8 +187,9 @@ fn a_resize_does_not_trigger_a_rule_for_writes() {
 
 /// A `freeze` rule blocks the next sync until the power loss. The write before that sync is lost.
 #[test]
+#[ignore = "needs FUSE"]
 fn a_frozen_disk_loses_what_was_not_synced() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let path = mount.root.join("wal");
     let file = File::create(&path).unwrap();
     sync_directory(&mount.root);
@@ -181,8 +204,9 @@ fn a_frozen_disk_loses_what_was_not_synced() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn a_clean_shutdown_writes_everything_to_the_backing_directory() {
-    let Some(mut mount) = Mount::new() else { return };
+    let mut mount = Mount::new();
     fs::create_dir(mount.root.join("d")).unwrap();
     fs::write(mount.root.join("d/f"), b"unsynced").unwrap();
     mount.end();
@@ -192,8 +216,9 @@ fn a_clean_shutdown_writes_everything_to_the_backing_directory() {
 
 /// The directory has more entries than fit in one `readdir` response. Removing entries while reading it must not skip any.
 #[test]
+#[ignore = "needs FUSE"]
 fn a_directory_can_be_emptied_while_it_is_read() {
-    let Some(mount) = Mount::new() else { return };
+    let mount = Mount::new();
     let directory = mount.root.join("d");
     fs::create_dir(&directory).unwrap();
     for number in 0..2000 {
@@ -205,8 +230,9 @@ fn a_directory_can_be_emptied_while_it_is_read() {
 
 /// The process exits and unmounts the file system even though a file is open.
 #[test]
+#[ignore = "needs FUSE"]
 fn shutdown_unmounts_despite_open_files() {
-    let Some(mut mount) = Mount::new() else { return };
+    let mut mount = Mount::new();
     let file = File::create(mount.root.join("open")).unwrap();
     mount.end();
     assert!(file.sync_data().is_err(), "files that were open must return errors");
