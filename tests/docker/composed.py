@@ -21,7 +21,7 @@ BEHIND = ["--cpu-shares", "128", "--no-healthcheck"]
 
 
 def _compose() -> list[str]:
-    plugin = subprocess.run(["docker", "compose", "version"], capture_output=True).returncode == 0
+    plugin = subprocess.run(["docker", "compose", "version"], capture_output=True, timeout=120).returncode == 0
     return ["docker", "compose"] if plugin else ["docker-compose"]
 
 

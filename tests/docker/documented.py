@@ -28,7 +28,7 @@ def run_documented() -> int:
         command = ["timeout", "--kill-after=5", str(COMMANDS_S), "bash", "-c", prelude + script]
         try:
             done = subprocess.run(
-                command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+                command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1_800
             )
         finally:
             remove_all()

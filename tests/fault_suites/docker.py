@@ -58,7 +58,9 @@ class Container(Node):
         return moment
 
     def log_tail(self, lines: int = 15) -> str:
-        shown = subprocess.run(["docker", "logs", "--tail", str(lines), self.container], capture_output=True, text=True)
+        shown = subprocess.run(
+            ["docker", "logs", "--tail", str(lines), self.container], capture_output=True, text=True, timeout=120
+        )
         return shown.stdout + shown.stderr
 
 
@@ -114,7 +116,7 @@ class DockerCluster(Cluster):
     def stop(self) -> None:
         for container in self.containers.values():
             with container.log.open("w") as log:
-                subprocess.run(["docker", "logs", container.container], stdout=log, stderr=log)
-            subprocess.run(["docker", "rm", "--force", "--volumes", container.container], capture_output=True)
+                subprocess.run(["docker", "logs", container.container], stdout=log, stderr=log, timeout=120)
+            subprocess.run(["docker", "rm", "--force", "--volumes", container.container], capture_output=True, timeout=120)
         for network in (self.network, self.clients):
-            subprocess.run(["docker", "network", "rm", network], capture_output=True)
+            subprocess.run(["docker", "network", "rm", network], capture_output=True, timeout=120)

@@ -53,7 +53,7 @@ def run_chunk(arguments: argparse.Namespace, first: int, count: int) -> dict[str
     """
     command = [arguments.binary, "--first", str(first), "--seeds", str(count), "--threads", str(arguments.threads), "--json"]
     command += ["--profile", arguments.profile, "--voters", arguments.voters]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=7_200)
     counted = None
     for text in ended.stdout.splitlines():
         if text.startswith("{"):

@@ -25,7 +25,9 @@ def build(names: Sequence[str]) -> None:
     if sys.platform != "linux":
         raise Skip("fuzzing needs Linux")
     if set(names) & set(targets.PYTHON) and not _TOOLS.exists():
-        subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", _TOOLS, ATHERIS], check=True)
+        subprocess.run(
+            [sys.executable, "-m", "pip", "install", "--quiet", "--target", _TOOLS, ATHERIS], check=True, timeout=3_600
+        )
     if set(names) & set(targets.CYTHON) and not _http_module().exists():
         _compile_http()
     if set(names) & set(targets.RUST):
@@ -34,7 +36,7 @@ def build(names: Sequence[str]) -> None:
         environment = {**os.environ, "RUSTFLAGS": " ".join(flags), "CARGO_TARGET_DIR": str(CACHE / "target")}
         # With --target, the flags do not apply to build scripts.
         arguments = ["cargo", "build", "--quiet", "--release", "--locked", "--target", _host()]
-        subprocess.run(arguments, cwd=toolchain.ROOT / "tests" / "fuzz", env=environment, check=True)
+        subprocess.run(arguments, cwd=toolchain.ROOT / "tests" / "fuzz", env=environment, check=True, timeout=3_600)
 
 
 def command(name: str) -> tuple[list[str], dict[str, str]]:
@@ -54,7 +56,9 @@ def command(name: str) -> tuple[list[str], dict[str, str]]:
 
 
 def _host() -> str:
-    return subprocess.run(["rustc", "--print", "host-tuple"], capture_output=True, text=True, check=True).stdout.strip()
+    return subprocess.run(
+        ["rustc", "--print", "host-tuple"], capture_output=True, text=True, check=True, timeout=3_600
+    ).stdout.strip(timeout=3_600)
 
 
 def _http_module() -> Path:
@@ -69,10 +73,14 @@ def _compile_http() -> None:
     module = _http_module()
     module.parent.mkdir(parents=True, exist_ok=True)
     source = module.with_name("_http.c")
-    subprocess.run([sys.executable, "-m", "cython", "-3", toolchain.ROOT / "cython_ext/_http.pyx", "-o", source], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "cython", "-3", toolchain.ROOT / "cython_ext/_http.pyx", "-o", source], check=True, timeout=3_600
+    )
     flags = ["-O1", "-shared", "-fPIC", "-fno-strict-aliasing", "-fwrapv", "-w", "-fsanitize=address,fuzzer-no-link"]
     # The sanitizer's runtime comes from atheris when the module is loaded.
     subprocess.run(
-        [clang, *flags, f"-I{sysconfig.get_path('include')}", "-c", source, "-o", source.with_suffix(".o")], check=True
+        [clang, *flags, f"-I{sysconfig.get_path('include')}", "-c", source, "-o", source.with_suffix(".o")],
+        check=True,
+        timeout=3_600,
     )
-    subprocess.run([clang, "-shared", source.with_suffix(".o"), "-o", module], check=True)
+    subprocess.run([clang, "-shared", source.with_suffix(".o"), "-o", module], check=True, timeout=3_600)

@@ -14,4 +14,4 @@ try:
 except Skip as reason:
     print(f"The integration tests were skipped: {reason}")
 else:
-    sys.exit(subprocess.run(command, check=False).returncode)
+    sys.exit(subprocess.run(command, check=False, timeout=7_200).returncode)

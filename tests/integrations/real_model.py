@@ -162,4 +162,4 @@ if __name__ == "__main__":
         check()
     else:
         prepare()
-        sys.exit(subprocess.run(isolated([sys.executable, "-m", __spec__.name]), check=False).returncode)
+        sys.exit(subprocess.run(isolated([sys.executable, "-m", __spec__.name]), check=False, timeout=7_200).returncode)

@@ -128,7 +128,7 @@ class Command:
             return self.process.wait(TIMEOUT_S) == 0
         except subprocess.TimeoutExpired:
             os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
+            self.process.wait(timeout=120)
             return False
 
     def stop(self) -> None:

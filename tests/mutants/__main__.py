@@ -47,12 +47,12 @@ def test(target: Path) -> None:
 
 def cargo(verb: str, workspace: Path, target: Path, *more: str) -> None:
     command = ["cargo", verb, "--release", "--quiet", "--manifest-path", str(workspace / "Cargo.toml")]
-    subprocess.run([*command, "--target-dir", str(target), *more], check=True, cwd=ROOT)
+    subprocess.run([*command, "--target-dir", str(target), *more], check=True, cwd=ROOT, timeout=7_200)
 
 
 def ask(program: Path, *words: str, stdin: str = "") -> list[dict[str, Any]]:
     """Runs the program and returns the JSON lines that it prints."""
-    done = subprocess.run([str(program), *words], input=stdin, check=True, capture_output=True, text=True)
+    done = subprocess.run([str(program), *words], input=stdin, check=True, capture_output=True, text=True, timeout=7_200)
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 

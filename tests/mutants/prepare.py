@@ -33,7 +33,7 @@ def locked() -> tuple[str, str]:
 def archive(version: str) -> Path:
     """Returns the path of the crate's archive in cargo's cache. Cargo downloads it if necessary."""
     command = ["cargo", "metadata", "--locked", "--format-version", "1"]
-    metadata = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    metadata = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True, timeout=120)
     packages = json.loads(metadata.stdout)["packages"]
     manifest = next(Path(p["manifest_path"]) for p in packages if p["name"] == "raft" and p["version"] == version)
     # The manifest is registry/src/<index>/raft-x.y.z/Cargo.toml, and the archive is registry/cache/<index>/raft-x.y.z.crate.
@@ -65,7 +65,7 @@ def prepare() -> Path:
         (COPY / unused).unlink(missing_ok=True)
     for patch in patches:
         apply = ["patch", "--strip=1", "--fuzz=0", "--no-backup-if-mismatch", "--silent", "--input", str(patch)]
-        if subprocess.run(apply, cwd=COPY, check=False).returncode != 0:
+        if subprocess.run(apply, cwd=COPY, check=False, timeout=120).returncode != 0:
             raise SystemExit(f"mutants: {patch.name} does not apply to raft {version}. Update the patch for that version.")
     # Cargo removes the packages that this workspace does not need from the copied lock file.
     shutil.copyfile(ROOT / "Cargo.lock", HERE / "Cargo.lock")

@@ -33,7 +33,7 @@ def audit(wheel: Path, folder: Path) -> None:
     maturin's own audit covers only the Rust library, whereas auditwheel also reads the Cython module. The scheduler's kernels
     need no check, because they link to no library.
     """
-    subprocess.run([sys.executable, "-m", "venv", folder / "audit"], check=True)
+    subprocess.run([sys.executable, "-m", "venv", folder / "audit"], check=True, timeout=600)
     run(folder / "audit/bin/pip", "install", "auditwheel", folder=folder, path=os.defpath)
     shown = " ".join(run(folder / "audit/bin/auditwheel", "show", wheel, folder=folder, path=os.defpath).split())
     tag = re.search(r'platform tag: "manylinux_2_(\d+)_\w+"', shown)
@@ -48,7 +48,7 @@ def audit(wheel: Path, folder: Path) -> None:
 
 
 def use(wheels: list[Path], folder: Path) -> None:
-    subprocess.run([sys.executable, "-m", "venv", folder / "empty"], check=True)
+    subprocess.run([sys.executable, "-m", "venv", folder / "empty"], check=True, timeout=600)
     programs = folder / "empty/bin"
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = str(probe.getsockname()[1])

@@ -47,7 +47,7 @@ def main() -> int:
         environment = os.environ | {"PYTHON": sys.executable}
         # The tests start dozens of nodes, and each would otherwise compile the Python sources again.
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        return subprocess.run([*command, *files], cwd=release, env=environment, check=False).returncode
+        return subprocess.run([*command, *files], cwd=release, env=environment, check=False, timeout=7_200).returncode
 
 
 def _make_package(release: Path, name: str, sources: Path, tests: tuple[str, ...]) -> list[str]:

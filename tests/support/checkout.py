@@ -14,5 +14,7 @@ def describe_commit(*options: str, root: Path = ROOT) -> str | None:
     """
     if not (root / ".git").exists() or shutil.which("git") is None:
         return None
-    done = subprocess.run(["git", "describe", "--always", *options], cwd=root, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        ["git", "describe", "--always", *options], cwd=root, capture_output=True, text=True, check=False, timeout=120
+    )
     return done.stdout.strip() or None

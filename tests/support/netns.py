@@ -35,7 +35,7 @@ BLOCKS = range(180, 250)
 
 
 def _run(*command: str, stdin: str | None = None) -> str:
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True)
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120)
     if done.returncode:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
     return done.stdout
@@ -141,10 +141,10 @@ class Namespaces:
     def close(self) -> None:
         """Removes all namespaces and links. A namespace in which a process still runs disappears when that process exits."""
         while self._made:
-            subprocess.run(["ip", "netns", "del", self._made.pop()], capture_output=True)
+            subprocess.run(["ip", "netns", "del", self._made.pop()], capture_output=True, timeout=120)
         for number in range(1, len(self.names) + 1):
             # The link normally disappears with its namespace, but not while a process still runs there.
-            subprocess.run(["ip", "link", "del", f"{self._tag}m{number}"], capture_output=True)
+            subprocess.run(["ip", "link", "del", f"{self._tag}m{number}"], capture_output=True, timeout=120)
 
 
 class NetnsCluster(Cluster):

@@ -93,7 +93,7 @@ class Postgres:
         if self._process is None or self._process.poll() is not None:
             self._process = self._run("postgres", "-k", self.directory, *self._options, log="server.log")
         ready = [str(self._programs / "pg_isready"), "-q", "-h", str(self.directory)]
-        return subprocess.run(ready, check=False).returncode == 0 and self._process.poll() is None
+        return subprocess.run(ready, check=False, timeout=120).returncode == 0 and self._process.poll() is None
 
     def kill(self, number: int = signal.SIGKILL) -> None:
         """Sends a signal to the server and waits for it to exit."""

@@ -38,7 +38,10 @@ def isolated(command: list[str]) -> list[str]:
     """Wraps a command so that it runs in a new network namespace with only loopback. Raises Skip if that is not possible."""
     unshare = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     line = [*unshare, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-    if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.run([*line, "true"], check=False).returncode:
+    if (
+        not (shutil.which("unshare") and shutil.which("ip"))
+        or subprocess.run([*line, "true"], check=False, timeout=120).returncode
+    ):
         raise Skip("cannot create a network namespace. This test needs Linux with `unshare` and `ip`.")
     return [*line, "env", "TASKQUORUM_TEST_ISOLATED=1", *command]
 

@@ -4,12 +4,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use codec::log::{ConfState, LogEntry};
 use machine::Machine;
 use node::{ApplyDriver, ApplyInput};
 use store::rocks::{DataDirectory, RocksOptions};
 use store::{LogStore, StateStore, meta_of};
+use wait_timeout::ChildExt;
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden")
@@ -36,7 +38,8 @@ fn directories_of_earlier_releases_open_and_replay_to_their_recorded_state() {
         for (kind, seen) in expected.as_object().expect("an object") {
             let folder = tempfile::tempdir().expect("a directory");
             let archive = release.join(format!("{kind}.tar.gz"));
-            let unpacked = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(folder.path()).status().expect("tar");
+            let mut tar = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(folder.path()).spawn().expect("tar");
+            let unpacked = tar.wait_timeout(Duration::from_secs(120)).expect("a status").expect("tar ends");
             assert!(unpacked.success(), "{}", archive.display());
             let opened = DataDirectory::open(&folder.path().join("node-1"), "node-1", &RocksOptions::default()).expect("opens");
             let rows = opened.state.as_ref();

@@ -5,11 +5,13 @@
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use linear::check::{Report, check};
 use linear::history;
 use linear::search::Budget;
+use wait_timeout::ChildExt;
 
 fn files(kind: &str) -> Vec<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(kind);
@@ -79,7 +81,9 @@ fn without_a_budget_the_verdict_is_unknown() {
 fn the_exit_code_reports_the_verdict() {
     let code = |arguments: &[&str]| {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
-        Command::new(env!("CARGO_BIN_EXE_linear-check")).current_dir(directory).args(arguments).output().unwrap().status.code()
+        let mut command = Command::new(env!("CARGO_BIN_EXE_linear-check"));
+        command.current_dir(directory).args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().unwrap().wait_timeout(Duration::from_secs(120)).unwrap().expect("the checker ends").code()
     };
     let (good, bad) = ("good/key-concurrent-writes.jsonl", "bad/key-lost-update.jsonl");
     assert_eq!(code(&[good]), Some(0));
