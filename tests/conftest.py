@@ -14,6 +14,12 @@ from tests.support.waiting import PATIENCE
 # The fault suites use fixed ports. Each worker gets its own range, above the range of suites that run beside the tests.
 os.environ["TASKQUORUM_TRUST_PORTS"] = str(25_500 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
+# Tests compare printed text, so it must not depend on the terminal. Typer would add colours because of `GITHUB_ACTIONS`, and
+# reads these variables when it is imported.
+for variable in ("FORCE_COLOR", "PY_COLORS", "TTY_COMPATIBLE", "TERMINAL_WIDTH"):
+    os.environ.pop(variable, None)
+os.environ |= {"_TYPER_FORCE_DISABLE_TERMINAL": "1", "COLUMNS": "80"}
+
 INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|nftables|Run `make |\bnode\b", re.IGNORECASE)
 
 

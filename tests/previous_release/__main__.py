@@ -57,7 +57,9 @@ def main() -> int:
         except Skip as reason:
             print(f"The tests of {options.commit} were skipped: {reason}")
             return 1 if "CI" in os.environ else 0
-        return subprocess.run(command, cwd=release, check=False).returncode
+        # The tests of older releases expect help without colours, but do not turn them off.
+        os.environ["_TYPER_FORCE_DISABLE_TERMINAL"] = "1"
+        return subprocess.run(command, cwd=release, check=False, timeout=7_200).returncode
 
 
 def is_unchanged(test: str, release: Path) -> bool:

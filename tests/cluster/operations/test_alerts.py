@@ -37,6 +37,7 @@ SETTINGS = """
 alert_webhook = "http://127.0.0.1:{port}/"
 snapshot_rate_mib = 1
 [alerts]
+disk_free = 0
 election_failures = 1
 election_window_s = 6
 assignment_ms = 100
