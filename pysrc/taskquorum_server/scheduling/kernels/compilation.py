@@ -90,7 +90,9 @@ def compile_kernels(signatures: Signatures) -> dict[str, Any]:
 
 def object_code(kernels: Mapping[str, Any]) -> bytes:
     """Returns an object file with the compiled kernels, which exports only their entry points."""
-    machine = llvm.Target.from_triple(_TRIPLE).create_target_machine(cpu=_CPU, opt=3, reloc="pic", codemodel="small")
+    # macOS links the kernels in memory, about 2 GiB from the C library. On arm64, the small model's calls reach only 128 MiB.
+    code_model = "large" if "-apple-" in _TRIPLE else "small"
+    machine = llvm.Target.from_triple(_TRIPLE).create_target_machine(cpu=_CPU, opt=3, reloc="pic", codemodel=code_model)
     module = llvm.parse_assembly(str(entry_points.generate(kernels)))
     builder = llvm.create_pass_builder(machine, llvm.create_pipeline_tuning_options(speed_level=1))
     builder.getModulePassManager().run(module, builder)
