@@ -37,11 +37,16 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt') }}
           restore-keys: ${{ runner.os }}-
       - run: make bench
-      - run: make loadtest
+      # A benchmark that fails must not hide the charts of the others. It still fails the job.
+      - if: ${{ !cancelled() }}
+        run: make loadtest
       # The sets that generate their loads; the others need the public data sets beside the checkout.
-      - run: make bench-scheduling SETS=match,bind,fair,balance SEEDS=1,2
+      - if: ${{ !cancelled() }}
+        run: make bench-scheduling SETS=match,bind,fair,balance SEEDS=1,2
       # One file a commit on a branch of its own: the sources stay free of figures.
       - name: Take this commit into the history
+        id: history
+        if: ${{ !cancelled() }}
         run: |
           if git fetch --depth 1 origin history; then git worktree add site -B history origin/history
           else git worktree add --orphan -b history site; fi
@@ -49,9 +54,12 @@ jobs:
           git -C site add .
           git -C site -c user.name=bench -c user.email=bench@users.noreply.github.com commit -m "Measure $GITHUB_SHA"
           git -C site push origin history
-      - uses: actions/configure-pages@v6
-      - uses: actions/upload-pages-artifact@v5
+      - if: ${{ !cancelled() && steps.history.outcome == 'success' }}
+        uses: actions/configure-pages@v6
+      - if: ${{ !cancelled() && steps.history.outcome == 'success' }}
+        uses: actions/upload-pages-artifact@v5
         with:
           path: site
       - id: page
+        if: ${{ !cancelled() && steps.history.outcome == 'success' }}
         uses: actions/deploy-pages@v5

@@ -5,13 +5,13 @@ on:
   pull_request:
   schedule:
     - cron: "11 3 * * 1"
-  workflow_call: # release.yml publishes the wheels that this workflow has tested.
+  workflow_call: # A release needs this workflow to pass.
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -46,53 +46,3 @@ jobs:
         with:
           name: test-times
           path: build/ci
-
-  wheels:
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
-        platform:
-          - { name: linux-x86_64, os: ubuntu-24.04 }
-          - { name: linux-aarch64, os: ubuntu-24.04-arm }
-          - { name: macos-arm64, os: macos-15 }
-    runs-on: ${{ matrix.platform.os }}
-    timeout-minutes: 60
-    env:
-      MACOSX_DEPLOYMENT_TARGET: "12.0"
-    steps:
-      - uses: actions/checkout@v6
-      - uses: ./.github/actions/rust
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-      - uses: actions/cache@v5
-        with:
-          path: |
-            ~/.cache/taskquorum
-            ~/.cargo/registry
-          key: wheel-${{ matrix.platform.name }}-${{ matrix.python }}-${{ hashFiles('Cargo.lock', 'tools/build_backend/rocksdb.py') }}
-      - if: runner.os == 'Linux'
-        uses: mamba-org/setup-micromamba@v3
-      - run: python tools/readme_links.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_SHA"
-      - if: runner.os == 'Linux'
-        run: tools/manylinux.sh make release PYTHON=python${{ matrix.python }}
-      - if: runner.os == 'macOS'
-        run: make release PYTHON=python${{ matrix.python }}
-      - run: .venv/bin/python -m tests.packaging.release dist/release
-      - uses: actions/upload-artifact@v7
-        with:
-          name: wheels-${{ matrix.platform.name }}-${{ matrix.python }}
-          path: dist/release/*.whl
-
-  client-on-windows:
-    runs-on: windows-2025
-    timeout-minutes: 10
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.14"
-      - run: pip install ./client
-      - run: taskquorum agent --help
-      - run: python -c "from taskquorum import *; fence = Fence('fence'); fence.check(2); assert fence.highest == 2"

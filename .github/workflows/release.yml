@@ -26,6 +26,10 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yml
 
+  wheels:
+    needs: version
+    uses: ./.github/workflows/wheels.yml
+
   source:
     needs: version
     runs-on: ubuntu-24.04
@@ -70,7 +74,7 @@ jobs:
           path: image.tar
 
   publish-packages:
-    needs: [ci, source, image]
+    needs: [ci, wheels, source, image]
     strategy:
       max-parallel: 1 # The server's wheels depend on the client, so the client goes first.
       matrix:
