@@ -13,7 +13,7 @@ bug.
 List a test for no other reason: a program that gave a right result must keep working. Empty the list after a release.
 """
 
-_GUIDES = ("steps", "replay", "waiting", "approvals", "budgets", "unit-tests", "conversations", "chat")
+_GUIDES = ("steps", "effects", "replay", "waiting", "approvals", "budgets", "unit-tests", "conversations", "handlers")
 _MODEL_PAGES = (
     "guides/model-calls",
     "integrations/langchain",
