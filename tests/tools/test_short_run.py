@@ -39,7 +39,7 @@ def test_a_test_that_has_only_moved_into_a_folder_is_unchanged(tmp_path):
     assert is_unchanged("tests/cluster/test_sessions.py", tmp_path)
 
 
-@pytest.mark.parametrize("file", ["tests/manual/test_pages.py", "tests/cluster/test_examples.py"])
+@pytest.mark.parametrize("file", ["tests/manual/test_pages.py", "tests/cluster/programs/test_examples.py"])
 def test_the_pages_and_examples_of_the_previous_release_always_run(tmp_path, file):
     copy_into(tmp_path, file)
     assert not is_unchanged(file, tmp_path)
