@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.replay.retries.in_memory import runs_of, without_rewinds
-from tests.replay.retries.programs import Program, generate
+from tests.replay.retries.programs import generate
 from tests.replay.retries.shop import Shop
 from tests.replay.sdks import CurrentSdk, Sdk, sdk_in
 from tests.replay.virtual_loop import abandoning_coroutines
@@ -64,14 +64,14 @@ def check_seed(seed: int, earlier: Path | None = None) -> Tally:
 
 def compare_seed(seed: int, earlier: Path) -> Tally:
     """Runs one program without its retries on both SDKs. A run is wrong if its decisions or its payments differ."""
-    return compare(without_rewinds(generate(seed)), earlier)
-
-
-def compare(program: Program, earlier: Path) -> Tally:
+    program = without_rewinds(generate(seed))
+    has_nested_effects = any(call.route == "effect_tool" for calls in program.eras[0].rounds for call in calls)
     tally = Tally()
     with abandoning_coroutines():
         both = (runs_of(program, _sdk(folder, program.is_strict)) for folder in (earlier, None))
         for before, now in zip(*both, strict=True):
+            if now.plan.events and program.is_parallel and has_nested_effects:
+                break  # After a crash in such effects, release 0.7.0 could ask the same questions without end.
             now.shop.faults.clear()
             if (before.shop.decisions, before.shop.paid) != (now.shop.decisions, now.shop.paid):
                 now.shop.faults += ["On the earlier SDK, this happened instead:", *before.shop.story]
