@@ -9,6 +9,7 @@ A transaction is a function instead of a `with` block, because it has to run aga
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
@@ -54,6 +55,7 @@ class Transaction:
     def __init__(self, client: KeyStore) -> None:
         self._client = client
         self._revision: int | None = None
+        self._first_read = asyncio.Lock()
         self._read: dict[str, tuple[int, Any]] = {}
         """The revision and value of each key that was read. The revision is 0 for a key that does not exist."""
         self._written: dict[str, Any] = {}
@@ -65,7 +67,8 @@ class Transaction:
         if key in self._written:
             return self._written[key] if self._written[key] is not _GONE else default
         if key not in self._read:
-            self._read[key] = await self._fetch(key)
+            fetched = await self._fetch(key)
+            self._read.setdefault(key, fetched)  # Concurrent reads of one key return the same object, as consecutive ones do.
         revision, value = self._read[key]
         return value if revision else default
 
@@ -75,16 +78,23 @@ class Transaction:
         It lists the keys with this prefix instead of getting the key, because a list also reports the cluster's revision. If the
         key exists, it is the first item.
         """
+        found = await self._list(key)
+        shown = next((item for item in found.items if item["key"] == key), None)
+        return (0, None) if shown is None else (int(shown["revision"]), await self._client.load(shown["value"]))
+
+    async def _list(self, key: str) -> Page:
+        # Other reads wait until the first has fixed the revision. If it fails or is cancelled, the next one takes its place.
+        async with self._first_read:
+            if self._revision is None:
+                found = await self._client.kv_list(key, limit=1)
+                self._revision = found.revision
+                return found
         try:
-            found = await self._client.kv_list(key, revision=self._revision, limit=1)
+            return await self._client.kv_list(key, revision=self._revision, limit=1)
         except GoneError:
             # The snapshot's revision has been compacted, so this attempt cannot commit and the function will run again.
             self._stale = True
-            found = await self._client.kv_list(key, limit=1)
-        if self._revision is None:
-            self._revision = found.revision
-        shown = next((item for item in found.items if item["key"] == key), None)
-        return (0, None) if shown is None else (int(shown["revision"]), await self._client.load(shown["value"]))
+            return await self._client.kv_list(key, limit=1)
 
     def put(self, key: str, value: Any, *, lease: str | None = None) -> None:
         """Writes a key when the transaction commits. Later changes to the `value` object are not included.
