@@ -1,10 +1,10 @@
 """Generates the synchronous client from the asynchronous one. With `--check`, it only reports whether the file is current.
 
-Each synchronous method copies the signature, defaults and docstring of the asynchronous method. Its body depends only on that
+Each synchronous method copies the signature, defaults and docstring of the asynchronous method. Its body depends on that
 signature:
 
 - A coroutine function runs on the client's event loop, and the caller waits for the result.
-- An asynchronous iterator becomes a plain iterator, which stops when the client is closed.
+- An asynchronous iterator becomes a plain iterator, which stops when the client is closed. `watch` also fixes its first revision.
 - A plain method returns an object that needs the event loop, so the generated method binds that object to the loop.
 - A method that takes an asynchronous callback gets a version whose callback is a plain function in the caller's thread.
 - A method that returns an `Answer`, the transport's raw response, gets a version that returns the response's body.
@@ -147,7 +147,8 @@ def _twin(method: Method, owner: str, overloaded: bool) -> str:
     if isinstance(method, ast.FunctionDef):
         return _definition(method, returns, f"{result}{call}" if owner == "Transaction" else f"return {call}.bind(self._run)")
     if returns.startswith("AsyncIterator["):
-        return _definition(method, returns.removeprefix("Async"), f"return self._iterate({call})")
+        start = "from_revision = self._watch_start(from_revision)\n" if method.name == "watch" else ""
+        return _definition(method, returns.removeprefix("Async"), f"{start}return self._iterate({call})")
     if returns == "Answer":
         return _definition(method, "Mapping[str, Any]", f"return dict(self._run({call}).body)")
     if overloaded:  # No overload accepts a `wait` of plain type bool, so call the method through a looser type.

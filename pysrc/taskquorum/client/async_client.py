@@ -593,6 +593,9 @@ class AsyncClient(
 
         Each event is delivered once and in order, even if a node fails, and the stream keeps waiting through an outage.
 
+        `Client.watch` starts at the call if a node responds within three seconds, and otherwise when the iteration connects.
+        `AsyncClient.watch` starts at its first iteration. Both raise their errors only while you iterate.
+
         Args:
             kinds: Only these kinds of events, such as `task`, `agent`, `node` or `kv`.
             task: Only events of this task.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.loop_thread import ClosedError, LoopThread
 from taskquorum.client.mistakes import warn_if_blocking_a_task
+from taskquorum.client.watch_start import next_revision
 
 T = TypeVar("T")
 
@@ -49,6 +50,15 @@ class SyncBase:
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         warn_if_blocking_a_task()
         return self._thread.run(coroutine)
+
+    def _watch_start(self, from_revision: int | None) -> int | None:
+        """Returns the first revision of a watch that is created now, or None if it must start when it connects."""
+        if from_revision is not None:
+            return from_revision
+        try:
+            return self._run(next_revision(self.aio.link, self.aio.tenant))
+        except Exception:  # noqa: BLE001 — a watch raises its errors when it is iterated.
+            return None
 
     def _iterate(self, stream: AsyncIterator[T]) -> Iterator[T]:
         """Iterates over an async stream until it ends or the client is closed."""

@@ -1482,6 +1482,9 @@ class Client(SyncBase):
 
         Each event is delivered once and in order, even if a node fails, and the stream keeps waiting through an outage.
 
+        `Client.watch` starts at the call if a node responds within three seconds, and otherwise when the iteration connects.
+        `AsyncClient.watch` starts at its first iteration. Both raise their errors only while you iterate.
+
         Args:
             kinds: Only these kinds of events, such as `task`, `agent`, `node` or `kv`.
             task: Only events of this task.
@@ -1495,6 +1498,7 @@ class Client(SyncBase):
             GoneError: The events at the requested revision have been compacted.
             ServerUnreachableError: This client has never reached a node, and its `timeout_s` has passed.
         """
+        from_revision = self._watch_start(from_revision)
         return self._iterate(
             self.aio.watch(
                 kinds=kinds,
