@@ -12,9 +12,10 @@ import contextvars
 import math
 import os
 import socket
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any
 
+from taskquorum.client.lock_checks import until_taken
 from taskquorum.client.outages import Patience
 from taskquorum.client.transport import Answer, Link
 from taskquorum.common.ids import uuid7
@@ -28,7 +29,11 @@ OVERLAP_AT = 0.75
 The requests overlap, so that the owner never loses its place in the lock's queue.
 """
 ATTEMPT_CHECK_S = 5.0
-"""Interval between checks that a lock without a time limit is still held."""
+"""Interval between renewals of a lock without a time limit, which confirm that it is still held."""
+READ_S = 2.0
+"""Timeout for reading a held lock between its renewals."""
+ENCLOSING_OWNERS_MAX = 16
+"""Maximum number of names in the request field `enclosing_owners`."""
 OWNER = ("owner", "task_id", "epoch")
 """The request fields that identify the owner, which is either a name or a task's attempt."""
 ANSWER_S = 1.0
@@ -78,6 +83,9 @@ class Hold:
         self._ttl_s = ttl_s
         self._until = 0.0
         self._pid = 0
+        self._enclosing_owners: list[str] = []
+        self._rejection: ConflictError | None = None
+        """The error of a renewal that was rejected before the lock would have expired."""
         self._renewal: asyncio.Task[None] | None = None
 
     @property
@@ -89,11 +97,17 @@ class Hold:
     def lost(self) -> bool:
         return self.remaining_s <= 0
 
+    def nest_in(self, enclosing: Iterable[Hold]) -> None:
+        """Sets the holds that cannot be released until the next `acquire` returns, outermost first."""
+        owners = dict.fromkeys(hold._body["owner"] for hold in enclosing if not hold.lost)
+        self._enclosing_owners = list(owners)[-ENCLOSING_OWNERS_MAX:]
+
     async def acquire(self) -> None:
         """Waits for the lock. Raises ConflictError with the code `lock_held` after `timeout_s`, or with the code `deadlock`."""
         if self.owner is None:
             self._body["owner"] = new_owner()
         self._pid = os.getpid()
+        self._rejection = None
         closings = self.link.closings
         while True:
             answer, sent = await self._wait()
@@ -146,7 +160,11 @@ class Hold:
                     if error.code != "lock_held" or lease_clock() >= deadline:
                         raise
                 except (ServerUnreachableError, ProblemError) as error:
-                    await patience.pause_after(error)
+                    is_older_node = isinstance(error, ProblemError) and error.code == "unknown_field"
+                    if is_older_node and self._enclosing_owners:
+                        self._enclosing_owners = []
+                    else:
+                        await patience.pause_after(error)
             raise ServerUnreachableError(
                 f"the client was closed while it was waiting for the lock {self.name!r}. Keep the client open while you "
                 "use its locks"
@@ -174,6 +192,8 @@ class Hold:
         pause_max_s = self.link.wait_ms_max / 1000 * OVERLAP_AT / 2
         async with self.link.long_polls.turn(wait_ms, is_first=is_first, pause_max_s=pause_max_s) as held_ms:
             body = {**self._body, "wait_ms": held_ms}
+            if self._enclosing_owners:
+                body["enclosing_owners"] = self._enclosing_owners
             return await self.link.call(
                 "POST", path, json=body, params=self._params, safe=True, wait_ms=held_ms, timeout_s=answer_s
             )
@@ -223,16 +243,29 @@ class Hold:
                 left_s = self._until - lease_clock()
                 pause_s = min(left_s, max(ttl_s / 20, left_s - ttl_s * 2 / 3))
                 within_s = min(ttl_s / 5, left_s - pause_s)
-            await asyncio.sleep(max(0.0, pause_s))
+            # A takeover only ends the pause early. The renewal decides whether the lock is lost.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await until_taken(self.link, self._is_taken)
             try:
                 await self._renew(max(0.001, within_s))
-            except ConflictError:
+            except ConflictError as error:
+                self._rejection = None if self.lost else error
                 break
             except Exception:  # noqa: BLE001 — after any error, the lock must either be renewed or be reported as lost.
                 continue
         self._until = 0.0
         for callback in list(self.on_lost):
             callback()
+
+    async def _is_taken(self) -> bool:
+        """Returns True if the cluster no longer lists this holder, and False if it does or cannot be read."""
+        own = self._holder_fields().items()
+        try:
+            answer = await self.link.call("GET", self._path, params=self._params, timeout_s=READ_S)
+            return not any(own <= holder.items() for holder in answer.body["holders"])
+        except Exception:  # noqa: BLE001 — a failed check must not stop the renewals.
+            return False
 
     def _stop_renewing(self) -> None:
         if self._renewal is not None:
@@ -250,6 +283,8 @@ class Hold:
             return  # After a fork, the lock belongs to the parent process.
         left_s = self._until - lease_clock()
         self._end_locally()
+        if self._rejection is not None:
+            raise self._lost_error(self._rejection) from self._rejection
         if left_s <= 0:
             raise LockLost(
                 f"the lock {self.name!r} with token {self.token} expired before it was released, so another owner may have "
@@ -261,13 +296,16 @@ class Hold:
         try:
             await self.link.call("POST", path, json=self._holder_fields(), params=self._params, safe=False, timeout_s=within_s)
         except ConflictError as error:
-            raise LockLost(
-                f"the lock {self.name!r} was lost before it was released, so another owner may have held it at the same "
-                f"time. Check the data that the lock protects. The server reported: {error.detail}"
-            ) from error
+            raise self._lost_error(error) from error
         except (OutcomeUnknownError, ServerUnreachableError):
             # Retry the release, because a lock without a time limit would stay held until its attempt ends.
             await self._release(math.inf if self._ttl_s is None else within_s)
+
+    def _lost_error(self, rejection: ConflictError) -> LockLost:
+        return LockLost(
+            f"the lock {self.name!r} was lost before it was released, so another owner may have held it at the same "
+            f"time. Check the data that the lock protects. The server reported: {rejection.detail}"
+        )
 
     async def _release(self, within_s: float) -> None:
         """Tries to release the lock, and ignores failures. The lock is either released already or will expire."""

@@ -14,13 +14,14 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from types import TracebackType
-from typing import Any, Self
+from types import MethodType, TracebackType
+from typing import TYPE_CHECKING, Any, Self
 
 from taskquorum.client.lock_hold import Hold as Hold
 from taskquorum.client.lock_hold import LockLost as LockLost
 from taskquorum.client.lock_hold import finish
 from taskquorum.client.lock_hold import new_owner as new_owner
+from taskquorum.client.lock_nesting import Caller, EnterMethod, Gate, OpenBlocks, enclosing_blocks
 from taskquorum.common.lease import lease_clock
 from taskquorum.errors import ConflictError
 
@@ -36,26 +37,30 @@ class LocalLock:
     def __init__(self) -> None:
         self.place = _place()
         self.hold: Hold | None = None
-        self._gate = asyncio.Lock()
+        self.gate = Gate()
         """An exclusive holder keeps this mutex for its whole `with` block. A shared holder takes it only to acquire or release.
         """
         self._inside = 0
         self._caller: object = None
 
-    async def enter(self, hold: Hold, caller: object) -> Hold:
+    async def enter(self, hold: Hold, caller: Caller) -> Hold:
         """Acquires the lock, or re-enters it if `caller` (a thread or task) already holds it.
 
         Raises ConflictError or LockLost.
         """
         hold.began = lease_clock()
-        if self.hold is not None and not self.hold.shared and self._caller == caller:
+        if self.hold is not None and not self.hold.shared and self._caller == caller.identity:
             return self._join(self.hold)
-        await self._wait(hold.timeout_s)
+        # A wait with a timeout ends by itself, so it cannot be part of a deadlock.
+        blocks = caller.blocks if hold.timeout_s is None else ()
+        with self.gate.awaited_inside(blocks, hold.name):
+            await self._wait(hold.timeout_s)
         try:
             if self.hold is None:
+                hold.nest_in(block.hold for block in blocks)
                 await hold.acquire()
                 self.hold = hold
-                self._caller = caller
+                self._caller = caller.identity
                 self._inside = 1
             elif hold.shared:
                 self._join(self.hold)
@@ -66,11 +71,11 @@ class LocalLock:
             return self.hold
         except BaseException:
             if not hold.shared:
-                self._gate.release()
+                self.gate.release()
             raise
         finally:
             if hold.shared:
-                self._gate.release()
+                self.gate.release()
 
     def _join(self, hold: Hold) -> Hold:
         if hold.lost:
@@ -83,10 +88,10 @@ class LocalLock:
 
     async def _wait(self, timeout_s: float | None) -> None:
         try:
-            if timeout_s == 0 and self._gate.locked():
+            if timeout_s == 0 and self.gate.locked():
                 raise TimeoutError
             async with asyncio.timeout(timeout_s or None):
-                await self._gate.acquire()
+                await self.gate.acquire()
         except TimeoutError as error:
             raise ConflictError(
                 "another thread or task in this process holds the lock. Try again later, or use a longer timeout_s",
@@ -98,7 +103,7 @@ class LocalLock:
         hold = self.hold
         assert hold is not None, "bug: the lock was left more often than it was entered"
         if hold.shared:
-            await self._gate.acquire()
+            await self.gate.acquire()
         self._inside -= 1
         try:
             if not self._inside:
@@ -106,7 +111,7 @@ class LocalLock:
                 await hold.release()
         finally:
             if hold.shared or not self._inside:
-                self._gate.release()
+                self.gate.release()
 
 
 def _place() -> tuple[int, asyncio.AbstractEventLoop]:
@@ -155,6 +160,7 @@ class Lock:
         self._run = run
         self._local: LocalLock | None = None
         self._blocks: dict[asyncio.Task[Any], _Block] = {}
+        self._open_blocks = OpenBlocks()
         self._callback: Callable[[], None] | None = None
         self._is_lost = False
         """True if the lock was lost during the current block."""
@@ -222,6 +228,7 @@ class Lock:
 
         A caller that is interrupted by Ctrl-C checks that list to find out whether it must release the lock.
         """
+        assert isinstance(caller, Caller)
         if self._local is None or self._local.place != _place():
             self._local = _local(self._own)
         self._hold = await self._local.enter(self._own, caller)
@@ -243,7 +250,7 @@ class Lock:
             raise RuntimeError("this lock belongs to async code. Use `async with` instead of `with`")
         entered: list[LocalLock] = []
         try:
-            self._run(self._enter(threading.get_ident(), entered))
+            self._run(self._enter(Caller(threading.get_ident(), enclosing_blocks()), entered))
         except Exception:
             raise
         except BaseException:  # Ctrl-C may have arrived just as the lock was acquired.
@@ -253,6 +260,7 @@ class Lock:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         assert self._run is not None
+        self._open_blocks.leave()
         try:
             self._run(self._leave())
         except LockLost:
@@ -262,11 +270,12 @@ class Lock:
     async def __aenter__(self) -> Self:
         task = asyncio.current_task()
         assert task is not None
-        await self._enter(task, [])
+        await self._enter(Caller(task, enclosing_blocks()), [])
         self._blocks.setdefault(task, _Block(task)).depth += 1
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._open_blocks.leave()
         task = asyncio.current_task()
         if task not in self._blocks:
             task = next(iter(self._blocks))  # A test fixture can exit the block in a different task than it entered it in.
@@ -288,3 +297,30 @@ class Lock:
                 f"the lock {self.name!r} with token {self.token} was lost, so the block was interrupted. Acquire the lock "
                 "again to continue"
             ) from cancelled
+
+    def _enter_statement(self) -> Self:
+        Lock.__enter__(self)
+        self._open_block()
+        return self
+
+    async def _aenter_statement(self) -> Self:
+        await Lock.__aenter__(self)
+        self._open_block()
+        return self
+
+    def _open_block(self) -> None:
+        assert self._local is not None
+        has_generated_owner = self._hold.owner is None
+        if has_generated_owner:
+            self._open_blocks.enter(self._hold, self._local.gate)
+
+    # A lock that is entered by hand may be passed to another thread, so only a `with` statement opens a block. Statements bypass
+    # `__getattribute__` ("Special method lookup" in Python's data model), whereas `lock.__enter__()` goes through it.
+    if not TYPE_CHECKING:
+        __enter__ = EnterMethod(by_statement=_enter_statement, by_hand=__enter__)
+        __aenter__ = EnterMethod(by_statement=_aenter_statement, by_hand=__aenter__)
+
+        def __getattribute__(self, name: str) -> Any:
+            if name in ("__enter__", "__aenter__"):
+                return MethodType(getattr(type(self), name), self)
+            return object.__getattribute__(self, name)

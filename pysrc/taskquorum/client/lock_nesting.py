@@ -1,0 +1,129 @@
+"""Tracks the `with` blocks of locks that each thread or asyncio task is inside, for the detection of deadlocks.
+
+A block counts only for the thread or task that entered it, and only in the same `contextvars` context. The first condition
+excludes child tasks. The second excludes a pool's thread that entered a block for one web request and now serves another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from types import MethodType
+from typing import Any
+
+from taskquorum.client.lock_hold import Hold
+from taskquorum.errors import ConflictError
+
+
+class OpenBlocks:
+    """The `with` blocks of one `Lock` that have not ended. Its methods run in the thread or task of the block."""
+
+    def __init__(self) -> None:
+        self._by_runner: dict[object, list[Block]] = {}
+
+    def enter(self, hold: Hold, gate: Gate) -> None:
+        block = Block(_runner(), hold, gate)
+        self._by_runner.setdefault(block.runner, []).append(block)
+        _ENTERED.set((*enclosing_blocks(), block))
+
+    def leave(self) -> None:
+        runner = _runner()
+        own = self._by_runner.get(runner)
+        if not own:
+            self._close_all()  # A generator can move to another thread, so it is unknown whose block has ended.
+            return
+        own.pop().is_open = False
+        if not own:
+            self._by_runner.pop(runner, None)
+        _ENTERED.set(tuple(block for block in _ENTERED.get() if block.is_open))
+
+    def _close_all(self) -> None:
+        for runner in list(self._by_runner):
+            for block in self._by_runner.pop(runner, []):
+                block.is_open = False
+
+
+@dataclass(eq=False)
+class Block:
+    """One `with` block of a lock that has a generated owner name."""
+
+    runner: object
+    """The thread or asyncio task that entered the block."""
+    hold: Hold
+    gate: Gate
+    is_open: bool = True
+
+
+@dataclass(frozen=True)
+class Caller:
+    """A thread or task that asks for a lock, and the blocks that it cannot leave until it has the lock."""
+
+    identity: object
+    blocks: tuple[Block, ...]
+
+
+_ENTERED: ContextVar[tuple[Block, ...]] = ContextVar("taskquorum_lock_blocks", default=())
+
+
+def enclosing_blocks() -> tuple[Block, ...]:
+    """Returns the open blocks of the calling thread or task, outermost first."""
+    return tuple(block for block in _ENTERED.get() if block.is_open and block.runner is _runner())
+
+
+def _runner() -> object:
+    try:
+        return asyncio.current_task() or threading.current_thread()
+    except RuntimeError:  # No event loop is running.
+        return threading.current_thread()
+
+
+class Gate(asyncio.Lock):
+    """The mutex of the threads and tasks that share a `Lock`. The cluster does not see their waits."""
+
+    holder_waits_for: Gate | None = None
+
+    @contextlib.contextmanager
+    def awaited_inside(self, blocks: tuple[Block, ...], name: str) -> Iterator[None]:
+        """Records a wait for this gate from inside `blocks`. Raises ConflictError if the wait completes a cycle."""
+        held = {block.gate for block in blocks if not block.hold.shared}
+        # Record the wait before the search, so that two clients' event loops cannot both miss a cycle.
+        for gate in held:
+            gate.holder_waits_for = self
+        try:
+            if held & self._chain():
+                raise ConflictError(
+                    f"waiting for the lock {name!r} would cause a deadlock, because its holder in this process is waiting for "
+                    "a lock that the caller holds. Acquire locks in the same order everywhere",
+                    code="deadlock",
+                )
+            yield
+        finally:
+            for gate in held:
+                gate.holder_waits_for = None
+
+    def _chain(self) -> set[Gate]:
+        """Returns this gate and all gates that must open before it can."""
+        chain: set[Gate] = set()
+        gate: Gate | None = self
+        while gate is not None and gate not in chain:
+            chain.add(gate)
+            gate = gate.holder_waits_for
+        return chain
+
+
+class EnterMethod:
+    """An `__enter__` or `__aenter__` method that has a separate version for `with` statements.
+
+    A statement binds the method to the instance. Code that reads it from the class, as `ExitStack` does, gets `by_hand`.
+    """
+
+    def __init__(self, *, by_statement: Callable[..., Any], by_hand: Callable[..., Any]) -> None:
+        self._by_statement = by_statement
+        self._by_hand = by_hand
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        return self._by_hand if instance is None else MethodType(self._by_statement, instance)
