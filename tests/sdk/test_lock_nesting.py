@@ -17,6 +17,11 @@ from .proxy import problem
 from .test_locks import in_a_thread
 
 
+@pytest.fixture(autouse=True)
+def early_deadlocks(monkeypatch):
+    monkeypatch.setattr("taskquorum.client.lock_hold.DEADLOCK_AFTER_S", 0)
+
+
 class Server:
     """Grants every lock. `enclosing` maps a lock to the locks whose owners its request named, if it had that field."""
 

@@ -32,6 +32,8 @@ ATTEMPT_CHECK_S = 5.0
 """Interval between renewals of a lock without a time limit, which confirm that it is still held."""
 READ_S = 2.0
 """Timeout for reading a held lock between its renewals."""
+DEADLOCK_AFTER_S = 10.0
+"""Seconds after which a cycle among `with` blocks counts as a deadlock. A timeout around one of them may end it sooner."""
 ENCLOSING_OWNERS_MAX = 16
 """Maximum number of names in the request field `enclosing_owners`."""
 OWNER = ("owner", "task_id", "epoch")
@@ -84,6 +86,7 @@ class Hold:
         self._until = 0.0
         self._pid = 0
         self._enclosing_owners: list[str] = []
+        self._names_enclosing_at = 0.0
         self._rejection: ConflictError | None = None
         """The error of a renewal that was rejected before the lock would have expired."""
         self._renewal: asyncio.Task[None] | None = None
@@ -101,6 +104,7 @@ class Hold:
         """Sets the holds that cannot be released until the next `acquire` returns, outermost first."""
         owners = dict.fromkeys(hold._body["owner"] for hold in enclosing if not hold.lost)
         self._enclosing_owners = list(owners)[-ENCLOSING_OWNERS_MAX:]
+        self._names_enclosing_at = lease_clock() + DEADLOCK_AFTER_S
 
     async def acquire(self) -> None:
         """Waits for the lock. Raises ConflictError with the code `lock_held` after `timeout_s`, or with the code `deadlock`."""
@@ -151,7 +155,10 @@ class Hold:
                 requests.append(request)
                 if len(requests) > 2:
                     requests.pop(0).cancel()
-                await asyncio.wait({request}, timeout=wait_ms / 1000 * OVERLAP_AT if wait_ms == wait_ms_max else None)
+                replace_after_s = wait_ms / 1000 * OVERLAP_AT
+                if self._enclosing_owners and sent < self._names_enclosing_at:
+                    replace_after_s = min(replace_after_s, self._names_enclosing_at - sent)
+                await asyncio.wait({request}, timeout=replace_after_s if wait_ms == wait_ms_max else None)
                 if not request.done():
                     continue
                 try:
@@ -192,7 +199,7 @@ class Hold:
         pause_max_s = self.link.wait_ms_max / 1000 * OVERLAP_AT / 2
         async with self.link.long_polls.turn(wait_ms, is_first=is_first, pause_max_s=pause_max_s) as held_ms:
             body = {**self._body, "wait_ms": held_ms}
-            if self._enclosing_owners:
+            if self._enclosing_owners and lease_clock() >= self._names_enclosing_at:
                 body["enclosing_owners"] = self._enclosing_owners
             return await self.link.call(
                 "POST", path, json=body, params=self._params, safe=True, wait_ms=held_ms, timeout_s=answer_s

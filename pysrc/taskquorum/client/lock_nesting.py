@@ -16,7 +16,6 @@ from types import MethodType
 from typing import Any
 
 from taskquorum.client.lock_hold import Hold
-from taskquorum.errors import ConflictError
 
 
 class OpenBlocks:
@@ -87,20 +86,14 @@ class Gate(asyncio.Lock):
     holder_waits_for: Gate | None = None
 
     @contextlib.contextmanager
-    def awaited_inside(self, blocks: tuple[Block, ...], name: str) -> Iterator[None]:
-        """Records a wait for this gate from inside `blocks`. Raises ConflictError if the wait completes a cycle."""
+    def awaited_inside(self, blocks: tuple[Block, ...]) -> Iterator[Callable[[], bool]]:
+        """Records a wait for this gate from inside `blocks`. Yields a function that returns whether the wait is in a cycle."""
         held = {block.gate for block in blocks if not block.hold.shared}
         # Record the wait before the search, so that two clients' event loops cannot both miss a cycle.
         for gate in held:
             gate.holder_waits_for = self
         try:
-            if held & self._chain():
-                raise ConflictError(
-                    f"waiting for the lock {name!r} would cause a deadlock, because its holder in this process is waiting for "
-                    "a lock that the caller holds. Acquire locks in the same order everywhere",
-                    code="deadlock",
-                )
-            yield
+            yield lambda: bool(held & self._chain())
         finally:
             for gate in held:
                 gate.holder_waits_for = None

@@ -10,6 +10,7 @@ docs/guides/locks.md).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import threading
 import weakref
@@ -17,6 +18,7 @@ from collections.abc import Callable, Coroutine
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from taskquorum.client import lock_hold
 from taskquorum.client.lock_hold import Hold as Hold
 from taskquorum.client.lock_hold import LockLost as LockLost
 from taskquorum.client.lock_hold import finish
@@ -53,8 +55,8 @@ class LocalLock:
             return self._join(self.hold)
         # A wait with a timeout ends by itself, so it cannot be part of a deadlock.
         blocks = caller.blocks if hold.timeout_s is None else ()
-        with self.gate.awaited_inside(blocks, hold.name):
-            await self._wait(hold.timeout_s)
+        with self.gate.awaited_inside(blocks) as is_in_cycle:
+            await self._wait_unless_deadlocked(hold, is_in_cycle)
         try:
             if self.hold is None:
                 hold.nest_in(block.hold for block in blocks)
@@ -85,6 +87,18 @@ class LocalLock:
             )
         self._inside += 1
         return hold
+
+    async def _wait_unless_deadlocked(self, hold: Hold, is_in_cycle: Callable[[], bool]) -> None:
+        if is_in_cycle():
+            with contextlib.suppress(ConflictError):
+                return await self._wait(lock_hold.DEADLOCK_AFTER_S)
+            if is_in_cycle():
+                raise ConflictError(
+                    f"waiting for the lock {hold.name!r} would cause a deadlock, because its holder in this process is waiting "
+                    "for a lock that the caller holds. Acquire locks in the same order everywhere",
+                    code="deadlock",
+                )
+        await self._wait(hold.timeout_s)
 
     async def _wait(self, timeout_s: float | None) -> None:
         try:

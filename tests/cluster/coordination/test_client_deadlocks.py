@@ -1,6 +1,7 @@
 """Tests that a cycle among `with` blocks raises ConflictError without `owner=`, and that other waits do not."""
 
 import asyncio
+import functools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,6 +12,11 @@ from tests.support.cluster import Cluster
 from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(autouse=True)
+def early_deadlocks(monkeypatch):
+    monkeypatch.setattr("taskquorum.client.lock_hold.DEADLOCK_AFTER_S", 0.3)
 
 
 def test_one_of_two_threads_with_opposite_orders_fails(shared: Cluster) -> None:
@@ -54,3 +60,22 @@ def test_a_thread_waits_for_a_lock_that_it_has_handed_on(shared: Cluster) -> Non
         threads.submit(release)
         with client.lock("baton") as second:
             assert second.token > first.token
+
+
+@pytest.mark.parametrize("shares_objects", [False, True])
+async def test_a_cycle_that_an_asyncio_timeout_ends_is_no_deadlock(shared: Cluster, monkeypatch, shares_objects) -> None:
+    monkeypatch.setattr("taskquorum.client.lock_hold.DEADLOCK_AFTER_S", TIMEOUT_S)
+    both_hold = asyncio.Barrier(2)
+
+    async def transfer(source, target, limit_s):
+        try:
+            async with lock(source):
+                await both_hold.wait()
+                async with asyncio.timeout(limit_s), lock(target):
+                    return "done"
+        except TimeoutError:
+            return "backed off"
+
+    async with AsyncClient(shared.servers) as client:
+        lock = functools.cache(client.lock) if shares_objects else client.lock
+        assert await asyncio.gather(transfer("x", "y", 0.5), transfer("y", "x", None)) == ["backed off", "done"]
