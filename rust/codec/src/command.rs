@@ -317,7 +317,12 @@ impl Body {
     }
 
     fn is_of_version_14(&self) -> bool {
-        matches!(self, Self::CallTasks(call) if call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()))
+        let is_new = match self {
+            Self::CallTasks(call) => call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()),
+            Self::AcquireLock(acquire) => acquire.gives_way || !acquire.enclosing_owners.is_empty(),
+            _ => false,
+        };
+        is_new || self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| sharing.protects_claims.is_some()))
     }
 
     fn is_of_version_13(&self) -> bool {
@@ -437,6 +442,12 @@ impl Body {
     /// Removes optional fields that the given machine version does not support, so that newer agents and schedulers keep working
     /// during a rolling upgrade.
     pub fn adapt_to(&mut self, machine_version: u32) {
+        if let Self::AcquireLock(acquire) = self
+            && machine_version < 14
+        {
+            acquire.gives_way = false;
+            acquire.enclosing_owners.clear();
+        }
         match self {
             Self::AcquireLock(acquire) if machine_version < 7 => {
                 (acquire.keep, acquire.yields) = (LockKeep::Attempt as i32, false)

@@ -95,6 +95,11 @@ pub struct Conflicts {
     /// Rules by resource pattern. The longest pattern that matches the resource is used.
     pub keys: BTreeMap<String, Rule>,
     pub task_types: BTreeMap<String, Rule>,
+    /// Whether tasks protect their claims, by resource pattern and by task type. Both apply from machine version 14 on.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub protected_keys: BTreeMap<String, bool>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub protected_task_types: BTreeMap<String, bool>,
 }
 
 /// The weight of each term in an agent's score, in basis points that add up to 10,000 (docs/concepts/scheduling.md).

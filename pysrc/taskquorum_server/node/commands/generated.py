@@ -63,6 +63,7 @@ class Sharing(Part):
     budget: str = ""
     quotas: Sequence[str] = []
     max_cost: Mapping[str, int] = {}
+    protects_claims: bool | None = None
     negotiate: Negotiate | None = None
 
 
@@ -392,6 +393,8 @@ class AcquireLock(Command):
     policy: str = "wait"
     keep: str = "attempt"
     yields: bool = False
+    gives_way: bool = False
+    enclosing_owners: Sequence[str] = []
 
 
 class RenewLock(Command):

@@ -95,6 +95,13 @@ pub struct AcquireLock {
     /// slot, and run the task again when the lock is available.
     #[prost(bool, tag = "11")]
     pub yields: bool,
+    /// With `yields`, the attempt may also be stopped for other ready work while the lock's holder is suspended, and not only to
+    /// break a deadlock. Added in machine version 14, like the next field.
+    #[prost(bool, tag = "12")]
+    pub gives_way: bool,
+    /// The named owners that cannot release their locks until this request is granted. Only the search for cycles uses them.
+    #[prost(string, repeated, tag = "13")]
+    pub enclosing_owners: Vec<String>,
 }
 
 /// Restarts the time to live of a held lock.

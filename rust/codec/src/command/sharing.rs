@@ -30,6 +30,9 @@ pub struct Sharing {
     #[prost(message, repeated, tag = "6")]
     #[serde(deserialize_with = "json::amounts")]
     pub max_cost: Vec<Amount>,
+    /// Whether the task keeps its claims between its attempts. If absent, the settings decide. Added in machine version 14.
+    #[prost(bool, optional, tag = "7")]
+    pub protects_claims: Option<bool>,
     #[prost(message, optional, tag = "30")]
     pub negotiate: Option<Negotiate>,
 }

@@ -31,4 +31,12 @@ pub struct WantedLock {
     pub name: String,
     #[prost(bool, tag = "2")]
     pub shared: bool,
+    /// With `priority`, the task's position in the lock's queue (see [`super::LockWait`]). 0 before machine version 14.
+    #[prost(uint64, tag = "3")]
+    pub place: u64,
+    #[prost(sint32, tag = "4")]
+    pub priority: i32,
+    /// True if the attempt was stopped for other ready work, and false if it was stopped to break a deadlock.
+    #[prost(bool, tag = "5")]
+    pub gave_way: bool,
 }

@@ -81,4 +81,13 @@ pub struct LockWait {
     /// The ids of the waiting task's ancestors. If one of them keeps the lock while suspended, this task can still acquire it.
     #[prost(bytes = "vec", repeated, tag = "11")]
     pub ancestors: Vec<Vec<u8>>,
+    /// See [`crate::command::AcquireLock::gives_way`].
+    #[prost(bool, tag = "12")]
+    pub gives_way: bool,
+    /// See [`crate::command::AcquireLock::enclosing_owners`].
+    #[prost(string, repeated, tag = "13")]
+    pub enclosing_owners: Vec<String>,
+    /// True if this entry keeps the place of the first task that waits without a slot. It has no request and never times out.
+    #[prost(bool, tag = "14")]
+    pub is_placeholder: bool,
 }

@@ -27,6 +27,7 @@ pub mod key;
 mod lease;
 mod live;
 mod lock;
+mod lost_claims;
 mod member;
 mod negotiation;
 mod people;
@@ -53,11 +54,15 @@ pub use holding::{Holding, WantedLock};
 pub use lease::LeaseRow;
 pub use live::{each_live_task, live_ranges};
 pub use lock::{LockHold, LockRow, LockWait};
+pub use lost_claims::LostClaimsRow;
 pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
-pub use step::{AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, STEPS_LABEL, StepIndexRow, StepRow, Steps, VERSION_LABEL};
+pub use step::{
+    AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, ReadState, STEPS_LABEL, StepIndexRow, StepRow, Steps, TrackedRead,
+    VERSION_LABEL,
+};
 pub use stopping::{STOP_LABEL, StoppingRow};
 pub use task::{HeldBack, OrderedRun, Positions, Status, TaskError, TaskRow, WarningsRow, task_value};
 

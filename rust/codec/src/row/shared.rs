@@ -49,10 +49,12 @@ pub enum SharedKind {
     ConversationUsage = 83,
     /// A [`super::BudgetSplitRow`], keyed by tenant and the budget's id.
     BudgetSplit = 84,
+    /// A [`super::LostClaimsRow`], keyed by task id.
+    LostClaims = 85,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 21] = [
+    pub const ALL: [SharedKind; 22] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -74,6 +76,7 @@ impl SharedKind {
         Self::ConversationValue,
         Self::ConversationUsage,
         Self::BudgetSplit,
+        Self::LostClaims,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -223,6 +223,48 @@ pub struct Steps {
     /// The value of `checkpoint_number` at the last retry or fork from a step. Always `None` before machine version 14.
     #[prost(uint32, optional, tag = "27")]
     pub rewound_after: Option<u32>,
+    /// The value of `last_number` when a task with claims last started from the beginning. The steps up to it are kept effects
+    /// and answers. Added in machine version 14, like the next field.
+    #[prost(uint32, tag = "28")]
+    pub restarted_after: u32,
+    #[prost(message, repeated, tag = "29")]
+    pub reads: Vec<TrackedRead>,
+}
+
+/// A task's latest read of one key.
+#[derive(Clone, PartialEq, Message)]
+pub struct TrackedRead {
+    #[prost(string, tag = "1")]
+    pub key: String,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The number of the first step that rests on the read.
+    #[prost(uint32, tag = "3")]
+    pub from_number: u32,
+    #[prost(enumeration = "ReadState", tag = "4")]
+    pub state: i32,
+    /// The reads of this key that were recorded up to this step number are settled. 0 if none is.
+    #[prost(uint32, tag = "5")]
+    pub settled_number: u32,
+}
+
+impl TrackedRead {
+    /// Returns whether a change of the key is a conflict.
+    pub fn is_open(&self) -> bool {
+        self.state() != ReadState::Closed
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum ReadState {
+    Open = 0,
+    /// The task has written the key without settling the read.
+    Overwritten = 1,
+    /// The key has changed and the task's policy accepts that, so a replay reads the old revision.
+    Accepted = 2,
+    /// The read is settled, or its steps were rolled back.
+    Closed = 3,
 }
 
 impl Steps {

@@ -397,6 +397,9 @@ pub struct TaskRow {
     /// True if a task with steps resumes although its budget has no room. Added in machine version 13.
     #[prost(bool, tag = "218")]
     pub resume_over_budget: bool,
+    /// Number of times that a stale read has queued the task again without a failure. Added in machine version 14.
+    #[prost(uint32, tag = "219")]
+    pub stale_reruns: u32,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

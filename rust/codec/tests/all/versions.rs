@@ -141,3 +141,14 @@ fn titles_updates_forced_deletions_and_splits_need_version_13() {
 fn effects_in_doubt_for_a_child_need_version_14() {
     assert_eq!(common::fleet::call_with_doubts().machine_version(), 14);
 }
+
+#[test]
+fn protected_claims_need_version_14_and_the_hints_of_a_lock_request_are_dropped_below_it() {
+    let mut submit = common::fleet::protected_submit();
+    submit.adapt_to(13);
+    assert_eq!(submit.machine_version(), 14);
+    let mut request = common::fleet::enclosed_lock_request();
+    assert_eq!(request.machine_version(), 14);
+    request.adapt_to(13);
+    assert_eq!(request.machine_version(), 2);
+}

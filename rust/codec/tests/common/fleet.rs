@@ -12,11 +12,45 @@ pub fn call_with_doubts() -> Body {
     Body::CallTasks(CallTasks { entries: vec![Entry { effects_in_doubt, ..Entry::default() }], ..CallTasks::default() })
 }
 
+pub fn protected_submit() -> Body {
+    let sharing = Sharing { protects_claims: Some(true), ..Sharing::default() };
+    Body::Submit(Submit { tasks: vec![TaskSpec { sharing: Some(sharing.into()), ..TaskSpec::default() }], ..Submit::default() })
+}
+
+pub fn enclosed_lock_request() -> Body {
+    Body::AcquireLock(AcquireLock { gives_way: true, enclosing_owners: vec![text("outer")], ..AcquireLock::default() })
+}
+
+fn task_with_reads() -> TaskRow {
+    let read = TrackedRead { key: text("k"), revision: 1, from_number: 2, state: ReadState::Closed as i32, settled_number: 4 };
+    let steps = Steps { restarted_after: 1, reads: vec![read], ..Steps::default() };
+    let wanted = WantedLock { place: 5, priority: -1, gave_way: true, ..WantedLock::default() };
+    let holding = Holding { wanted_lock: Some(wanted), ..Holding::default() };
+    TaskRow { steps: Some(steps.into()), holding: Some(holding.into()), stale_reruns: 3, ..TaskRow::default() }
+}
+
+fn lost_claims() -> LostClaimsRow {
+    LostClaimsRow {
+        tenant: text("t"),
+        parent_id: id(1),
+        untouched: vec![text("a")],
+        writer_id: id(2),
+        resource: text("b"),
+        is_accepted: true,
+    }
+}
+
 pub fn samples() -> Vec<Sample> {
     let names = vec![EffectName { name: text("pay"), key: None, digest: Some(text("py:1")) }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
     let steps = Steps { rewound_after: Some(0), ..Steps::default() };
+    let wait = LockWait { gives_way: true, enclosing_owners: vec![text("outer")], is_placeholder: true, ..LockWait::default() };
     vec![
+        frame_sample("command_submit_protected", FrameKind::EntryPayload, entry(protected_submit())),
+        frame_sample("command_acquire_lock_enclosed", FrameKind::EntryPayload, entry(enclosed_lock_request())),
+        row_sample("task_tracked_reads", task_with_reads()),
+        row_sample("lost_claims", lost_claims()),
+        row_sample("lock_placeholder", LockRow { waiting: vec![wait], ..LockRow::default() }),
         frame_sample("command_call_tasks_effects_in_doubt", FrameKind::EntryPayload, entry(call_with_doubts())),
         row_sample("task_effect_digest", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),
         row_sample("task_rewound_after", TaskRow { steps: Some(steps.into()), ..TaskRow::default() }),

@@ -22,7 +22,7 @@ pub fn opting_out() -> Submit {
 }
 
 pub fn samples() -> Vec<Sample> {
-    let wanted_lock = Some(WantedLock { name: text("door"), shared: true });
+    let wanted_lock = Some(WantedLock { name: text("door"), shared: true, ..WantedLock::default() });
     let holding = Holding { claims: true, key: true, displaced: true, last_agent_id: text("a"), wanted_lock };
     let task = TaskRow {
         holding: Some(holding.into()),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
 use codec::pattern::Pattern;
-use codec::row::{HeldBack, StoppingRow, TaskRow, key};
+use codec::row::{HeldBack, LostClaimsRow, StoppingRow, TaskRow, key};
 
 use crate::admission::holds::keeps_claims;
 use crate::admission::queue::{QueuePosition, queue_position};
@@ -90,6 +90,13 @@ pub(crate) fn standing(id: TaskId, row: &TaskRow) -> Option<Claimant> {
 /// Returns the claims of an attempt that is still stopping. Their position identifies the attempt.
 pub(super) fn of_stopping(row: &StoppingRow) -> Option<Claimant> {
     Some(Claimant { place: (false, (Reverse(0), 0, row.epoch, row.alias())), ..wanted(row.alias(), &row.occupant, false)? })
+}
+
+/// Returns the claims that a task has lost. All count as reads, so that only writers clash with them.
+pub(super) fn of_lost(id: TaskId, row: &LostClaimsRow) -> Claimant {
+    let scope = key::tenant_scoped(&row.tenant, "");
+    let reads = row.untouched.iter().map(|text| Pattern::new(&scope, text)).collect();
+    Claimant { place: (false, (Reverse(i32::MAX), 0, 0, id)), reads, writes: Vec::new() }
 }
 
 /// Returns only the task's `writes`, at a position that orders tasks by age regardless of their priority.

@@ -14,9 +14,12 @@ use codec::TaskId;
 use codec::row::{AdmissionBacklogRow, EventKind, LockRow, Status, key};
 
 use crate::Signal;
+use crate::admission::lock_yield::Yield;
+use crate::admission::protected_claims::protects_claims;
 use crate::admission::wait_graph::{Cause, Node, WaitGraph};
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{CLAIMS_UNDONE_MAX, HOLD_SEARCH_NODES_MAX, HOLD_SEARCH_PAUSE_PER_TASK_US, HOLD_SEARCH_PAUSE_US};
+use crate::core::machine::Machine;
 use crate::state::kept_lock::{CONTENDED, task_of};
 use crate::state::lock::party_of_task;
 use crate::tasks::task::status_of;
@@ -37,16 +40,19 @@ struct Break<'g> {
 }
 
 /// Returns the edges of the wait-for graph at which a deadlock could be broken, in order of preference. Edges that can be broken
-/// without taking a resource from a suspended task come first. Among equally good edges, the one that waits for the newest task
-/// comes first.
-fn possible_breaks(graph: &WaitGraph) -> Vec<Break<'_>> {
+/// without taking a resource from a suspended task come first, and those that take protected claims come last. Among equally
+/// good edges, the one that waits for the newest task comes first.
+fn possible_breaks<'g>(machine: &Machine, graph: &'g WaitGraph) -> Vec<Break<'g>> {
     let mut breaks = Vec::new();
     for (waiter, edges) in graph.edges.iter().enumerate() {
         for (holder, cause) in edges.iter().filter(|(_, cause)| *cause != Cause::Plain) {
             breaks.extend(graph.task(*holder).map(|task| Break { waiter, holder: *holder, task, cause }));
         }
     }
-    breaks.sort_by_key(|one| (*one.cause != Cause::InUse, std::cmp::Reverse(one.task)));
+    let takes_protected_claims = |one: &Break<'_>| {
+        *one.cause == Cause::KeptClaims && machine.row(one.task).is_some_and(|row| protects_claims(machine, &row))
+    };
+    breaks.sort_by_cached_key(|one| (*one.cause != Cause::InUse, takes_protected_claims(one), std::cmp::Reverse(one.task)));
     breaks
 }
 
@@ -59,7 +65,8 @@ impl ApplyContext<'_> {
     /// the search takes, so the longer it is delayed.
     pub(super) fn schedule_deadlock_search(&mut self) {
         let machine = self.machine;
-        let has_changed = !self.tasks.is_empty() || self.agents.iter().next().is_some();
+        let has_changed_task = !self.tasks.is_empty() && !self.admission.holds.is_only_looking;
+        let has_changed = has_changed_task || self.agents.iter().next().is_some();
         let is_anything_kept = || !machine.holds.keepers.is_empty() || self.state.has_party::<LockRow>(CONTENDED);
         let is_needed = self.admission.holds.has_new_wait || (has_changed && is_anything_kept());
         if is_needed && self.state.entity::<AdmissionBacklogRow>(SEARCH).is_none() {
@@ -75,7 +82,7 @@ impl ApplyContext<'_> {
         let mut changed = BTreeSet::new();
         let mut reached_by_holder = BTreeMap::new();
         let mut visits = 0;
-        for one in possible_breaks(&graph) {
+        for one in possible_breaks(self.machine, &graph) {
             if changed.contains(&one.holder) || !self.can_break(&graph, &one) {
                 continue;
             }
@@ -153,7 +160,7 @@ impl ApplyContext<'_> {
         for name in self.state.entities_of_party::<LockRow>(&party_of_task(&id.0), &[]) {
             let row = self.state.entity::<LockRow>(&name).unwrap_or_default();
             if row.waiting.iter().any(|wait| wait.yields && task_of(&wait.owner) == Some(id)) {
-                any |= self.yield_slots(&name)?;
+                any |= self.yield_slots(&name, Yield::ForDeadlock)?;
             }
         }
         Ok(any)

@@ -2,7 +2,8 @@
 //!
 //! From machine version 7 on, a task that is suspended keeps its resource claims and the locks that it asked to keep, and still
 //! counts toward its concurrency limit. A task can opt out of this. The claims and the concurrency key are released when the task
-//! ends, is parked, backs off after a failure, or loses a conflict. A task's holds never block its descendants or ancestors.
+//! ends, is parked, backs off after a failure, or loses a conflict. A task that protects its claims also keeps them
+//! while it backs off. A task's holds never block its descendants or ancestors.
 //! [`super::hold_deadlocks`] releases holds that would block other tasks forever.
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use codec::row::{Holding, Status, TaskRow};
 
 use crate::Signal;
 use crate::admission::hold_index::TasksByName;
+use crate::admission::protected_claims::holds_protected_claims;
 use crate::admission::queue::in_play;
 use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
@@ -22,6 +24,8 @@ use crate::state::kept_lock::AttemptEnd;
 pub(crate) struct HoldEdits {
     /// The task that is about to be suspended.
     suspending: Option<TaskId>,
+    /// The task that is about to pause before it runs again, and keeps its claims meanwhile.
+    pub(super) pausing: Option<TaskId>,
     /// For each concurrency key, the tasks that may have started to count toward its limit during this command. A key is tracked
     /// only if a suspended task counts toward its limit.
     pub(super) key_users: TasksByName,
@@ -32,6 +36,8 @@ pub(crate) struct HoldEdits {
     pub(super) has_new_wait: bool,
     /// True if this command should search for deadlocks.
     pub(super) is_search_due: bool,
+    /// True if all task rows of this command were loaded to look for lock waiters that can give way, which is not a change.
+    pub(super) is_only_looking: bool,
 }
 
 pub(super) fn keeps_claims(row: &TaskRow) -> bool {
@@ -82,7 +88,8 @@ impl ApplyContext<'_> {
         }
         let row = self.task(id)?;
         let (epoch, yields) = (row.epoch, row.holding.as_ref().is_some_and(|holding| holding.wanted_lock.is_some()));
-        if stops || (attempt_ends && !suspends && to == Status::Waiting) {
+        let has_returned = attempt_ends && !suspends && to == Status::Waiting;
+        if stops || has_returned {
             self.state.release_locks_of(id);
         } else if attempt_ends {
             let end = match (suspends, yields) {
@@ -94,9 +101,18 @@ impl ApplyContext<'_> {
             self.state.keep_locks_of(id, epoch, end);
         } else if to == Status::Assigned {
             self.state.expect_takeover(id);
+            self.note_writer(id)?;
+        }
+        let pauses = self.admission.holds.pausing.take_if(|task| *task == id).is_some();
+        let runs_later = !stops && !has_returned && !to.held();
+        let retains_claims = runs_later && (pauses || holds_protected_claims(self.machine, self.task(id)?));
+        if retains_claims {
+            self.keep_claims(id)?;
         }
         if stops || (in_play(from) && !in_play(to) && !suspends) {
-            self.release_claims(id)?;
+            if !retains_claims {
+                self.release_claims(id)?;
+            }
             self.release_key(id)?;
         }
         let row = self.task(id)?;
@@ -105,6 +121,16 @@ impl ApplyContext<'_> {
         }
         if from.held() != to.held() {
             self.signal_key_places(id)?;
+        }
+        Ok(())
+    }
+
+    /// Makes an admitted task keep its resource claims when it leaves the queue or its agent.
+    pub(super) fn keep_claims(&mut self, id: TaskId) -> ApplyResult {
+        let row = self.task(id)?;
+        if row.admitted && row.has_claims() && !row.releases_while_waiting {
+            change_holding(row, |holding| holding.claims = true);
+            self.admission.holds.has_new_wait = true;
         }
         Ok(())
     }
@@ -119,6 +145,7 @@ impl ApplyContext<'_> {
         }
         change_holding(row, |holding| holding.claims = false);
         row.revision = revision;
+        self.note_lost_claims(id)?;
         self.update_claims(id)
     }
 

@@ -20,6 +20,7 @@ use crate::admission::claims::ClaimEdits;
 use crate::admission::hold_deadlocks::SEARCH;
 use crate::admission::hold_index::{ClaimTenure, Tenures};
 use crate::admission::holds::HoldEdits;
+use crate::admission::protected_claims::holds_protected_claims;
 use crate::admission::quota::{SEPARATOR, quotas_of};
 use crate::admission::resource_conflicts::ClaimDecision;
 use crate::admission::run_order::{RunEdits, schedule_of_timer};
@@ -99,7 +100,16 @@ pub(crate) fn place_of(id: TaskId, row: &TaskRow) -> Option<(Vec<u8>, QueuePosit
     if why == HeldBack::Isolation {
         return Some((ISOLATED.to_vec(), queue_position(id, row)));
     }
-    Some((obstacle_key(&row.tenant, why, &row.held_back_by), queue_position(id, row)))
+    let position = if why == HeldBack::Lock { lock_position(id, row) } else { queue_position(id, row) };
+    Some((obstacle_key(&row.tenant, why, &row.held_back_by), position))
+}
+
+/// Returns the position of a task that waits for a lock without a slot. It is the one that its request had in the lock's queue.
+pub(crate) fn lock_position(id: TaskId, row: &TaskRow) -> QueuePosition {
+    match row.holding.as_ref().and_then(|holding| holding.wanted_lock.as_ref()) {
+        Some(wanted) if wanted.place > 0 => (Reverse(wanted.priority), wanted.place, 0, id),
+        _ => queue_position(id, row),
+    }
 }
 
 impl Entity for AdmissionBacklogRow {
@@ -124,6 +134,8 @@ pub(crate) struct AdmissionEdits {
     pub(super) stopping: ClaimEdits,
     /// The delayed writers that this command has submitted. The committed index of writers lacks them.
     pub(super) delayed_writers: super::claims::Claims,
+    /// The claims that tasks have lost during this command. The committed index lacks them.
+    pub(super) lost_claims: super::claims::Claims,
     pub(super) holds: HoldEdits,
     pub(super) runs: RunEdits,
     /// The net change to the number of running attempts, by concurrency key.
@@ -172,9 +184,13 @@ impl ApplyContext<'_> {
     }
 
     fn request_admission(&mut self, id: TaskId) -> ApplyResult {
+        if let Some(error) = self.enforce_protection(id)? {
+            return self.fail_permanently(id, error, Status::Failed, EventKind::TaskFailed);
+        }
         match self.reserve_resources(id)? {
             None => {
                 self.close_conflict(id)?;
+                self.regain_claims(id)?;
                 let cluster_us = self.state.cluster_us;
                 let row = self.task(id)?;
                 row.admitted = true;
@@ -182,6 +198,9 @@ impl ApplyContext<'_> {
                     (row.held_back, row.admitted_cluster_us) = (HeldBack::Not as i32, cluster_us);
                     row.held_back_by.clear();
                     self.record_event(id, EventKind::TaskAdmitted, "")?;
+                }
+                if holds_protected_claims(self.machine, self.task(id)?) {
+                    self.keep_claims(id)?;
                 }
                 if !self.waits_for_stopping(id)? {
                     self.assign_to_winner(id)?;
@@ -267,6 +286,7 @@ impl ApplyContext<'_> {
         self.admit_freed()?;
         if std::mem::take(&mut self.admission.holds.is_search_due) {
             self.break_deadlocks()?;
+            self.make_way_for_ready_tasks()?;
             self.cascade()?;
             self.admit_freed()?;
         }
@@ -431,6 +451,7 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         state.charge_budget(id, row)?;
         state.free_quota(row)?;
+        self.note_lost_claims(id)?;
         self.free_claims(id)
     }
 

@@ -1,27 +1,48 @@
-//! State and dependency conflicts: a result based on keys that have since changed, a dependency that was run again, or a
-//! dependency that failed.
+//! State conflicts, which occur when a task's work rests on keys that have since changed.
 //!
-//! These conflicts are detected when a task completes or a dependency ends. The other party has already acted by then, so the
-//! only decision is whether the affected task continues or starts again.
+//! They are detected when the task completes, or when its replay fails because of the new value. The other party has already acted
+//! by then, so the only decision is whether the task continues or starts again.
 
-use codec::command::{Complete, ConflictPolicy, ConflictRule, KeyRead, Loser, Prefer, Txn, TxnOperation, TxnStep};
+use codec::command::{
+    Complete, ConflictPolicy, ConflictRule, Fail, KeyRead, Loser, Prefer, RetryPolicy, Txn, TxnOperation, TxnStep,
+};
 use codec::row::{
-    self, Cf, ConflictKind, ConflictRow, KeyRow, OwnWrites, ReadError, Status, StoppingRow, TaskError, TaskRow, key,
+    self, Cf, ConflictKind, ConflictRow, KeyRow, OwnWrites, ReadError, ReadState, Status, StoppingRow, TaskError, TaskRow, key,
 };
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::core::limits::{KEY_BYTES_MAX, READS_MAX};
+use crate::core::limits::{KEY_BYTES_MAX, READS_MAX, STALE_PAUSE_MS_MAX, STALE_RERUNS_AT_ONCE};
 use crate::core::state_context::StateContext;
+use crate::steps::key_reads::open_reads;
+use crate::steps::rewind::Answers;
 use crate::tasks::task::{backoff_ms, default_retry, status_of};
 
 /// First machine version that records state and dependency conflicts. Older logs must replay to the same rows as before.
 pub(crate) const RECORDS_VERSION: u32 = 2;
 
+/// The error codes with which an agent reports that a replay differs from the recorded run.
+const REPLAY_ERRORS: [&str; 3] = ["step_changed", "replay_diverged", "input_changed"];
+
+/// The reads of a task whose keys have changed. The first one selects the rule and is named in the record.
+struct StaleReads {
+    first: KeyRead,
+    current_revision: u64,
+    /// The keys whose reads a rollback undoes.
+    keys: Vec<String>,
+    is_checkpoint_stale: bool,
+}
+
+impl StaleReads {
+    fn subject(&self) -> String {
+        format!("state/{}", self.first.key)
+    }
+}
+
 /// Returns what happens to an attempt that used stale data, or `None` if the attempt remains valid.
-fn verdict(rule: ConflictRule) -> Option<Loser> {
+pub(super) fn verdict(rule: ConflictRule) -> Option<Loser> {
     match rule.policy() {
         ConflictPolicy::Wait => None,
         ConflictPolicy::Custom if rule.prefer() == Prefer::Newest => None,
@@ -41,55 +62,118 @@ impl ApplyContext<'_> {
         {
             return Ok(None);
         }
-        let tenant = row.tenant.clone();
-        let in_checkpoint = state.first_stale(row, &row.checkpoint_reads)?;
-        let is_checkpoint_stale = in_checkpoint.is_some();
-        let Some((read, now)) = state.first_stale(row, &command.reads)?.or(in_checkpoint) else { return Ok(None) };
-        let is_cancelling = status_of(row) == Status::Cancelling;
-        if is_cancelling && !state.keeps_constraints() {
+        let Some(stale) = state.stale_reads(row, &command.reads)? else { return Ok(None) };
+        if status_of(row) == Status::Cancelling && !state.keeps_constraints() {
             return Ok(None);
         }
         self.mark_started(id)?;
         self.task(id)?.cost.clone_from(&command.cost);
         self.measure_cost(id, &command.cost)?;
-        let subject = format!("state/{}", read.key);
-        let rule = self.rule_for(id, ConflictKind::State, &subject)?;
-        let there = |revision: u64| if revision == 0 { "no such key".to_owned() } else { format!("revision {revision}") };
-        let record = ConflictRow {
-            kind: ConflictKind::State as i32,
-            subject,
-            parties: vec![party(id, self.task(id)?)],
-            expected: there(read.revision),
-            found: there(now),
-            rule: Some(rule),
-            ..ConflictRow::default()
-        };
-        if rule.policy() == ConflictPolicy::Reject && !is_cancelling {
-            let why = "a result that rests on an old value is refused".to_owned();
-            let undone = vec!["the attempt".to_owned()];
-            let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
-            self.roll_back_stale_work(id, is_checkpoint_stale)?;
-            self.fail_attempt(id, stale_read(&read.key, false), None, false)?;
-            return self.answer_with_conflict(id, conflict_name(found)).map(Some);
-        }
-        let Some(loser) = verdict(rule) else {
+        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
+        if verdict(rule).is_none() {
             let why = "the result stands, though it rests on an old value".to_owned();
-            self.state.record_conflict(&tenant, ConflictRow { why, winner: 1, ..record })?;
+            self.record_stale_read(id, &stale, ConflictRow { rule: Some(rule), why, winner: 1, ..ConflictRow::default() })?;
             return Ok(None);
-        };
-        let (why, undone) = ("the newer value stands".to_owned(), vec!["the attempt".to_owned()]);
-        let found = self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
-        self.roll_back_stale_work(id, is_checkpoint_stale)?;
-        match if is_cancelling { Loser::Cancel } else { loser } {
-            // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
-            // forever.
-            Loser::Rollback => self.fail_attempt(id, stale_read(&read.key, true), None, false)?,
-            Loser::Wait => self.revoke_attempt(id, "stale_read")?,
-            Loser::Cancel => self.cancel_now(id, "stale_read")?,
         }
+        let conflict = self.discard_stale_attempt(id, &stale, rule, Answers::Keep)?;
         // The function has returned, so there is no need to wait for it to stop.
         self.end_stopping(&StoppingRow::name(&command.agent_id, &id.0, command.epoch))?;
-        self.answer_with_conflict(id, conflict_name(found)).map(Some)
+        self.cascade()?;
+        Ok(Some(Outcome { conflict, ..self.answer(id)? }))
+    }
+
+    /// Treats a failed replay as a state conflict if a key that the task read has changed. Returns false for any other failure.
+    pub(crate) fn resolve_stale_replay(&mut self, id: TaskId, command: &Fail) -> ApplyResult<bool> {
+        let (row, state) = self.task_and_state(id)?;
+        if command.retryable || !REPLAY_ERRORS.contains(&command.code.as_str()) || !state.tracks_reads() {
+            return Ok(false);
+        }
+        let Some(stale) = state.stale_reads(row, &open_reads(row))? else { return Ok(false) };
+        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
+        if verdict(rule).is_none() && self.accept_stale_reads(id, &stale)? {
+            self.requeue_with_claims(id, 0)?;
+        } else {
+            self.discard_stale_attempt(id, &stale, rule, Answers::AskAgain)?;
+        }
+        self.end_stopping(&StoppingRow::name(&command.agent_id, &id.0, command.epoch))?;
+        Ok(true)
+    }
+
+    /// Makes the next replay read the old revisions. Returns false if a replay has already failed with those.
+    fn accept_stale_reads(&mut self, id: TaskId, stale: &StaleReads) -> ApplyResult<bool> {
+        let mut is_any_new = false;
+        for read in &mut self.steps_of(id)?.reads {
+            if read.state() == ReadState::Open && stale.keys.contains(&read.key) {
+                read.set_state(ReadState::Accepted);
+                is_any_new = true;
+            }
+        }
+        Ok(is_any_new)
+    }
+
+    /// Rolls back the stale work and ends the attempt as the rule says. Returns the conflict's id.
+    fn discard_stale_attempt(
+        &mut self,
+        id: TaskId,
+        stale: &StaleReads,
+        rule: ConflictRule,
+        answers: Answers,
+    ) -> ApplyResult<String> {
+        let is_cancelling = status_of(self.task(id)?) == Status::Cancelling;
+        let is_refused = rule.policy() == ConflictPolicy::Reject && !is_cancelling;
+        let why = if is_refused { "a result that rests on an old value is refused" } else { "the newer value stands" };
+        let undone = vec!["the attempt".to_owned()];
+        let decision = ConflictRow { rule: Some(rule), why: why.to_owned(), undone, ..ConflictRow::default() };
+        let conflict = self.record_stale_read(id, stale, decision)?;
+        self.roll_back_stale_work(id, stale, answers)?;
+        let key = &stale.first.key;
+        match if is_cancelling { Some(Loser::Cancel) } else { verdict(rule) } {
+            _ if is_refused => self.fail_attempt(id, stale_read(key, false), None, false)?,
+            // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
+            // forever.
+            Some(Loser::Rollback) => self.fail_attempt(id, stale_read(key, true), None, false)?,
+            Some(Loser::Wait) | None => self.rerun_after_stale_read(id, key)?,
+            Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
+        }
+        Ok(conflict)
+    }
+
+    /// Records a conflict with the rule and the outcome in `decision`, and returns its id.
+    fn record_stale_read(&mut self, id: TaskId, stale: &StaleReads, decision: ConflictRow) -> ApplyResult<String> {
+        let there = |revision: u64| if revision == 0 { "no such key".to_owned() } else { format!("revision {revision}") };
+        let (row, state) = self.task_and_state(id)?;
+        let record = ConflictRow {
+            kind: ConflictKind::State as i32,
+            subject: stale.subject(),
+            parties: vec![party(id, row)],
+            expected: there(stale.first.revision),
+            found: there(stale.current_revision),
+            ..decision
+        };
+        state.record_conflict(&row.tenant, record).map(conflict_name)
+    }
+
+    /// Queues the task again without counting a failure. If that keeps happening, it gets a warning and a growing pause.
+    fn rerun_after_stale_read(&mut self, id: TaskId, key: &str) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        row.stale_reruns = row.stale_reruns.saturating_add(state.tracks_reads().into());
+        let pauses = row.stale_reruns.saturating_sub(STALE_RERUNS_AT_ONCE);
+        if pauses == 0 {
+            return self.revoke_attempt(id, "stale_read");
+        }
+        let message = format!(
+            "The task keeps running again, because the key \"{key:.100}\" changes before it completes, and each run is paid for. \
+             Read the key later, use conflict_policy=\"wait\" to accept an old value, or limit the task with total_ms or max_cost."
+        );
+        self.warn(id, "key_busy", &message)?;
+        let policy = RetryPolicy { max_backoff_ms: STALE_PAUSE_MS_MAX, ..default_retry() };
+        let pause_us = self.state.jittered_us(id, backoff_ms(&policy, pauses));
+        self.requeue_with_claims(id, pause_us)
+    }
+
+    fn requeue_with_claims(&mut self, id: TaskId, pause_us: u64) -> ApplyResult {
+        self.admission.holds.pausing = Some(id);
+        if pause_us == 0 { self.revoke_attempt(id, "stale_read") } else { self.delay_attempt(id, pause_us, "stale_read") }
     }
 
     /// Remembers the writes of a transaction that a task has sent, so that the task does not conflict with itself.
@@ -105,6 +189,7 @@ impl ApplyContext<'_> {
         });
         for (key, after) in written.collect::<std::collections::BTreeMap<_, _>>() {
             let before = self.state.key_revision_before(&tenant, key)?;
+            self.note_overwrite(id, key, before)?;
             let all = &mut self.steps_of(id)?.own_writes;
             let earlier = all.iter().position(|own| own.key == *key).map(|at| all.remove(at)).filter(|own| own.after == before);
             let (before, first) = earlier.map_or((before, revision), |own| (own.before, own.first));
@@ -117,13 +202,14 @@ impl ApplyContext<'_> {
     /// Discards the checkpoint of a retried task if its result would be rejected for a stale read in the end.
     pub(crate) fn discard_stale_checkpoint(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
-        let Some((read, _)) = state.first_stale(row, &row.checkpoint_reads)? else { return Ok(()) };
-        let rule = self.rule_for(id, ConflictKind::State, &format!("state/{}", read.key))?;
-        if verdict(rule).is_some() { self.roll_back_stale_work(id, true) } else { Ok(()) }
+        let Some(stale) = state.stale_reads(row, &[])? else { return Ok(()) };
+        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
+        if verdict(rule).is_some() { self.roll_back_stale_work(id, &stale, Answers::Keep) } else { Ok(()) }
     }
 
-    fn roll_back_stale_work(&mut self, id: TaskId, is_checkpoint_stale: bool) -> ApplyResult {
-        if is_checkpoint_stale {
+    fn roll_back_stale_work(&mut self, id: TaskId, stale: &StaleReads, answers: Answers) -> ApplyResult {
+        let from_number = self.number_after_settled(id, &stale.keys, stale.is_checkpoint_stale)?;
+        if stale.is_checkpoint_stale {
             self.roll_back_checkpoint(id)?;
         }
         if self.task(id)?.has_forgotten_steps {
@@ -131,81 +217,32 @@ impl ApplyContext<'_> {
                            the task again if that checkpoint depends on the key.";
             self.warn(id, "checkpoint_kept", message)?;
         }
-        if let Some(own) = self.task(id)?.steps.as_ref().and_then(|steps| steps.own_writes.first()) {
-            let message = format!(
-                "The task runs again after a stale read, but its write to the key \"{:.100}\" is not undone. Check the key's value, and \
-                 give the tasks that update it the same claim in `writes`.",
-                own.key
-            );
-            self.warn(id, "write_kept", &message)?;
-        }
-        self.roll_back_stale_steps(id)
+        self.warn_about_kept_write(id, from_number.is_some())?;
+        self.roll_back_stale_steps(id, from_number, answers)
     }
 
-    fn answer_with_conflict(&mut self, id: TaskId, conflict: String) -> ApplyResult<Outcome> {
-        self.cascade()?;
-        Ok(Outcome { conflict, ..self.answer(id)? })
-    }
-
-    /// Handles a task that is already running when one of its dependencies completes for a second time. The task may be working
-    /// with an outdated result, so its conflict rule decides whether it continues.
-    pub(crate) fn input_changed(&mut self, id: TaskId, dependency: TaskId) -> ApplyResult {
-        if self.machine.meta().machine_version < RECORDS_VERSION {
-            return Ok(());
-        }
-        let subject = format!("task/{dependency}");
-        let rule = self.rule_for(id, ConflictKind::Dependency, &subject)?;
-        let parties = vec![party(id, self.task(id)?), party(dependency, self.task(dependency)?)];
-        let row = self.task(id)?;
-        let (tenant, stands) = (row.tenant.clone(), rule.policy() == ConflictPolicy::Reject || verdict(rule).is_none());
-        let record = ConflictRow {
-            kind: ConflictKind::Dependency as i32,
-            subject,
-            parties,
-            expected: "the result that the task began with".into(),
-            found: "the dependency has completed again".into(),
-            rule: Some(rule),
-            winner: if stands { 1 } else { 2 },
-            ..ConflictRow::default()
+    fn warn_about_kept_write(&mut self, id: TaskId, spares_settled: bool) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let Some(steps) = &row.steps else { return Ok(()) };
+        let repeated = if spares_settled {
+            steps.reads.iter().find(|read| read.state() == ReadState::Overwritten).map(|read| &read.key)
+        } else {
+            steps.own_writes.first().map(|own| &own.key)
         };
-        if stands {
-            let why = "the task goes on with the input that it began with".to_owned();
-            self.state.record_conflict(&tenant, ConflictRow { why, ..record })?;
-            return Ok(());
-        }
-        let (why, undone) = ("the new input counts".to_owned(), vec!["the attempt".to_owned()]);
-        self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
-        self.roll_back_steps(id, 0)?;
-        match loser_of(rule) {
-            Loser::Rollback => self.roll_back(id, "stale_input"),
-            Loser::Wait => self.revoke_attempt(id, "stale_input"),
-            Loser::Cancel => self.cancel_now(id, "stale_input"),
-        }
-    }
-
-    /// Records a conflict for a task that fails because its dependency failed. Failures further downstream are not recorded.
-    pub(crate) fn record_failed_dependency(&mut self, id: TaskId, dependency: TaskId, ended_as: Status) -> ApplyResult {
-        if self.machine.meta().machine_version < RECORDS_VERSION {
-            return Ok(());
-        }
-        let other = self.task(dependency)?;
-        if other.error.as_ref().is_some_and(|error| error.code == "dependency_failed") {
-            return Ok(());
-        }
-        let other = party(dependency, other);
-        let row = self.task(id)?;
-        let (tenant, own) = (row.tenant.clone(), party(id, row));
-        let record = ConflictRow {
-            kind: ConflictKind::Dependency as i32,
-            subject: format!("task/{dependency}"),
-            parties: vec![own, other],
-            expected: "the dependency completes".into(),
-            found: format!("it is {}", ended_as.name()),
-            rule: Some(ConflictRule { policy: ConflictPolicy::Reject as i32, ..ConflictRule::default() }),
-            why: "on_dependency_failure is fail".into(),
-            ..ConflictRow::default()
+        let Some(key) = repeated else { return Ok(()) };
+        let remedy = if state.tracks_reads() {
+            format!(
+                "update it only from tasks with writes=[\"state/{key:.100}\"] and protect_claims=True. Also claim the keys that \
+                 they read before the write"
+            )
+        } else {
+            "give the tasks that update it the same claim in `writes`".to_owned()
         };
-        self.state.record_conflict(&tenant, record).map(drop)
+        let message = format!(
+            "The task runs again after a stale read, but its write to the key \"{key:.100}\" is not undone. Check the key's value, and \
+             {remedy}."
+        );
+        self.warn(id, "write_kept", &message)
     }
 
     /// Restarts an assigned task from its last checkpoint, after the backoff in its retry policy. This does not count as a
@@ -215,13 +252,16 @@ impl ApplyContext<'_> {
         if status_of(row) == Status::Cancelling || !row.clone_of.is_empty() {
             return self.cancel_now(id, reason);
         }
-        self.end_attempt(id, None, None, true)?;
-        let row = self.task(id)?;
-        row.epoch += 1;
         row.retry_count += 1;
-        let retries = row.retry_count;
-        let pause_ms = backoff_ms(&row.retry.clone().unwrap_or_else(default_retry), retries);
-        let until = self.state.cluster_us.saturating_add(pause_ms.saturating_mul(1_000)).max(1);
+        let pause_ms = backoff_ms(&row.retry.clone().unwrap_or_else(default_retry), row.retry_count);
+        self.delay_attempt(id, pause_ms.saturating_mul(1_000), reason)
+    }
+
+    /// Takes a task from its agent, and queues it again after a pause.
+    fn delay_attempt(&mut self, id: TaskId, pause_us: u64, reason: &str) -> ApplyResult {
+        self.end_attempt(id, None, None, true)?;
+        self.task(id)?.epoch += 1;
+        let until = self.state.cluster_us.saturating_add(pause_us).max(1);
         self.task(id)?.delayed_until_cluster_us = until;
         self.transition(id, Status::Delayed, codec::row::EventKind::TaskDelayed, reason)
     }
@@ -234,8 +274,22 @@ impl StateContext<'_> {
         Ok(found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision))
     }
 
-    /// Returns the first of `reads` whose key someone else has changed, with the key's current revision.
-    fn first_stale(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Option<(KeyRead, u64)>> {
+    /// Checks `reads` and the reads on which the task's checkpoint rests. Returns `None` if all are current.
+    fn stale_reads(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Option<StaleReads>> {
+        let in_checkpoint = self.changed(task, &task.checkpoint_reads)?;
+        let changed = self.changed(task, reads)?;
+        let Some((first, current_revision)) = changed.first().or(in_checkpoint.first()).cloned() else { return Ok(None) };
+        let is_checkpoint_stale = !in_checkpoint.is_empty();
+        let mut keys: Vec<String> = changed.into_iter().map(|(read, _)| read.key).collect();
+        if is_checkpoint_stale {
+            keys.extend(task.checkpoint_reads.iter().map(|read| read.key.clone()));
+        }
+        Ok(Some(StaleReads { first, current_revision, keys, is_checkpoint_stale }))
+    }
+
+    /// Returns those of `reads` whose key someone else has changed, each with the key's current revision.
+    fn changed(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Vec<(KeyRead, u64)>> {
+        let mut changed = Vec::new();
         for read in reads {
             if read.key.len() > KEY_BYTES_MAX {
                 return refuse(Refusal::Invalid, "/read_revisions", format!("a key has at most {KEY_BYTES_MAX} bytes"));
@@ -245,10 +299,13 @@ impl StateContext<'_> {
                 own.key == read.key && own.after == now && (read.revision == own.before || read.revision >= own.first)
             };
             if now != read.revision && !task.steps.as_ref().is_some_and(|steps| steps.own_writes.iter().any(is_own)) {
-                return Ok(Some((read.clone(), now)));
+                changed.push((read.clone(), now));
+                if !self.tracks_reads() {
+                    break;
+                }
             }
         }
-        Ok(None)
+        Ok(changed)
     }
 }
 

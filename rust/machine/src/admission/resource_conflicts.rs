@@ -135,7 +135,8 @@ impl ApplyContext<'_> {
         let rivals = self.rivals(id, &mine, CLAIMS_UNDONE_MAX + 1);
         let row = self.task(id)?.clone();
         let mut wins = rivals.len() <= CLAIMS_UNDONE_MAX;
-        let mut leaving = None;
+        let loser = loser_of(rule);
+        let mut awaited = None;
         for rival in &rivals {
             if self.ends_with_attempt(id, rival.task())? {
                 return self.block_on(id, rival, rule);
@@ -143,15 +144,17 @@ impl ApplyContext<'_> {
             let (other, state) = self.task_and_state(rival.task())?;
             // A task that is being cancelled is not preempted, so that it can clean up. It cannot win either.
             if other.is_being_cancelled() && state.keeps_constraints() {
-                leaving = Some(rival);
+                awaited = Some(rival);
                 continue;
             }
             wins &= status_of(other) != Status::Cancelling && beats(rule, (id, &row), (rival.task(), other));
+            if loser != Loser::Cancel && self.resists_displacement(rival.task())? {
+                awaited = Some(rival);
+            }
         }
-        if let Some(rival) = leaving.filter(|_| wins) {
+        if let Some(rival) = awaited.filter(|_| wins) {
             return self.block_on(id, rival, rule);
         }
-        let loser = loser_of(rule);
         match (wins, loser) {
             (true, _) => Ok(ClaimDecision::Free(Some(Preemption { losers: rivals, rule, loser }))),
             (false, Loser::Cancel) if rivals.len() <= CLAIMS_UNDONE_MAX => self.reject(id, &first, rule, true),

@@ -139,6 +139,22 @@ impl WaitGraph {
     }
 }
 
+/// Returns the attempts that wait for a kept lock on agents that a ready task needs, because no other agent has room for it.
+pub(super) fn lock_waiters_in_the_way(context: &ApplyContext<'_>) -> BTreeSet<TaskId> {
+    let mut reader = Reader::new(context);
+    if context.machine.queue.len() > HOLD_SEARCH_QUEUE_MAX {
+        return reader.lock_waiters;
+    }
+    let mut kinds = BTreeSet::new();
+    for (_, id) in &context.machine.queue {
+        let Some(row) = reader.row(*id).filter(|row| context.machine.documents.pause_of(row).is_none()) else { continue };
+        if let [Node::Agent(kind, _)] = reader.start_waits(*id, &row)[..] {
+            kinds.insert(kind);
+        }
+    }
+    kinds.into_iter().filter_map(|kind| reader.users_of_agents(kind, true)).flatten().collect()
+}
+
 /// Computes the edges of the wait graph from the state as the current command sees it.
 struct Reader<'c, 'a> {
     context: &'c ApplyContext<'a>,

@@ -182,6 +182,11 @@ pub const CLAIMS_MAX: usize = 64;
 pub const RESOURCE_BYTES_MAX: usize = 6 + KEY_BYTES_MAX;
 /// Maximum number of tasks that one task can preempt. A task that conflicts with more waits, regardless of its policy.
 pub const CLAIMS_UNDONE_MAX: usize = 64;
+/// Number of tasks with lost claims above which the claims of a task that fails or is cancelled are no longer watched.
+pub const LOST_CLAIMS_MAX: usize = 100_000;
+/// Number of times that a stale read queues a task again at once. Later reruns follow a pause, which doubles up to the maximum.
+pub const STALE_RERUNS_AT_ONCE: u32 = 2;
+pub const STALE_PAUSE_MS_MAX: u64 = 10_000;
 /// Maximum number of keys that a task can report having read, together with their revisions, when it completes.
 pub const READS_MAX: usize = 256;
 /// Maximum size in bytes of an answer to a question, of a signal's value, and of a question's schema.

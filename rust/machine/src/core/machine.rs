@@ -61,6 +61,8 @@ pub struct Machine {
     pub(crate) claims: Claims,
     /// Index of the resource claims of attempts that are still stopping.
     pub(crate) stopping_claims: Claims,
+    /// The claims that tasks have lost, and that no other task has written since.
+    pub(crate) lost_claims: Claims,
     /// Index of the resources that live tasks write, whatever their status, ordered by age.
     pub(crate) writers: Claims,
     /// Index of the tasks that keep resources while suspended or that count toward a concurrency limit.
@@ -121,6 +123,7 @@ impl Machine {
             waiting: Waiting::new(),
             claims: Claims::default(),
             stopping_claims: Claims::default(),
+            lost_claims: Claims::default(),
             writers: Claims::default(),
             holds: HoldIndex::default(),
             recent_hashes: VecDeque::new(),
@@ -196,6 +199,7 @@ impl Machine {
             ("waiting", self.waiting == other.waiting),
             ("claims", self.claims == other.claims),
             ("stopping claims", self.stopping_claims == other.stopping_claims),
+            ("lost claims", self.lost_claims == other.lost_claims),
             ("writers", self.writers == other.writers),
             ("holds", self.holds == other.holds),
         ];

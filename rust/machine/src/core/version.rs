@@ -53,9 +53,15 @@ const CUSTOMERS_VERSION: u32 = 13;
 /// First machine version that notes a retry or fork from a step, and puts the effects that it has kept in doubt for new children.
 /// No kind of assignment starts a turn while sessions are too large, and a repeated update of a session shows whether that
 /// session has been created again.
+///
+/// It notices lost claims and can protect them, settles reads of keys, and keeps the order of lock waiters that have no slot.
 const FLEET_VERSION: u32 = 14;
 
 impl Machine {
+    pub(crate) fn knows_protected_claims(&self) -> bool {
+        self.meta.machine_version >= FLEET_VERSION
+    }
+
     pub(crate) fn tracks_conversation_changes(&self) -> bool {
         self.meta.machine_version >= CUSTOMERS_VERSION
     }
@@ -137,6 +143,18 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn reports_recreated_sessions(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn tracks_lost_claims(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn keeps_lock_order(&self) -> bool {
         self.machine.meta().machine_version >= FLEET_VERSION
     }
 

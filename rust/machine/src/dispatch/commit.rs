@@ -58,6 +58,7 @@ impl Machine {
             effects.running.into_iter().for_each(|(key, by)| start_limits::count(&mut self.running, key, by));
         }
         self.commit_stopping(&effects.entities);
+        self.commit_lost_claims(&effects.entities);
         self.entities.merge(effects.entities);
         if !effects.members.is_empty() {
             self.commit_members(batch, effects.members);

@@ -92,6 +92,7 @@ fn load(rows: &dyn StateRead, path: LoadPath) -> Result<Machine, LoadError> {
     }
     count_agents(&mut machine)?;
     machine.load_stopping()?;
+    machine.load_lost_claims();
     check(&machine)?;
     Ok(machine)
 }

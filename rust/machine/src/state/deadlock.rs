@@ -3,6 +3,8 @@
 //! The graph is derived from the lock rows and is not stored. An owner waits for the incompatible holders of a lock that it
 //! wants, and also for the incompatible waiters ahead of it, because the queue is ordered. Any new cycle passes through the owner
 //! that made the latest request, so the search starts there. It is skipped unless that owner also holds or wants another lock.
+//!
+//! A request also counts as a wait of its enclosing owners, which stand for the `with` blocks that the caller is inside.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,16 +29,21 @@ pub(crate) fn ahead_in_queue(row: &LockRow, at: usize) -> impl Iterator<Item = &
 /// involves such a task does not cause the lock request to be rejected, and is broken later by
 /// [`crate::admission::hold_deadlocks`].
 fn in_the_way<'a>(row: &'a LockRow, owner: &LockOwner) -> Vec<&'a LockOwner> {
-    let Some(at) = row.waiting.iter().position(|wait| wait.owner.as_ref() == Some(owner)) else { return Vec::new() };
+    let is_own = |wait: &LockWait| wait.owner.as_ref() == Some(owner) || is_among(owner, &wait.enclosing_owners);
+    let Some(at) = row.waiting.iter().position(is_own) else { return Vec::new() };
     let holders = blocking(row, &row.waiting[at]).filter(|hold| !hold.kept).map(|hold| &hold.owner);
     holders.chain(ahead_in_queue(row, at).map(|wait| &wait.owner)).flatten().collect()
+}
+
+fn is_among(owner: &LockOwner, names: &[String]) -> bool {
+    owner.task_id.is_empty() && names.contains(&owner.name)
 }
 
 impl StateContext<'_> {
     /// Returns the deadlock cycle that contains `owner`, starting with it and giving the lock that each owner wants. Returns an
     /// empty list if none is found within [`LOCK_CIRCLE_STEPS_MAX`] steps. `tenant` is the tenant's key prefix.
-    pub(super) fn circle_from(&self, tenant: &[u8], owner: &LockOwner) -> Vec<LockLink> {
-        if self.entities_of_party::<LockRow>(&party(owner), tenant).len() < 2 {
+    pub(super) fn circle_from(&self, tenant: &[u8], owner: &LockOwner, enclosing: &[String]) -> Vec<LockLink> {
+        if enclosing.is_empty() && self.entities_of_party::<LockRow>(&party(owner), tenant).len() < 2 {
             return Vec::new();
         }
         // For each lock owner that the search has reached, this stores another owner that is waiting for it, and the name of the
@@ -49,7 +56,7 @@ impl StateContext<'_> {
                 let Some(row) = self.entity::<LockRow>(&name) else { continue };
                 for other in in_the_way(&row, &waits) {
                     steps += 1;
-                    if other == owner {
+                    if other == owner || is_among(other, enclosing) {
                         return links(&reached, owner, waits, name);
                     }
                     if steps >= LOCK_CIRCLE_STEPS_MAX {

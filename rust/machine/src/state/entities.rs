@@ -10,7 +10,8 @@ use std::sync::Arc;
 use codec::command::ExpiredShared;
 use codec::row::{
     self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, ConversationUsageRow, DependentsRow, DirectRow, LeaseRow,
-    LockRow, NegotiationRow, PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow, key, row_hash,
+    LockRow, LostClaimsRow, NegotiationRow, PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow,
+    key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -139,6 +140,7 @@ entity_tables! {
     dependents: DependentsRow = Dependents,
     pending_cancels: PendingCancelRow = PendingCancel,
     stopping: StoppingRow = Stopping,
+    lost_claims: LostClaimsRow = LostClaims,
     direct: DirectRow = Direct,
     blobs: BlobRow = Blob,
     blob_usage: BlobUsageRow = BlobUsage,

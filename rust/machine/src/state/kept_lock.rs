@@ -4,10 +4,13 @@
 //! except the task and its descendants. The task's next attempt takes the lock over with a new token. A kept hold is released
 //! when its task ends, or when an attempt fails to take it over.
 
+use std::cmp::Reverse;
+
 use codec::TaskId;
 use codec::command::{LockKeep, LockOwner};
 use codec::row::{EventKind, LockHold, LockRow, LockWait, TaskRow, WantedLock, key};
 
+use crate::admission::queue::lock_position;
 use crate::core::limits::LOCK_TAKEOVER_US;
 use crate::core::state_context::StateContext;
 use crate::state::lock::{party_of_task, together};
@@ -129,9 +132,47 @@ impl StateContext<'_> {
         was_carried
     }
 
-    /// Reserves a lock for a ready task, so that its next attempt can acquire it immediately. Returns false if the lock is not
-    /// available.
-    pub(crate) fn reserve_lock(&mut self, id: TaskId, task: &TaskRow, wanted: &WantedLock) -> bool {
+    /// Returns whether the lock is reserved for a task that waits without a slot. Until then, the first such task has a
+    /// placeholder in the lock's queue, so that nobody overtakes it. The next task gets one when that placeholder is gone.
+    pub(crate) fn queue_for_lock(&mut self, id: TaskId, task: &TaskRow, wanted: &WantedLock) -> bool {
+        let name = key::tenant_scoped(&task.tenant, &wanted.name);
+        let is_reserved = |row: &LockRow| row.holders.iter().any(|hold| task_of(&hold.owner) == Some(id));
+        let mut lock = self.open_lock(&name);
+        if is_reserved(&lock.row) {
+            return true;
+        }
+        let (priority, place, ..) = lock_position(id, task);
+        let is_ahead = |wait: &LockWait| (Reverse(wait.priority), wait.place) <= (priority, place);
+        if lock.row.waiting.iter().any(|wait| wait.is_placeholder && is_ahead(wait)) {
+            return false;
+        }
+        lock.row.waiting.retain(|wait| !wait.is_placeholder);
+        lock.insert(LockWait {
+            owner: Some(LockOwner { task_id: id.to_vec(), epoch: task.epoch, ..LockOwner::default() }),
+            shared: wanted.shared,
+            since: task.submit_revision,
+            place,
+            priority: priority.0,
+            keep: LockKeep::Waits as i32,
+            is_placeholder: true,
+            ..LockWait::default()
+        });
+        self.close_lock(name.clone(), lock);
+        self.entity::<LockRow>(&name).is_some_and(|row| is_reserved(&row))
+    }
+
+    /// Removes the task's placeholder from the lock's queue, if it has one.
+    pub(crate) fn leave_lock_queue(&mut self, id: TaskId, name: Vec<u8>) {
+        let mut lock = self.open_lock(&name);
+        if let Some(at) = lock.row.waiting.iter().position(|wait| wait.is_placeholder && task_of(&wait.owner) == Some(id)) {
+            lock.row.waiting.remove(at);
+            self.close_lock(name, lock);
+        }
+    }
+
+    /// Reserves a lock that nobody else waits for, and returns whether that was possible. From machine version 14 on,
+    /// [`StateContext::queue_for_lock`] does this.
+    pub(crate) fn reserve_lock_v13(&mut self, id: TaskId, task: &TaskRow, wanted: &WantedLock) -> bool {
         let name = key::tenant_scoped(&task.tenant, &wanted.name);
         let mut lock = self.open_lock(&name);
         if !lock.row.waiting.is_empty() || lock.row.holders.iter().any(|hold| !together(hold.shared, wanted.shared)) {

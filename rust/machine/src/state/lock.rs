@@ -24,20 +24,25 @@ use crate::state::kept_lock::{CONTENDED, blocking, is_kept_for, may_outlast_atte
 impl Entity for LockRow {
     fn due_us(&self) -> Option<u64> {
         let holds = self.holders.iter().map(|hold| hold.expires_cluster_us).filter(|at| *at > 0);
-        holds.chain(self.waiting.iter().map(|wait| wait.until_cluster_us)).min()
+        holds.chain(self.waiting.iter().filter(|wait| !wait.is_placeholder).map(|wait| wait.until_cluster_us)).min()
     }
 
     fn parties(&self) -> Vec<Vec<u8>> {
         let owners = self.holders.iter().map(|hold| &hold.owner).chain(self.waiting.iter().map(|wait| &wait.owner));
         let is_contended = !self.waiting.is_empty() && self.holders.iter().any(|hold| hold.kept);
-        owners.flatten().map(party).chain(is_contended.then(|| CONTENDED.to_vec())).collect()
+        let enclosing = self.waiting.iter().flat_map(|wait| &wait.enclosing_owners).map(|name| party_of_name(name));
+        owners.flatten().map(party).chain(enclosing).chain(is_contended.then(|| CONTENDED.to_vec())).collect()
     }
 }
 
 /// Returns the key by which all of an owner's locks are looked up. For a task, the key does not include the attempt, because a
 /// task has only one attempt at a time.
 pub(crate) fn party(owner: &LockOwner) -> Vec<u8> {
-    if owner.task_id.is_empty() { [b"n", owner.name.as_bytes()].concat() } else { party_of_task(&owner.task_id) }
+    if owner.task_id.is_empty() { party_of_name(&owner.name) } else { party_of_task(&owner.task_id) }
+}
+
+fn party_of_name(name: &str) -> Vec<u8> {
+    [b"n", name.as_bytes()].concat()
 }
 
 pub(crate) fn party_of_task(id: &[u8]) -> Vec<u8> {
@@ -126,10 +131,14 @@ impl Lock {
             wait.place = before.place;
             self.turns.push((before.asked, 0));
         }
+        self.insert(wait);
+        Ok(())
+    }
+
+    pub(super) fn insert(&mut self, wait: LockWait) {
         let turn = |wait: &LockWait| (std::cmp::Reverse(wait.priority), wait.place);
         let at = self.row.waiting.partition_point(|other| turn(other) <= turn(&wait));
         self.row.waiting.insert(at, wait);
-        Ok(())
     }
 
     /// Implements the wound-wait policy. If `owner` is first in the queue and is older than every holder that blocks it, those
@@ -160,7 +169,9 @@ impl Lock {
         let carried = self.row.holders.iter().any(|hold| is_kept_for(hold, &wait) && hold.carried);
         let taken_over = self.row.holders.extract_if(.., |hold| is_kept_for(hold, &wait));
         self.told.extend(taken_over.map(|hold| (EventKind::LockReleased, hold)));
-        self.turns.push((wait.asked, self.revision));
+        if !wait.is_placeholder {
+            self.turns.push((wait.asked, self.revision));
+        }
         self.add_hold(LockHold {
             owner: wait.owner,
             token: self.revision,
@@ -171,7 +182,7 @@ impl Lock {
             asked: wait.asked,
             granted_wall_us: self.wall_us,
             keep: wait.keep,
-            kept: false,
+            kept: wait.is_placeholder,
             carried,
         });
     }
@@ -252,7 +263,7 @@ impl StateContext<'_> {
             self.check_one_more(Stock::Locks, &command.tenant)?;
         }
         self.upsert(name.clone(), lock.row.clone());
-        let circle = self.circle_from(&key::tenant_scoped(&command.tenant, ""), &owner);
+        let circle = self.circle_from(&key::tenant_scoped(&command.tenant, ""), &owner, &command.enclosing_owners);
         if !circle.is_empty() {
             self.set_entity(name, before.map(|row| LockRow::clone(&row)));
             return self.refuse_circle(command, circle);
@@ -291,7 +302,7 @@ impl StateContext<'_> {
         let name = entity_name(&command.tenant, "/name", &command.name)?;
         let mut lock = self.open_lock(&name);
         let owners = lock.row.holders.len() + lock.row.waiting.len();
-        lock.end_waits(|wait| wait.asked == command.asked);
+        lock.end_waits(|wait| !wait.is_placeholder && wait.asked == command.asked);
         lock.end_holds(EventKind::LockReleased, |hold| !hold.kept && hold.asked == command.asked);
         if lock.row.holders.len() + lock.row.waiting.len() < owners {
             self.close_lock(name, lock);
@@ -351,6 +362,9 @@ impl StateContext<'_> {
             keep: if is_declined { LockKeep::Declined as i32 } else { command.keep },
             yields: command.yields,
             ancestors,
+            gives_way: command.gives_way,
+            enclosing_owners: command.enclosing_owners.clone(),
+            is_placeholder: false,
         })
     }
 
@@ -378,7 +392,7 @@ impl StateContext<'_> {
         let (revision, cluster_us, wall_us) = (self.revision, self.cluster_us, self.wall_us);
         let mut lock = Lock { row, revision, cluster_us, wall_us, told: Vec::new(), turns: Vec::new() };
         lock.end_holds(EventKind::LockExpired, |hold| (1..=cluster_us).contains(&hold.expires_cluster_us));
-        lock.end_waits(|wait| wait.until_cluster_us <= cluster_us);
+        lock.end_waits(|wait| !wait.is_placeholder && wait.until_cluster_us <= cluster_us);
         lock
     }
 
@@ -387,7 +401,8 @@ impl StateContext<'_> {
         lock.promote();
         lock.row.revision = self.revision;
         if let Some((tenant, shown)) = key::scoped_name(&name) {
-            if lock.row.waiting.is_empty() && self.knows_journal() {
+            let lacks_placeholder = self.keeps_lock_order() && lock.row.waiting.iter().all(|wait| !wait.is_placeholder);
+            if lacks_placeholder || (lock.row.waiting.is_empty() && self.knows_journal()) {
                 self.free(tenant, HeldBack::Lock, shown);
             }
             for (kind, hold) in lock.told {

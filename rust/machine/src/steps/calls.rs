@@ -60,6 +60,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         let (tenant, calls_open) = (row.tenant.clone(), row.steps.as_ref().map_or(0, |steps| steps.calls_open));
         let inheritance = self.inheritance(id, &command.tasks, calls_open)?;
+        self.track_reads(id, &command.reads)?;
         let (mut reads, mut replayed, mut reopened, mut added) = (command.reads.clone(), false, false, Vec::new());
         for (position, ((step, spec), child)) in command.steps.iter().zip(&command.tasks).zip(ids).enumerate() {
             let before = self.find_step(id, check_step_id(Some(step), &format!("/tasks/{position}"))?)?;

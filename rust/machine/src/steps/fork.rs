@@ -127,6 +127,7 @@ impl ApplyContext<'_> {
             data_version: steps.data_version,
             version: steps.version.clone(),
             own_writes: steps.own_writes.clone(),
+            reads: steps.reads.clone(),
             ..Steps::default()
         };
         for index in self.all_steps(original_id)? {

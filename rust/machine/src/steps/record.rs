@@ -205,6 +205,9 @@ impl ApplyContext<'_> {
         if command.steps.iter().any(StepRecord::needs_journal) {
             self.require_journal(id, &command.agent_id)?;
         }
+        if !command.steps.is_empty() {
+            self.track_reads(id, &command.reads)?;
+        }
         let (mut deferred, mut replayed) = (Deferred { reads: command.reads.clone(), ..Deferred::default() }, false);
         for (position, record) in command.steps.iter().enumerate() {
             replayed |= !self.record_step(id, record, &mut deferred, &format!("/steps/{position}"))?;
@@ -351,10 +354,16 @@ impl ApplyContext<'_> {
         self.save_notes(id, &command.notes)?;
         self.forget_expired_signals(id)?;
         self.save_final_checkpoint(id, &command.checkpoint)?;
+        self.forget_old_answers(id)?;
+        self.answer_steps(id, false, StepOutcome::default())
+    }
+
+    /// Deletes the answers that are stored outside the journal, for agents that ask with the `Suspend` command.
+    pub(crate) fn forget_old_answers(&mut self, id: TaskId) -> ApplyResult {
         if let Some(dialogue) = &mut self.task(id)?.dialogue {
             dialogue.answers = 0;
             self.state.replace(Cf::Value, key::value(id, ValueKind::Answers, 0), None)?;
         }
-        self.answer_steps(id, false, StepOutcome::default())
+        Ok(())
     }
 }

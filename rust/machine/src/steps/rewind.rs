@@ -13,6 +13,7 @@ use codec::{KeptEffect, Refusal, StepOutcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::KEPT_EFFECTS_LISTED_MAX;
+use crate::steps::key_reads::forget_reads_from;
 use crate::steps::marks::{has_returned_signal, reopened, without_outcome};
 use crate::steps::versions::{forget_hand_backs, unbind_version};
 use crate::tasks::task::status_of;
@@ -39,10 +40,17 @@ fn reopens_at_retry(row: &StepRow, number: u32, steps: &Steps) -> bool {
     }
 }
 
-/// Returns whether the row holds a person's answer or a signal, which running the task again could not reproduce.
-fn is_answer(row: &StepRow) -> bool {
-    let is_question = matches!(row.kind(), StepKind::Question | StepKind::Signal);
-    is_question && row.state() == StepState::Completed && !has_returned_signal(row)
+/// What a rollback does with the answers that people have given. Signals are always kept, because nobody would send them again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answers {
+    Keep,
+    AskAgain,
+}
+
+/// Returns whether the row holds an answer or a signal that survives a rollback.
+fn is_kept_answer(row: &StepRow, answers: Answers) -> bool {
+    let is_kept = row.kind() == StepKind::Signal || (row.kind() == StepKind::Question && answers == Answers::Keep);
+    is_kept && row.state() == StepState::Completed && !has_returned_signal(row)
 }
 
 type Identity = (String, String, u32);
@@ -203,10 +211,17 @@ impl ApplyContext<'_> {
         affected.sort_by_key(|outline| outline.position());
         let children: Vec<TaskId> = affected.iter().filter_map(|outline| outline.child).collect();
         self.drop_rewound_children(id, &children)?;
+        let is_from_start = affected.len() == outlines.len();
         let mut kept = StepOutcome::default();
         for outline in affected {
             self.rewind_entry(id, outline.index, around.contains(&outline.index.number), &mut kept)?;
         }
+        let last_kept = outlines.iter().map(|outline| outline.index.number).filter(|number| !deleted.contains(number)).max();
+        forget_reads_from(self.steps_of(id)?, last_kept.unwrap_or(0) + 1);
+        if is_from_start {
+            self.note_fresh_start(id)?;
+        }
+        self.accept_lost_claims(id)?;
         if self.state.keeps_constraints() {
             // A parked task may still have open waits for the signals that are back in its queue.
             let dialogue = self.task(id)?.dialogue.clone().unwrap_or_default();
@@ -233,23 +248,39 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Rolls back the steps that depend on the keys that the task read, because one of those keys has changed.
-    pub(crate) fn roll_back_stale_steps(&mut self, id: TaskId) -> ApplyResult {
-        let Some(steps) = self.task(id)?.steps.as_mut().filter(|steps| steps.reads_from_number > 0) else { return Ok(()) };
+    /// Records that the task's remaining steps are only kept effects and answers, which do not rest on its claims.
+    fn note_fresh_start(&mut self, id: TaskId) -> ApplyResult {
+        if self.state.tracks_lost_claims() && self.task(id)?.has_claims() {
+            let steps = self.steps_of(id)?;
+            steps.restarted_after = steps.last_number;
+        }
+        Ok(())
+    }
+
+    /// Rolls back the steps that depend on the keys that the task read, because one of those keys has changed. By default, the
+    /// rollback starts at the task's first read.
+    pub(crate) fn roll_back_stale_steps(&mut self, id: TaskId, from_number: Option<u32>, answers: Answers) -> ApplyResult {
+        let Some(steps) = self.task(id)?.steps.as_mut() else { return Ok(()) };
+        if steps.reads_from_number == 0 {
+            steps.reads.clear();
+            return Ok(());
+        }
         steps.stale_rollbacks += u32::from(steps.has_entries());
-        let from_number = steps.reads_from_number;
-        self.roll_back_steps(id, from_number)
+        let from_number = from_number.unwrap_or(steps.reads_from_number);
+        self.roll_back_steps(id, from_number, answers)
     }
 
     /// Deletes the steps from `from_number` onwards and kills the child tasks that they called. Steps with external side effects
-    /// are kept. Answers to questions are kept too, so that nobody is asked twice.
-    pub(crate) fn roll_back_steps(&mut self, id: TaskId, from_number: u32) -> ApplyResult {
+    /// are kept.
+    pub(crate) fn roll_back_steps(&mut self, id: TaskId, from_number: u32, answers: Answers) -> ApplyResult {
         if self.task(id)?.steps.is_none() {
             return Ok(());
         }
-        for index in self.next_generation(id)?.into_iter().filter(|index| index.number >= from_number) {
+        let indexes = self.next_generation(id)?;
+        let is_from_start = indexes.iter().all(|index| index.number >= from_number);
+        for index in indexes.into_iter().filter(|index| index.number >= from_number) {
             let row = StepRow { reads: Vec::new(), ..self.delete_step(id, index)? };
-            if row.is_effect || is_answer(&row) {
+            if row.is_effect || is_kept_answer(&row, answers) {
                 let row = if row.is_old() { row } else { reopened(row, self.next_number(id)?) };
                 self.put_step(id, None, row)?;
             } else if !row.child_id.is_empty() {
@@ -257,7 +288,14 @@ impl ApplyContext<'_> {
                 self.kill_child_of(id, &row)?;
             }
         }
-        self.steps_of(id)?.reads_from_number = 0;
+        let steps = self.steps_of(id)?;
+        forget_reads_from(steps, from_number);
+        if from_number <= steps.reads_from_number {
+            steps.reads_from_number = 0;
+        }
+        if is_from_start {
+            self.note_fresh_start(id)?;
+        }
         Ok(())
     }
 

@@ -221,7 +221,9 @@ impl ApplyContext<'_> {
             }
         }
         self.age_dropped_children(id)?;
-        self.steps_of(id)?.reads_from_number = 0;
+        let steps = self.steps_of(id)?;
+        steps.reads_from_number = 0;
+        steps.reads.clear();
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use crate::agents::agent::free_capacity;
 use crate::agents::negotiation::AttemptResult;
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken};
 use crate::core::limits;
+use crate::core::state_context::StateContext;
 use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, cut, task_outcome};
 use crate::tasks::task::{backoff_ms, default_retry, needs_of, status_of};
@@ -38,7 +39,8 @@ impl ApplyContext<'_> {
         row.cost.clone_from(&command.cost);
         row.finished_by.clone_from(&command.agent_id);
         row.finished_epoch = command.epoch;
-        if status_of(row) != Status::Cancelling && self.requeue_rate_limited(id, command)? {
+        let may_run_again = status_of(row) != Status::Cancelling;
+        if may_run_again && (self.requeue_rate_limited(id, command)? || self.resolve_stale_replay(id, command)?) {
             self.cascade()?;
             return self.answer(id);
         }
@@ -84,9 +86,8 @@ impl ApplyContext<'_> {
         tell_agent: bool,
     ) -> ApplyResult {
         self.end_attempt(id, Some(false), None, tell_agent)?;
-        let (revision, cluster_us, seed) = (self.state.revision, self.state.cluster_us, self.state.seed);
-        let keeps_backoff = self.state.keeps_constraints();
-        let row = self.task(id)?;
+        let (row, state) = self.task_and_state(id)?;
+        let keeps_backoff = state.keeps_constraints();
         row.epoch += 1;
         row.failures += 1;
         if let Some(steps) = &mut row.steps {
@@ -104,14 +105,9 @@ impl ApplyContext<'_> {
         }
         let delay_us = match retry_after_ms {
             Some(ms) if !keeps_backoff || ms >= backoff_ms(&policy, row.failures) => ms.min(limits::BACKOFF_MS_MAX) * 1_000,
-            _ => {
-                // Add up to 25% of jitter, so that tasks that failed together do not retry together.
-                let base = backoff_ms(&policy, row.failures).saturating_mul(1_000);
-                let dice = xxh3_64_with_seed(&id.0, seed ^ revision.rotate_left(32));
-                base + dice % (base / 4 + 1)
-            }
+            _ => state.jittered_us(id, backoff_ms(&policy, row.failures)),
         };
-        row.delayed_until_cluster_us = cluster_us.saturating_add(delay_us).max(1);
+        row.delayed_until_cluster_us = state.cluster_us.saturating_add(delay_us).max(1);
         self.measure(id, crate::Measure::Retried)?;
         self.transition(id, Status::Delayed, EventKind::TaskDelayed, &code)
     }
@@ -282,7 +278,17 @@ impl ApplyContext<'_> {
         let run = row.run.clone();
         self.leave_run(run, id);
         self.transition(id, status, kind, reason)?;
+        self.end_lost_claims(id, status);
         self.graph.ended.push_back(id);
         Ok(())
+    }
+}
+
+impl StateContext<'_> {
+    /// Adds up to 25% of jitter to a pause, so that tasks that failed together do not retry together.
+    pub(crate) fn jittered_us(&self, id: TaskId, pause_ms: u64) -> u64 {
+        let base = pause_ms.saturating_mul(1_000);
+        let dice = xxh3_64_with_seed(&id.0, self.seed ^ self.revision.rotate_left(32));
+        base + dice % (base / 4 + 1)
     }
 }

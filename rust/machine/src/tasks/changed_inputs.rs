@@ -13,6 +13,7 @@ use codec::{Refusal, TaskId};
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::REOPENED_ROWS_MAX;
 use crate::steps::effects::has_unlisted_work;
+use crate::steps::rewind::Answers;
 use crate::steps::rows::end_function;
 use crate::tasks::dag::{Verdict, pairs_of, verdict};
 use crate::tasks::gang::{GangKey, INCOMPLETE, gang_of};
@@ -196,7 +197,7 @@ impl ApplyContext<'_> {
         if row.has_work() {
             self.end_attempt(id, None, None, true)?;
             self.drop_children(id)?;
-            self.discard_work(id)?;
+            self.discard_work(id, Answers::Keep)?;
             self.discard_result(id)?;
             self.task(id)?.epoch += 1;
         }
@@ -218,8 +219,8 @@ impl ApplyContext<'_> {
         Ok(false)
     }
 
-    /// Deletes the task's checkpoint and steps, except for its effects and the answers that it has received.
-    pub(super) fn discard_work(&mut self, id: TaskId) -> ApplyResult {
+    /// Deletes the task's checkpoint and steps, except for its effects, its signals and possibly its answers.
+    pub(crate) fn discard_work(&mut self, id: TaskId, answers: Answers) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         if state.tracks_effects() {
             self.doubt_unlisted_effects(id)?;
@@ -228,7 +229,10 @@ impl ApplyContext<'_> {
                            forget_steps, run again too.";
             self.warn(id, "effects_may_repeat", message)?;
         }
-        self.roll_back_steps(id, 0)?;
+        self.roll_back_steps(id, 0, answers)?;
+        if answers == Answers::AskAgain {
+            self.forget_old_answers(id)?;
+        }
         self.discard_checkpoint(id)?;
         let (row, state) = self.task_and_state(id)?;
         if state.keeps_constraints() {

@@ -29,6 +29,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         check_reads(reads)?;
+        self.track_reads(id, reads)?;
         let (row, state) = self.task_and_state(id)?;
         if row.checkpoint_reads.is_empty() && row.has_checkpoint {
             let checkpoint = state.written_or_stored(Cf::Value, &key::value(id, ValueKind::Checkpoint, 0))?;
@@ -69,6 +70,16 @@ impl ApplyContext<'_> {
         self.forget_checkpoint_reads(id)?;
         self.task(id)?.has_forgotten_steps = self.state.keeps_constraints();
         self.save_checkpoint(id, checkpoint)
+    }
+
+    /// Records that a read on which the checkpoint may rest can no longer become stale.
+    pub(crate) fn settle_checkpoint_read(&mut self, id: TaskId, settled: &KeyRead) -> ApplyResult {
+        let reads = &mut self.task(id)?.checkpoint_reads;
+        if reads.iter().all(|read| read == settled) {
+            return self.forget_checkpoint_reads(id);
+        }
+        reads.retain(|read| read != settled);
+        Ok(())
     }
 
     fn forget_checkpoint_reads(&mut self, id: TaskId) -> ApplyResult {

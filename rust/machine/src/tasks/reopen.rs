@@ -14,6 +14,7 @@ use crate::Signal;
 use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
+use crate::steps::rewind::Answers;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
@@ -210,7 +211,7 @@ impl ApplyContext<'_> {
 
     fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> ApplyResult {
         if opens == Opens::Anew {
-            self.discard_work(id)?;
+            self.discard_work(id, Answers::Keep)?;
         }
         if opens != Opens::AsGraph {
             self.discard_stale_checkpoint(id)?;

@@ -5,6 +5,7 @@ use codec::TaskId;
 use codec::row::{EventKind, Status};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::steps::rewind::Answers;
 use crate::tasks::dag::{Decided, Verdict};
 use crate::tasks::task::status_of;
 
@@ -69,7 +70,7 @@ impl ApplyContext<'_> {
     }
 
     fn requeue_with_new_inputs(&mut self, id: TaskId) -> ApplyResult {
-        self.discard_work(id)?;
+        self.discard_work(id, Answers::Keep)?;
         let (open, decided) = self.weigh_dependencies(id)?;
         self.task(id)?.open_dependencies = open + u32::from(decided.is_some());
         self.requeue(id, "stale_input")?;

@@ -473,6 +473,7 @@ impl ApplyContext<'_> {
             if any_conflict {
                 state.forget_conflicts_of(id, &row.tenant)?;
             }
+            state.forget_lost_claims(id);
             state.events.push_task(EventKind::TaskForgotten, id, named_agent(&row), &row);
             forgotten.push(ForgottenTask::new(id, &row, value, state.kinds.of(&row)));
         }

@@ -347,3 +347,27 @@ fn an_old_log_gives_sessions_no_revision() {
         assert_eq!(row.revision > 0, version == 13);
     }
 }
+
+#[test]
+fn an_old_log_neither_reports_nor_protects_lost_claims() {
+    let overtaken =
+        "agent a | submit t writes=doc | submit u writes=doc | assign t a | record t ; read completed result=1 | fail t";
+    let warnings = format!("{overtaken} | assign u a | complete u | wait 1000 | warnings t");
+    let protected = format!(r#"document settings settings {{"conflicts":{{"protected_keys":{{"doc":true}}}}}} | {overtaken}"#);
+    for version in [13, 14] {
+        assert_eq!(last_output(version, &warnings).contains("claim_lost"), version == 14);
+        assert_eq!(last_output(version, &protected).contains("u admitted"), version == 13);
+    }
+}
+
+#[test]
+fn an_old_log_fails_a_stale_replay_and_never_pauses_a_rerun() {
+    let start = "agent a | put k 1 | submit t policy=priority";
+    let replay =
+        format!("{start} | assign t a | record t read=k ; s completed result=1 | put k 2 | fail t code=step_changed final");
+    let reruns = format!("{start}{}", " | assign t a | complete t read=k:0".repeat(3));
+    for version in [13, 14] {
+        assert_eq!(last_output(version, &replay).contains("t failed"), version == 13);
+        assert_eq!(last_output(version, &reruns).contains("t delayed"), version == 14);
+    }
+}

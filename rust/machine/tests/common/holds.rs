@@ -1,7 +1,7 @@
 //! Checks the invariants of the claims and locks that tasks keep between attempts.
 
 use codec::TaskId;
-use codec::row::{LockHold, LockRow, Status, TaskRow};
+use codec::row::{HeldBack, LockHold, LockRow, Status, TaskRow};
 
 use super::Cluster;
 
@@ -35,6 +35,10 @@ pub fn check(cluster: &Cluster) {
 
 /// Checks that a kept lock belongs to a task that will run again, and that any conflicting holder is its ancestor or descendant.
 pub fn check_lock(cluster: &Cluster, lock: &LockRow) {
+    for placeholder in lock.waiting.iter().filter(|wait| wait.is_placeholder) {
+        let task = placeholder.owner.as_ref().and_then(|owner| cluster.row(TaskId::from_slice(&owner.task_id).ok()?));
+        assert_eq!(task.expect("a task").held_back(), HeldBack::Lock, "{lock:?}");
+    }
     for kept in lock.holders.iter().filter(|hold| hold.kept) {
         let task = task_of(kept).expect("only tasks keep locks");
         assert!(will_run_again(&cluster.row(task).expect("a task")), "{lock:?}");

@@ -272,6 +272,7 @@ impl Cluster {
             assert!(first.is_none_or(|wait| !(wait.shared && lock.holders.iter().all(|hold| hold.shared))), "{lock:?}");
             holds::check_lock(self, &lock);
             lock.holders.retain(|hold| !hold.kept);
+            lock.waiting.retain(|wait| !wait.is_placeholder);
             assert!(lock.holders.len() <= 1 || lock.holders.iter().all(|hold| hold.shared), "{lock:?}");
             let owners = lock.holders.iter().map(|hold| &hold.owner).chain(lock.waiting.iter().map(|wait| &wait.owner));
             let owners: Vec<_> = owners.flatten().collect();

@@ -2,7 +2,7 @@
 
 use codec::TaskId;
 use codec::command::{self, StepId, StepState};
-use codec::row::{self, Cf, StateRead, Status, StepRow, TaskRow, ValueKind, key};
+use codec::row::{self, Cf, ReadState, StateRead, Status, StepRow, TaskRow, TrackedRead, ValueKind, key};
 
 use super::commands::attempt;
 use super::json::{self, Object};
@@ -62,6 +62,9 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
         steps.own_writes.iter().for_each(|own| written.number(&own.key, own.after));
         written.end();
     }
+    if !steps.reads.is_empty() {
+        tracked_reads(object.value("reads"), &steps.reads);
+    }
     super::task::warnings(&mut object, rows, id, &task)?;
     let queue = task
         .dialogue
@@ -81,6 +84,20 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     }
     object.end();
     Ok(Some(out))
+}
+
+fn tracked_reads(out: &mut Vec<u8>, reads: &[TrackedRead]) {
+    let mut by_key = Object::new(out);
+    for read in reads {
+        let mut object = Object::new(by_key.value(&read.key));
+        object.number("revision", read.revision);
+        object.number("from_number", read.from_number.into());
+        object.number("settled_number", read.settled_number.into());
+        object.boolean("is_open", read.is_open());
+        object.boolean("is_accepted", read.state() == ReadState::Accepted);
+        object.end();
+    }
+    by_key.end();
 }
 
 /// Returns false for a step that must be hidden from agents of earlier releases. The step started a child task and has since been

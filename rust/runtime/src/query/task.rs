@@ -228,6 +228,9 @@ pub(super) fn sharing(object: &mut Object<'_>, sharing: Option<&Sharing>) {
     if let Some(rule) = sharing.rule.and_then(|rule| serde_json::to_vec(&Rule(rule)).ok()) {
         object.raw("conflict_policy", &rule);
     }
+    if let Some(protects) = sharing.protects_claims {
+        object.boolean("protect_claims", protects);
+    }
 }
 
 pub(super) fn negotiate(object: &mut Object<'_>, terms: &Negotiate) {

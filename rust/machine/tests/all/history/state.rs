@@ -82,6 +82,8 @@ impl History {
                 ttl_ms: if owner.task_id.is_empty() { 1_500 } else { 0 },
                 keep: if owner.task_id.is_empty() { 0 } else { (wait_ms % 3) as i32 },
                 yields: !wound,
+                gives_way: wait_ms % 7 != 0,
+                enclosing_owners: Vec::new(),
                 owner: Some(owner),
                 wait_ms: if wait_ms < 300 { 0 } else { wait_ms },
                 shared,

@@ -40,7 +40,8 @@ impl History {
                 let gang = (*run_ms % 2 == 0).then(|| Gang { id: "g".into(), size: 1 });
                 StartRules { concurrency, gang, ..StartRules::default() }.into()
             }),
-            sharing: sharing(*claims, budgets::sharing(budget, &quotas)).map(Box::new),
+            sharing: sharing(*claims, budgets::sharing(budget, &quotas))
+                .map(|sharing| Box::new(Sharing { protects_claims: (*attempts == 2).then_some(true), ..sharing })),
             priority: i32::from(*claims) % 11,
             deadline_wall_us: if *run_ms % 11 == 0 { wall_us + 2_000_000 } else { 0 },
             predicted_ms: if *run_ms % 11 == 0 { *run_ms * 2 } else { 0 },

@@ -60,6 +60,7 @@ impl Scenario {
         let token = words.number("token").unwrap_or(token);
         match verb {
             // Syntax: `lock NAME OWNER [ttl=10000] [wait=] [shared] [wound] [priority=] [keep=waits|retries] [yields]`
+            // `[gives_way] [inside=OWNER,...]`
             "lock" => Body::AcquireLock(AcquireLock {
                 tenant,
                 name,
@@ -76,6 +77,8 @@ impl Scenario {
                     Some(_) => LockKeep::Waits,
                 } as i32,
                 yields: words.flag("yields"),
+                gives_way: words.flag("gives_way"),
+                enclosing_owners: words.list("inside").into_iter().map(str::to_owned).collect(),
             }),
             // Syntax: `renew-lock|unlock NAME OWNER [token=]`. The token defaults to the owner's current one.
             "renew-lock" => Body::RenewLock(RenewLock { tenant, name, token, owner: words.flag("named").then_some(owner) }),

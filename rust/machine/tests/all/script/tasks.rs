@@ -57,6 +57,7 @@ impl Scenario {
             quotas: list("quotas"),
             max_cost: budgets::amounts(words.options.get("max_cost").copied().unwrap_or_default()),
             negotiate: Self::terms(words),
+            protects_claims: words.options.get("protect").map(|value| *value == "true"),
         };
         (sharing != Sharing::default()).then(|| sharing.into())
     }
