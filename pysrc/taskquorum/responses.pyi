@@ -231,6 +231,7 @@ class Child(TypedDict):
     conflict_policy: NotRequired[Literal["negotiate", "priority", "reject", "rollback_retry", "timestamp", "wait"] | ConflictRule]
     resume_over_budget: NotRequired[bool]
     hold_while_waiting: NotRequired[bool]
+    protect_claims: NotRequired[bool]
     concurrency: NotRequired[Concurrency]
     rate_limit: NotRequired[RateLimit]
     gang: NotRequired[Gang]
@@ -1037,6 +1038,7 @@ class Task(TypedDict):
     conflict_policy: NotRequired[Literal["negotiate", "priority", "reject", "rollback_retry", "timestamp", "wait"] | ConflictRule]
     resume_over_budget: NotRequired[bool]
     hold_while_waiting: NotRequired[bool]
+    protect_claims: NotRequired[bool]
     concurrency: NotRequired[Concurrency]
     rate_limit: NotRequired[RateLimit]
     gang: NotRequired[Gang]
@@ -1222,7 +1224,7 @@ class Versions(TypedDict):
     is_complete: bool
 
 class Warned(TypedDict):
-    code: Literal["deadline_missed", "no_agent"]
+    code: Literal["deadline_missed", "no_agent", "shell_pattern"]
     field: str
     detail: str
 

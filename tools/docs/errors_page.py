@@ -231,6 +231,7 @@ MEANINGS: Final = {
         "The attempt no longer holds the task, because the task has finished or has another attempt. Stop working on it. If "
         "you were answering a question, read the task again."
     ),
+    "shell_pattern": "A claim has `**/` or braces, which do not work as in a shell. This is only a warning, even with `strict`.",
     "stale_read": "The state changed while the request was being processed. Read it again, then retry.",
     "stale_token": "The lock has expired or has another holder. Stop using the protected resource, and acquire the lock again.",
     "starting": "The node or its scheduler is still starting. Retry in a few seconds.",
@@ -433,6 +434,11 @@ TASK_ERRORS: Final = {
         "and make the change in the task function.",
     ),
     "session_too_large": ("no", "The turn appended more than 1,000 items, or a value over 64 MiB. Combine or split the items."),
+    "claim_lost": (
+        "no",
+        "The task [lost a protected claim](../guides/conflicts.md#after-a-lost-claim), and another task has used it. Submit it "
+        "again, or retry it from the step that reads the resource.",
+    ),
     "stale_read": (
         "depends on the conflict policy",
         "A key that the result depends on changed while the task was running. Run the task again with the new value.",
@@ -500,8 +506,14 @@ WARNINGS: Final = {
         "need to be undone."
     ),
     "write_kept": (
-        "The task ran again after a stale read, but had already written a key. Check whether an update was lost or repeated."
+        "The task ran again after a stale read, but had already written a key. Check whether an update was lost or repeated, "
+        "and [update the key](../guides/conflicts.md#updating-a-key) under the claim `state/KEY`."
     ),
+    "claim_lost": (
+        "The task resumed after another task had used one of its claims, and may have overwritten that work. Submit such tasks "
+        "with [`protect_claims=True`](../guides/conflicts.md#protecting-claims)."
+    ),
+    "key_busy": "The task keeps running again, because a key that it reads changes often. Read it later, or accept old values.",
     "answer_too_late": "An answer arrived after the time limit, and was not used. `deadline=` rejects such answers.",
     "answer_without_id": "The task has asked several questions, and an answer did not name one. Send the question's id.",
     "order_changed": "A semaphore has changed the order of outcomes in a replay. If that matters, acquire it inside the step.",

@@ -356,6 +356,7 @@ export interface components {
             conflict_policy?: ("negotiate" | "priority" | "reject" | "rollback_retry" | "timestamp" | "wait") | components["schemas"]["ConflictRule"];
             resume_over_budget?: boolean;
             hold_while_waiting?: boolean;
+            protect_claims?: boolean;
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
             gang?: components["schemas"]["Gang"];
@@ -1146,6 +1147,10 @@ export interface components {
             written_revisions?: {
                 [key: string]: number;
             };
+            /** @description The keys on which the steps rest, from machine version 14 on. */
+            reads?: {
+                [key: string]: components["schemas"]["TrackedRead"];
+            };
         };
         /**
          * StepRecord
@@ -1407,6 +1412,7 @@ export interface components {
             conflict_policy?: ("negotiate" | "priority" | "reject" | "rollback_retry" | "timestamp" | "wait") | components["schemas"]["ConflictRule"];
             resume_over_budget?: boolean;
             hold_while_waiting?: boolean;
+            protect_claims?: boolean;
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
             gang?: components["schemas"]["Gang"];
@@ -1594,6 +1600,8 @@ export interface components {
              * @default false
              */
             resume_over_budget?: boolean;
+            /** @description Whether the task keeps its `reads` and `writes` from its start to its end, also between attempts. By default, the cluster's settings decide. */
+            protect_claims?: boolean;
             /**
              * @description Only null is accepted. A running task adds children with `expand`.
              * @default null
@@ -1639,6 +1647,21 @@ export interface components {
             total_ms?: number;
         };
         /**
+         * TrackedRead
+         * @description A task's latest read of one key.
+         */
+        TrackedRead: {
+            revision: number;
+            /** @description The number of the first step that rests on the read. */
+            from_number: number;
+            /** @description The reads of the key that were recorded up to this step are settled, because the task has overwritten them. 0 for none. */
+            settled_number: number;
+            /** @description Whether a change of the key is still a conflict. */
+            is_open: boolean;
+            /** @description Whether the key has changed and the task's policy accepts that. A replay then reads the key at `revision`. */
+            is_accepted: boolean;
+        };
+        /**
          * TypeDefaults
          * @description The default retry policy and attempt timeout of a task type. Each applies to the tasks that do not set their own.
          */
@@ -1663,7 +1686,7 @@ export interface components {
          */
         Warned: {
             /** @enum {string} */
-            code: "deadline_missed" | "no_agent";
+            code: "deadline_missed" | "no_agent" | "shell_pattern";
             field: string;
             detail: string;
         };
@@ -1761,6 +1784,7 @@ export type TaskSubmit = components['schemas']['TaskSubmit'];
 export type TaskWarning = components['schemas']['TaskWarning'];
 export type TimelineEvent = components['schemas']['TimelineEvent'];
 export type Timeouts = components['schemas']['Timeouts'];
+export type TrackedRead = components['schemas']['TrackedRead'];
 export type TypeDefaults = components['schemas']['TypeDefaults'];
 export type Waits = components['schemas']['Waits'];
 export type Warned = components['schemas']['Warned'];

@@ -28,7 +28,7 @@ from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.retry import Retry
-from taskquorum.agent.runtime.callers import Reply, await_from, await_or_block, call_on, running_loop
+from taskquorum.agent.runtime.callers import Reply, await_or_block, call_on, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
@@ -46,7 +46,7 @@ from taskquorum.common.lease import Key as AttemptKey
 from taskquorum.common.lease import Lease, lease_clock
 from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
-from taskquorum.common.protocol import CLOSE_SIGNAL, CONSTRAINTS_VERSION, OFFLOADED_BYTES_MAX, READS_MAX
+from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 
 T = TypeVar("T")
@@ -1156,7 +1156,8 @@ class Context:
         """Reads a key from the cluster and makes the task's result depend on it.
 
         If someone else changes the key between the first read and the task's completion, the task has a conflict. By
-        default it then runs again (see docs/guides/conflicts.md).
+        default it then runs again. A read is no longer checked once the task has overwritten it, under the claim
+        `writes=["state/KEY"]` or inside `ctx.lock` (see docs/guides/conflicts.md).
 
         Args:
             key: The key to read.
@@ -1168,14 +1169,9 @@ class Context:
         state = self._state
         state.note_use_of_attempt()
 
-        def remember(found: tuple[Any, int]) -> Any:
+        def remember(found: tuple[Any, int | None]) -> Any:
             value, revision = found
-            with state.lock:
-                if len(state.hold.reads) >= READS_MAX and key not in state.hold.reads:
-                    raise ValueError(
-                        f"a task can read at most {READS_MAX} keys with ctx.read. Read the remaining keys with a client."
-                    )
-                state.hold.reads.setdefault(key, revision)
+            key_reads.depend_on(state, key, revision)
             return value
 
         return Reply(key_reads.read(state, key), remember)
@@ -1247,16 +1243,12 @@ class Context:
         self._state.emitter.emit(text if kind is None else custom_event(kind, text))
 
 
-async def _before_write(keys: set[str]) -> str | None:
-    """Returns the id of the current task if it has read one of the keys, once the values that it has read are recorded."""
-    if (context := current.get()) is None or keys.isdisjoint((state := context._state).hold.reads.copy()):
-        return None
-    if state.requests.machine_version >= CONSTRAINTS_VERSION:
-        await await_from(state.requests.loop, key_reads.record(state, keys, state.step.id if state.step else None))
-    return context.task_id
+def _around_write(keys: set[str]) -> contextlib.AbstractAsyncContextManager[str | None]:
+    context = current.get()
+    return contextlib.nullcontext() if context is None else key_reads.writing(context._state, keys)
 
 
-client_state.WRITE_HOOKS.append(_before_write)
+client_state.WRITE_HOOKS.append(_around_write)
 
 
 def _same(value: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Final, TypeVar, cast
 
 import orjson
@@ -29,8 +30,8 @@ from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
 T = TypeVar("T")
 
-WRITE_HOOKS: Final[list[Callable[[set[str]], Awaitable[str | None]]]] = []
-"""Each is called with the keys of a write, and may return the id of the task that makes it. The agent adds one."""
+WRITE_HOOKS: Final[list[Callable[[set[str]], AbstractAsyncContextManager[str | None]]]] = []
+"""Each gets the keys of a write, encloses that write, and may give the id of the task that makes it. The agent adds one."""
 
 
 class StateCalls(BlobCalls):
@@ -159,9 +160,6 @@ class StateCalls(BlobCalls):
         headers = {"Idempotency-Key": idempotency_key or uuid7()}
         tenant = {} if self.tenant is None else {"tenant": self.tenant}
         wire: dict[str, Any] = {**tenant, **body}
-        for hook in WRITE_HOOKS:
-            if (writer := await hook(_written_keys(wire))) is not None:
-                headers[WRITER_HEADER] = writer
 
         async def send(fitted: Mapping[str, Any]) -> Answer:
             if len(raw := encode(fitted, "the request")) > PAYLOAD_BYTES_MAX:
@@ -171,7 +169,11 @@ class StateCalls(BlobCalls):
                 raw = encode(fitted, "the request")
             return await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
 
-        answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
+        async with AsyncExitStack() as hooks:
+            for hook in WRITE_HOOKS:
+                if (writer := await hooks.enter_async_context(hook(_written_keys(wire)))) is not None:
+                    headers[WRITER_HEADER] = writer
+            answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
         shown: responses.TransactionDone = await self._loaded(answer, answer.body)
         return shown
 

@@ -193,6 +193,7 @@ class StepCalls(ClientBase):
                 del inputs[dependency]
                 inputs[found["name"] or dependency] = found.get("result")
         reads = {key: revision for row in reversed(journal["items"]) for key, revision in row.get("read_revisions", {}).items()}
+        reads |= {key: read["revision"] for key, read in journal.get("reads", {}).items()}
         keys = {}
         for key, revision in reads.items():
             with contextlib.suppress(GoneError, NotFoundError):

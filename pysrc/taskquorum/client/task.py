@@ -258,6 +258,10 @@ class Task:
     """The session's title, of at most 255 bytes. It applies only if this turn creates the session."""
     resume_over_budget: bool = False
     """Whether a task that has steps resumes if its budget is exhausted by then. Its function can then catch the next refusal."""
+    protect_claims: bool | None = None
+    """Whether the task keeps its `reads` and `writes` from its start to its end, also through retries. By default, the cluster's
+    settings decide (docs/guides/conflicts.md).
+    """
 
     def __setstate__(self, state: PickledState) -> None:
         restore_with_defaults(self, state)
@@ -373,6 +377,7 @@ class Task:
         return (
             {key: value for key, value in optional.items() if value}
             | opt_out
+            | ({} if self.protect_claims is None else {"protect_claims": self.protect_claims})
             | ({} if self.session is None else {"session": self.session})
             | max_cost_to_wire(self.max_cost)
             | dict(self.extra)

@@ -58,6 +58,8 @@ CONSTRAINTS_VERSION: Final = 11
 """The first machine version that tracks stopping attempts and the keys behind a checkpoint (`machine::CONSTRAINTS_VERSION`)."""
 DOUBTS_VERSION: Final = 12
 """The first machine version that remembers the effects of discarded work, and divides a budget among parallel steps."""
+FLEET_VERSION: Final = 14
+"""The first machine version that can protect claims."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
 

@@ -131,7 +131,8 @@ async def test_parents_whose_children_need_each_others_holds_finish_with_a_warni
         left, right = terms(kinds[0], fleet.prefix + "left"), terms(kinds[1], fleet.prefix + "right")
         states = await asyncio.gather(fleet.run("parent", right, **left), fleet.run("parent", left, **right))
     assert [state.result for state in states] == ["done", "done"]
-    assert warning_codes(*states) == ["hold_released"]
+    [warned] = [state for state in states if state.warnings]
+    assert warning_codes(warned) == (["hold_released", "claim_lost"] if "writes" in warned.raw else ["hold_released"])
 
 
 async def test_tasks_with_a_key_and_a_full_quota_stay_mutually_exclusive(shared: Cluster) -> None:

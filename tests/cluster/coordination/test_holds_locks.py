@@ -8,6 +8,7 @@ import pytest
 from taskquorum import Context, TaskState
 from tests.support.cluster import Cluster
 from tests.support.fleet import fleet_of, sibling
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.cluster
 
@@ -216,3 +217,29 @@ async def test_strict_replay_fails_a_task_whose_lock_was_taken_during_a_wait(sha
         steps = await fleet.client.steps(task.id)
     assert state.error["code"] == "lock_interrupted" and fleet.prefix in state.error["message"]
     assert "write" not in [step["name"] for step in steps]
+
+
+async def test_waiters_make_way_in_their_order_unless_they_have_a_timeout(shared: Cluster) -> None:
+    runs, order = [], []
+
+    async def deploy(ctx, name):
+        runs.append(name)
+        async with asyncio.timeout(600 if name == "timed" else None), ctx.lock(fleet.prefix):
+            if name == "holder":
+                await ctx.ask("Deploy?")
+            order.append(name)
+
+    async def queue_length():
+        return len((await fleet.client.show_lock(fleet.prefix))["queue"])
+
+    async with fleet_of(shared, deploy, plus_one, slots=3, strict_replay=True) as fleet:
+        tasks = [await fleet.client.submit(fleet.task("deploy", "holder"))]
+        await fleet.reaches(tasks[0].id, "input_required")
+        for position, name in enumerate(("first", "timed", "last"), 1):
+            tasks.append(await fleet.client.submit(fleet.task("deploy", name, priority=position)))
+            await eventually(queue_length, position)
+        assert (await fleet.run("plus_one", 1)).result == 2
+        await fleet.client.give_input(tasks[0].id, True)
+        states = [await fleet.client.wait(task.id, timeout_s=30) for task in tasks]
+    assert order == ["holder", "first", "timed", "last"]
+    assert runs.count("timed") == 1 and warning_codes(*states) == []

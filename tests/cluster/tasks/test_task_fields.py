@@ -56,6 +56,7 @@ def samples(completed_id: str) -> Json:
         "writes": [unique()],
         "conflict_policy": {"prefer": "newest", "loser": "cancel"},
         "hold_while_waiting": False,
+        "protect_claims": False,
         "consumes": ["source"],
         "produces": ["report"],
         "negotiate": {"about": "deadline", "round_ms": ROUND_MS_MIN, "otherwise": "queue"},
@@ -176,7 +177,8 @@ REFUSED: dict[Callable[..., str], set[str]] = {
     graph: NOT_IN_GRAPH,
     decompose: {
         "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible", "quotas", "concurrency", "rate_limit",
-        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "negotiate", "session", "when_busy", "session_title",
+        "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "protect_claims", "negotiate",
+        "session", "when_busy", "session_title",
         "resume_over_budget",
     },
     template: NOT_IN_GRAPH,

@@ -86,6 +86,7 @@ class _AttemptHold(Hold):
     ) -> None:
         super().__init__(link, name, body, tenant=tenant, ttl_s=None, timeout_s=timeout_s)
         self.is_caller_alone = False
+        self.is_caller_timed = False
         self.is_left_by_error = False
         self._state = state
         self._visit = _Visit(0)
@@ -190,14 +191,19 @@ class _AttemptHold(Hold):
 
     async def _request(self, yields: bool) -> None:
         self._body |= {"keep": "retries" if self._state.strict_replay else "waits", "yields": yields}
-        try:
-            await super().acquire()
-        except ProblemError as error:
-            if error.code != "unknown_field":
-                raise
-            # Older servers do not know these fields, and release every lock when its attempt finishes.
-            del self._body["keep"], self._body["yields"]
-            await super().acquire()
+        self._body.pop("gives_way", None)
+        # An asyncio timeout would start again in the next attempt, so only a deadlock may take the slot of such a waiter.
+        if yields and not self.is_caller_timed:
+            self._body["gives_way"] = True
+        while True:
+            try:
+                return await super().acquire()
+            except ProblemError as error:
+                if error.code != "unknown_field" or "keep" not in self._body:
+                    raise
+            # Older servers do not know these fields. Those without `keep` release every lock when its attempt finishes.
+            if not self._body.pop("gives_way", False):
+                del self._body["keep"], self._body["yields"]
 
     async def _give_way(self) -> None:
         """Releases the lock even though the function is still inside its block."""
@@ -305,6 +311,7 @@ class _AttemptLock(Lock):
 
     async def __aenter__(self) -> Self:
         self._attempt_hold.is_caller_alone = self._state.is_alone()
+        self._attempt_hold.is_caller_timed = self._attempt_hold.is_caller_alone and self._state.branches.has_pending_timer()
         return await super().__aenter__()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

@@ -82,6 +82,8 @@ class KeyReads:
         """The record that the latest read in each place has used."""
         self.unsaved: dict[str, dict[str, tuple[dict[str, Any], bytes]]] = {}
         """For each key, the record and the value of its latest read in each place."""
+        self.settled: set[str] = set()
+        """The keys that the run has read and then overwritten under a claim or lock."""
 
     def clear(self) -> None:
         for part in (self.counts, self.replayed, self.unsaved):

@@ -258,7 +258,7 @@ class ChildProcess:
             if message["log"] or message["dropped"]:
                 state.progress.extend(message["log"], message["dropped"])
             if message["saves"]:
-                state.hold.reads.update(message["reads"])
+                state.hold.reads = dict(message["reads"])
                 state.save_checkpoint(value).add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))
             elif message["waits"]:
                 state.progress.sync().add_done_callback(lambda saved: self._saved(message["report"], saved.exception()))

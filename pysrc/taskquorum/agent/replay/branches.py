@@ -129,6 +129,10 @@ class Branches:
     def digests(self) -> Digests:
         return Digests(self.function)
 
+    def has_pending_timer(self) -> bool:
+        """Returns whether any of the function's coroutines is asleep or inside an asyncio timeout."""
+        return any(timer.is_pending for branch in self.live for timer in branch.timers)
+
     def root_frames(self) -> list[types.FrameType]:
         """Returns the stack frames of the task function's own coroutine. The list is empty for a plain function."""
         root = next(iter(self.live), None)

@@ -112,11 +112,13 @@ class History:
     def __init__(self) -> None:
         self.entries: dict[StepId, Entry] = {}
         self.reads: dict[str, int] = {}
-        """The keys that the task has read with `ctx.read`, each with the revision at which it was first read."""
+        """The keys that the task has read with `ctx.read`, each with the revision of its first read that is not settled."""
         self.read_numbers: dict[str, int] = {}
         """For each of those keys, the number of the first row that was recorded after the read."""
         self.written_revisions: Mapping[str, int] = {}
         """The revision of the task's own last write to each key."""
+        self.tracked_reads: Mapping[str, Mapping[str, Any]] = {}
+        """The cluster's record of the latest read of each key. It is empty before machine version 14."""
         self.notes: TaskNotes = {}
         self.last_number = 0
         self.generation = 0
@@ -221,6 +223,7 @@ class History:
         self.rewound_after = page.get("rewound_after")
         self.version = page.get("version")
         self.written_revisions = page.get("written_revisions", {})
+        self._track_reads(page.get("reads", {}))
         given = page.get("replacement")
         # A replacement stays in the task's queue of signals, but applies only until the steps are rewound or forgotten again.
         if (
@@ -234,6 +237,18 @@ class History:
             self.attempts_max = page["max_attempts"]
             self.attempts_left = page["max_attempts"] - page["failures"] - 1
         return changed
+
+    def _track_reads(self, tracked: Mapping[str, Mapping[str, Any]]) -> None:
+        """Drops the settled reads, which the rows still list."""
+        self.tracked_reads = tracked
+        for key, read in tracked.items():
+            if not read["settled_number"]:
+                continue
+            self.read_numbers[key] = read["from_number"]
+            if read["is_open"]:
+                self.reads[key] = read["revision"]
+            else:
+                self.reads.pop(key, None)
 
 
 class HistoryCache:

@@ -173,6 +173,10 @@ class Journal:
         self._extras.setdefault("warnings", []).append({"code": code, "message": message})
         self._send_soon()
 
+    def report_read_again(self, key: str) -> None:
+        """Sends the revision at which the task has read this key with the next record, even if an earlier one was sent."""
+        self._reads_sent.discard(key)
+
     def refresh(self) -> None:
         """Schedules a read of the journal, to pick up results of child tasks and answers to questions."""
         self._wants_page = True

@@ -2,11 +2,16 @@
 
 A value is recorded only when the task is about to write its key. A replay ignores the record if the write is about to run
 again and someone else has changed the key, because the write would then overwrite that change.
+
+The cluster settles a read when the task overwrites it under a claim or lock. The task's result then no longer depends on that
+read, and the next read of the key is checked afresh.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import AsyncIterator
 from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -14,9 +19,13 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.records import Notes
+from taskquorum.agent.runtime.callers import await_from
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import load
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, READS_MAX
+from taskquorum.common.urls import state_path
+from taskquorum.errors import GoneError, NotFoundError
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -25,8 +34,8 @@ _NAME: Final = "ctx.read"
 _IN_LOG_BYTES_MAX: Final = 64 << 10
 
 
-def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
-    """Returns the key's value and revision. Thread-safe."""
+def read(state: AttemptState, key: str) -> Future[Any]:
+    """Returns the key's value and revision. The revision is None for a replayed read that is settled. Thread-safe."""
     step = state.step
     replay = state.replay
     reads = state.key_reads
@@ -40,6 +49,48 @@ def read(state: AttemptState, key: str) -> Future[tuple[Any, int]]:
         return _read_anew(state, key, place, _row(free_id, called_after))
     reads.replayed[place] = entry
     return state.requests.start(_replay(state, key, place, n, entry))
+
+
+def depend_on(state: AttemptState, key: str, revision: int | None) -> None:
+    """Makes the task's result depend on a revision that `read` has returned. Thread-safe."""
+    settled = state.key_reads.settled
+    with state.lock:
+        keys = settled.union(state.hold.reads)
+        if len(keys) >= READS_MAX and key not in keys:
+            raise ValueError(f"a task can read at most {READS_MAX} keys with ctx.read. Read the remaining keys with a client.")
+        if revision is None:
+            settled.add(key)
+        else:
+            state.hold.reads.setdefault(key, revision)
+
+
+@contextlib.asynccontextmanager
+async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[str | None]:
+    """Encloses a task's write to these keys, on any event loop. Yields the task's id if it has read one of them."""
+    if not any(key in state.hold.reads or key in state.key_reads.settled for key in keys):
+        yield None
+        return
+    if state.requests.machine_version >= CONSTRAINTS_VERSION:
+        await await_from(state.requests.loop, _record(state, keys, state.step.id if state.step else None))
+    yield state.key[0]
+    if state.replay is not None and not keys.isdisjoint(state.replay.history.tracked_reads):
+        await await_from(state.requests.loop, _drop_settled(state, keys))
+
+
+async def _drop_settled(state: AttemptState, keys: set[str]) -> None:
+    """Asks the cluster which reads a write has settled, and stops depending on them."""
+    replay = state.ensure_replay()
+    if replay.ledger.life is Life.CLOSED:
+        return
+    replay.journal.refresh()
+    await replay.journal.flush()
+    for key in keys:
+        tracked = replay.history.tracked_reads.get(key)
+        with state.lock:
+            if tracked and not tracked["is_open"] and state.hold.reads.get(key) == tracked["revision"]:
+                del state.hold.reads[key]
+                state.key_reads.settled.add(key)
+                replay.journal.report_read_again(key)
 
 
 def _latest(history: History, place: str, n: int) -> tuple[Entry | None, StepId]:
@@ -64,9 +115,36 @@ def _read_anew(state: AttemptState, key: str, place: str, row: dict[str, Any]) -
         if not done.cancelled() and done.exception() is None:
             _keep(state, key, place, row, done.result())
 
-    reading = state.requests.read(state, key)
+    if (accepted := _accepted_revision(state, key)) is None:
+        reading = state.requests.read(state, key)
+    else:
+        reading = state.requests.start(_read_at(state, key, accepted))
     reading.add_done_callback(keep)
     return reading
+
+
+def _accepted_revision(state: AttemptState, key: str) -> int | None:
+    """Returns the old revision that a replay must read, if the key has changed and the task's policy accepts that."""
+    replay = state.replay
+    if replay is None or replay.is_local:
+        return None
+    tracked = replay.history.tracked_reads.get(key)
+    return tracked["revision"] if tracked and tracked["is_accepted"] and replay.is_replaying else None
+
+
+async def _read_at(state: AttemptState, key: str, revision: int) -> tuple[Any, int]:
+    """Reads an old revision. If it has been compacted, this reads the current one, with which the task then runs again."""
+
+    async def old_value() -> Any:
+        shown = await state.requests.request("GET", state_path(key), None, {"tenant": state.tenant, "revision": str(revision)})
+        return await load(state.blobs, shown["value"])
+
+    if revision == 0:
+        return None, 0
+    try:
+        return await persist(state.hold, old_value), revision
+    except (GoneError, NotFoundError):
+        return await asyncio.wrap_future(state.requests.read(state, key))
 
 
 def _keep(state: AttemptState, key: str, place: str, row: dict[str, Any], found: tuple[Any, int]) -> None:
@@ -76,7 +154,7 @@ def _keep(state: AttemptState, key: str, place: str, row: dict[str, Any], found:
     places[place][0]["notes"] |= {"revision": revision, "until": row["n"]}
 
 
-async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> None:
+async def _record(state: AttemptState, keys: set[str], writer: StepId | None) -> None:
     """Records the values that the task has read from these keys, which the step `writer` is about to write."""
     replay = state.ensure_replay()
     reads = state.key_reads
@@ -87,7 +165,7 @@ async def record(state: AttemptState, keys: set[str], writer: StepId | None) -> 
         await write(wire, value)
 
 
-async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entry) -> tuple[Any, int]:
+async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entry) -> tuple[Any, int | None]:
     replay = state.ensure_replay()
     history = replay.history
     writer = entry.notes.get("writer")
@@ -98,7 +176,13 @@ async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entr
             await _discard(state, key, place, entry, found[1])
             _keep(state, key, place, _row(_latest(history, place, n)[1], entry.called_after), found)
             return found
-    return await persist(state.hold, lambda: load(state.blobs, decode(entry.result))), entry.notes["revision"]
+    value = await persist(state.hold, lambda: load(state.blobs, decode(entry.result)))
+    return value, None if _is_settled(history, key, entry) else entry.notes["revision"]
+
+
+def _is_settled(history: History, key: str, entry: Entry) -> bool:
+    tracked = history.tracked_reads.get(key)
+    return tracked is not None and entry.number <= tracked["settled_number"]
 
 
 async def _discard(state: AttemptState, key: str, place: str, entry: Entry, revision: int) -> None:
@@ -109,7 +193,16 @@ async def _discard(state: AttemptState, key: str, place: str, entry: Entry, revi
     is_used = any(one.status == "completed" and one.number >= first and one.id.name != _NAME for one in history.entries.values())
     reread = {} if is_used else {key: revision}
     state.key_reads.replayed.pop(place, None)
+    if _is_settled(history, key, entry):
+        state.hold.reads[key] = entry.notes["revision"]
+        state.warnings.warn(
+            "write_kept",
+            f"The task repeats its write to the key {key!r}, which someone else has changed since. Check the key's value. Make "
+            f'the write in a step, and submit such tasks with writes=["state/{key}"] and protect_claims=True.',
+        )
     state.hold.reads.update(reread)
+    if key in history.tracked_reads:
+        replay.journal.report_read_again(key)
     row = _row(_latest(history, place, entry.id.n)[1], entry.called_after, until=-1, reread=reread)
     await replay.journal.write(row, b"null")
     history.reads |= reread

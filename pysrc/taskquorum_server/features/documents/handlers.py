@@ -15,8 +15,8 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.money import DEFAULT_CURRENCY
-from taskquorum.common.protocol import DOUBTS_VERSION
-from taskquorum.errors import InvalidError, NotFoundError, ProblemError
+from taskquorum.common.protocol import DOUBTS_VERSION, FLEET_VERSION
+from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
 from taskquorum_server.features.documents import schema, templates
 from taskquorum_server.features.documents.schema import (
     Pause,
@@ -75,6 +75,8 @@ class Documents:
         command = cmd.PutDocument(
             self.kind, body, tenant=tenant, name=name, next_wall_us=self.check(body, tenant), condition=condition(call)
         )
+        if isinstance(body, Settings) and _protects_claims(body) and not call.node.has_machine_version(FLEET_VERSION):
+            raise ConflictError("claims cannot be protected while some nodes run an older release. Upgrade all nodes first")
         if isinstance(body, Schedule):
             # Move `paused` from the document to the command, because the state machine stores it separately. Omit `paused=False`
             # on an older machine version, where no schedule can be paused.
@@ -122,6 +124,11 @@ class Documents:
         """Lists the documents of this kind, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT) if self.scoped else ""
         lists.answer(call, call.state.documents, {"kind": self.kind, "tenant": tenant})
+
+
+def _protects_claims(settings: Settings) -> bool:
+    conflicts = settings.conflicts
+    return conflicts is not UNSET and bool(conflicts.protected_keys or conflicts.protected_task_types)
 
 
 def _keep_currency(state: Native, planning: NodeContext, body: Settings, tenant: str) -> None:

@@ -94,11 +94,13 @@ class Shares(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 class Conflicts(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Default conflict policies for tasks that set none. The longest matching resource pattern in `keys` applies first, then
-    `task_types`.
+    `task_types`. `protected_keys` and `protected_task_types` are the defaults for `protect_claims`, in the same order.
     """
 
     keys: Annotated[dict[Pattern, ConflictPolicy], Meta(max_length=256)] | UnsetType = UNSET
     task_types: Annotated[dict[TaskType, ConflictPolicy], Meta(max_length=1000)] | UnsetType = UNSET
+    protected_keys: Annotated[dict[Pattern, bool], Meta(max_length=256)] | UnsetType = UNSET
+    protected_task_types: Annotated[dict[TaskType, bool], Meta(max_length=1000)] | UnsetType = UNSET
 
 
 class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):

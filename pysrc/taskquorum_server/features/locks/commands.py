@@ -78,6 +78,8 @@ def acquire_command(tenant: str, name: str, body: LockAcquire, at: str = "") -> 
         policy=body.policy,
         keep=body.keep,
         yields=body.yields,
+        gives_way=body.yields and body.gives_way,
+        enclosing_owners=[] if at else body.enclosing_owners,  # A transaction never waits.
     )
 
 

@@ -33,7 +33,11 @@ class LockAcquire(Struct, forbid_unknown_fields=True):
     priority or the `priority` field. With `policy: wound`, the lock is taken away from younger owners.
 
     With `keep: waits`, a task keeps the lock while it is suspended between attempts. With `keep: retries`, it also keeps it after
-    a failed or lost attempt. `yields` allows the server to revoke a waiting attempt when its slot is needed.
+    a failed or lost attempt. `yields` allows the server to revoke a waiting attempt when the lock's holder needs its slot.
+    With `gives_way` as well, it may also do so for other ready tasks while the holder is suspended.
+
+    `enclosing_owners` names the owners that cannot release their locks until this request is granted. It is used only to detect
+    deadlocks.
     """
 
     owner: Name | UnsetType = UNSET
@@ -47,6 +51,8 @@ class LockAcquire(Struct, forbid_unknown_fields=True):
     policy: Literal["wait", "wound"] = "wait"
     keep: Keep = "attempt"
     yields: bool = False
+    gives_way: bool = False
+    enclosing_owners: Annotated[list[Name], Meta(max_length=16)] = []
 
 
 class LockToken(Struct, forbid_unknown_fields=True):
@@ -115,7 +121,10 @@ class LockWaiting(_Owner, kw_only=True):
 
 
 class Lock(Struct):
-    """A lock. It is free if it has no holders. `queue` lists the waiters in the order in which they will get it."""
+    """A lock. It is free if it has no holders. `queue` lists the waiters in the order in which they will get it.
+
+    Of the tasks that wait without a slot, it lists only the first, whose `leaves_in_ms` is 0.
+    """
 
     name: str
     tenant: str

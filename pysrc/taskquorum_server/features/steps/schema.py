@@ -305,6 +305,20 @@ class StepShown(Struct):
     """The `name` and the `token` of whoever has answered the question."""
 
 
+class TrackedRead(Struct):
+    """A task's latest read of one key."""
+
+    revision: int
+    from_number: int
+    """The number of the first step that rests on the read."""
+    settled_number: int
+    """The reads of the key that were recorded up to this step are settled, because the task has overwritten them. 0 for none."""
+    is_open: bool
+    """Whether a change of the key is still a conflict."""
+    is_accepted: bool
+    """Whether the key has changed and the task's policy accepts that. A replay then reads the key at `revision`."""
+
+
 class StepPage(Struct):
     """A page of a task's steps. Pages read earlier remain valid as long as `generation` and `submit_revision` are unchanged."""
 
@@ -334,6 +348,8 @@ class StepPage(Struct):
     """
     written_revisions: dict[str, int] | UnsetType = UNSET
     """For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key."""
+    reads: dict[str, TrackedRead] | UnsetType = UNSET
+    """The keys on which the steps rest, from machine version 14 on."""
 
 
 class PreviewedStep(Struct):

@@ -18,7 +18,7 @@ from taskquorum_server.http.problem_answers import Problem, TaskStatus
 class Warned(Struct):
     """A warning about a likely problem with a submit. `field` is a JSON pointer into the request body."""
 
-    code: Literal["no_agent", "deadline_missed"]
+    code: Literal["no_agent", "deadline_missed", "shell_pattern"]
     field: str
     detail: str
 
@@ -230,6 +230,7 @@ class Task(Struct):
     conflict_policy: ConflictPolicy | UnsetType = UNSET
     resume_over_budget: bool | UnsetType = UNSET
     hold_while_waiting: bool | UnsetType = UNSET
+    protect_claims: bool | UnsetType = UNSET
     concurrency: Concurrency | UnsetType = UNSET
     rate_limit: RateLimit | UnsetType = UNSET
     gang: Gang | UnsetType = UNSET

@@ -2,30 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 from taskquorum.common.money import MONEY
+from taskquorum_server.features.conflicts import shell_patterns
 from taskquorum_server.features.tasks import estimates
 from taskquorum_server.features.tasks.estimates import Estimates
-from taskquorum_server.features.tasks.graphs import Graph, refuse, single_task_graph
+from taskquorum_server.features.tasks.graphs import Fault, Graph, refuse, single_task_graph
 from taskquorum_server.features.tasks.known_types import TaskTypes
 from taskquorum_server.features.tasks.normalize import Submit
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.node.protocol import Native
 
+PATTERN_WARNINGS_MAX: Final = 8
+
 
 def find_warnings(history: Estimates, item: Submit, strict: bool | None) -> list[dict[str, Any]]:
     """Returns warnings about a submit, or raises them as InvalidError in strict mode, which is the default for generated graphs.
 
-    Outside strict mode, a single task is checked only for a missing agent. Its deadline is left to the scheduler.
+    Outside strict mode, a single task's deadline is left to the scheduler. A warning about a pattern is never raised.
     """
     if item.graph is not None or strict:
         return _forecast(history, item, strict)[0]
     assert item.task is not None
-    if not history.without_agent(item.tenant, [item.task]):
-        return []
-    return [estimates.no_agent(item.task, item.base, history.task_types(item.tenant)).shown()]
+    found = []
+    if history.without_agent(item.tenant, [item.task]):
+        found.append(estimates.no_agent(item.task, item.base, history.task_types(item.tenant)))
+    if item.task.reads or item.task.writes:
+        found.extend(islice(shell_patterns.warnings(item.task, item.base), PATTERN_WARNINGS_MAX))
+    return [fault.shown() for fault in found]
 
 
 def dry_run(state: Native, planning: NodeContext, item: Submit, strict: bool | None) -> dict[str, Any]:
@@ -50,4 +58,11 @@ def _forecast(
     found = estimates.warnings(graph, forecasts, plan, now, item.deadline, types)
     if item.generated if strict is None else strict:
         refuse(found)
+    found.extend(islice(_pattern_warnings(graph), PATTERN_WARNINGS_MAX))
     return [fault.shown() for fault in found], graph, forecasts, plan
+
+
+def _pattern_warnings(graph: Graph) -> Iterator[Fault]:
+    for position, task in enumerate(graph.tasks):
+        if task.reads or task.writes:
+            yield from shell_patterns.warnings(task, graph.pointer(position))

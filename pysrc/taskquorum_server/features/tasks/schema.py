@@ -166,6 +166,10 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     """The session's title, if this turn creates the session."""
     resume_over_budget: bool = False
     """Whether a task that has steps resumes if its budget is exhausted by then."""
+    protect_claims: bool | UnsetType = UNSET
+    """Whether the task keeps its `reads` and `writes` from its start to its end, also between attempts. By default, the cluster's
+    settings decide.
+    """
     parent_task_id: None = None
     """Only null is accepted. A running task adds children with `expand`."""
 

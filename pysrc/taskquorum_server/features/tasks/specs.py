@@ -29,7 +29,7 @@ _COPIED_FIELDS: Final = tuple(
 SPEC_FIELDS: Final = frozenset(_COPIED_FIELDS) | {
     "task_type", "task_data", "priority", "requirements", "not_before", "deadline", "timeouts", "retry", "labels",
     "concurrency", "rate_limit", "gang", "hold_while_waiting",
-    "reads", "writes", "conflict_policy", "budget", "max_cost", "quotas", "negotiate",
+    "reads", "writes", "conflict_policy", "protect_claims", "budget", "max_cost", "quotas", "negotiate",
 }  # fmt: skip
 """The fields that `task_spec` applies. Its callers apply or reject the others (see `fields.py`)."""
 
@@ -116,12 +116,20 @@ def cost_limits(max_cost: int | Mapping[str, int] | UnsetType) -> Mapping[str, i
 
 def _sharing(task: TaskSubmit, base: str) -> cmd.Sharing | None:
     is_plain = task.conflict_policy is task.budget is task.max_cost is task.quotas is task.negotiate is UNSET
-    if is_plain and not (task.reads or task.writes):
+    if is_plain and task.protect_claims is UNSET and not (task.reads or task.writes):
         return None
     reads, writes = (check_patterns(getattr(task, name), f"{base}/{name}") for name in ("reads", "writes"))
     shared = cmd.Sharing(reads=reads, writes=writes, max_cost=cost_limits(task.max_cost))
     if task.conflict_policy is not UNSET:
         shared.rule = task.conflict_policy
+    if task.protect_claims is True and not task.hold_while_waiting:
+        raise InvalidError(
+            "protect_claims keeps a task's claims until it ends, but hold_while_waiting=false releases them at each wait. Remove "
+            "one of the two fields",
+            field=f"{base}/protect_claims",
+        )
+    if task.protect_claims is not UNSET:
+        shared.protects_claims = task.protect_claims
     if task.budget is not UNSET:
         shared.budget = task.budget
     if task.quotas is not UNSET:

@@ -1,0 +1,140 @@
+"""Tests that an interrupted task either keeps its claims or reports that it has lost them."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from taskquorum import InvalidError
+from tests.support.fleet import fleet_of, sibling
+from tests.support.waiting import TIMEOUT_S
+
+pytestmark = pytest.mark.cluster
+
+
+class Editor:
+    """Appends lines to a document. The first model call for the line "one" fails once a rival is queued."""
+
+    def __init__(self):
+        self.lines = []
+        self.calls = Counter()
+        self.has_begun = asyncio.Event()
+        self.has_rival = asyncio.Event()
+
+    async def model(self, lines, line):
+        self.calls[line] += 1
+        if self.calls == {"one": 1}:
+            self.has_begun.set()
+            await self.has_rival.wait()
+            raise ConnectionError("the model is overloaded")
+        return [*lines, line]
+
+    async def edit(self, ctx, line):
+        lines = await ctx.step("read", lambda: list(self.lines), match=0)
+        lines = await ctx.step("model", self.model, lines, line, match=lines)
+        await ctx.step("write", lambda: setattr(self, "lines", lines), match=lines)
+
+    async def race(self, fleet, rival=None, **options):
+        first = await fleet.client.submit(fleet.task("edit", "one", writes=[fleet.prefix], **options))
+        await asyncio.wait_for(self.has_begun.wait(), TIMEOUT_S)
+        second = await fleet.client.submit(fleet.task("edit", "two", writes=[fleet.prefix], **rival or {}))
+        self.has_rival.set()
+        return [await fleet.client.wait(task.id, timeout_s=TIMEOUT_S) for task in (first, second)]
+
+
+URGENT = {"priority": 9, "conflict_policy": "priority"}
+
+
+@pytest.mark.parametrize("rival", [None, URGENT])
+async def test_an_overtaken_task_completes_with_a_warning_that_names_the_writer(shared, rival):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit, strict_replay=True) as fleet:
+        first, second = await editor.race(fleet, rival)
+        newest = (await fleet.client.conflicts(task=first.id)).items[0]
+    [message] = [warning["message"] for warning in first.warnings if warning["code"] == "claim_lost"]
+    assert first.succeeded and all(part in message for part in (fleet.prefix, second.id, "protect_claims=True"))
+    assert newest["found"] == f"task {second.id} has used it since"
+
+
+async def test_a_task_that_holds_nothing_while_it_waits_gets_no_warning(shared):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit) as fleet:
+        first, _ = await editor.race(fleet, hold_while_waiting=False)
+        with pytest.raises(InvalidError, match="Remove one of the two"):
+            await fleet.run("edit", writes=["doc"], hold_while_waiting=False, protect_claims=True)
+    assert first.succeeded and first.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("rival", "idempotent", "lines"),
+    [(None, True, ["one", "two"]), (URGENT, False, ["one", "two"]), (URGENT, True, ["two", "one"])],
+)
+async def test_protected_claims_lose_no_edit(shared, rival, idempotent, lines):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit, strict_replay=True) as fleet:
+        first, _ = await editor.race(fleet, rival, protect_claims=True, idempotent=idempotent)
+    assert editor.lines == lines and first.warnings == []
+
+
+@pytest.mark.parametrize(("own", "lines"), [(None, ["one", "two"]), (False, ["one"])])
+@pytest.mark.parametrize(("setting", "name"), [("protected_keys", "*"), ("protected_task_types", "edit")])
+async def test_the_settings_protect_a_task_without_its_own_option(shared, setting, name, own, lines):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit) as fleet:
+        assert shared.leader().call("PUT", "/settings", {"conflicts": {setting: {fleet.prefix + name: True}}}).status < 300
+        await editor.race(fleet, protect_claims=own)
+    assert editor.lines == lines
+
+
+async def test_a_displaced_task_asks_again_and_keeps_its_effect(shared):
+    document, payments = ["old"], []
+
+    async def work(ctx, data):
+        text = await ctx.step("read", "".join, document, match=0)
+        await ctx.effect("pay", payments.append, 1, key="fee")
+        return text, await ctx.ask("Go on?")
+
+    async def rival(ctx, data):
+        document[0] = "new"
+
+    async with fleet_of(shared, work, rival, strict_replay=True) as fleet:
+        task = await fleet.client.submit(fleet.task("work", writes=[fleet.prefix], protect_claims=True, idempotent=True))
+        await fleet.reaches(task.id, "input_required")
+        await fleet.run("rival", writes=[fleet.prefix], **URGENT)
+        for answer in ("first", "second"):
+            [question] = (await fleet.reaches(task.id, "input_required")).questions
+            await fleet.client.give_input(task.id, answer, question=question["id"])
+        assert (await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result == ["new", "second"]
+    assert payments == [1]
+
+
+async def test_a_parent_does_not_overtake_its_own_child(shared):
+    failures = []
+
+    async def child(ctx, data):
+        await ctx.step("read", int)
+        if not failures:
+            failures.append(ctx.task_id)
+            raise ConnectionError
+
+    async def parent(ctx, data):
+        await asyncio.gather(ctx.call(sibling(ctx, "child", writes=[fleet.prefix], retry={"backoff_ms": 2500})), ctx.sleep(1.5))
+
+    async with fleet_of(shared, parent, child) as fleet:
+        states = [await fleet.run("parent", writes=[fleet.prefix]), await fleet.client.get(failures[0])]
+    assert [(state.status, state.warnings) for state in states] == [("completed", [])] * 2
+
+
+@pytest.mark.parametrize("strict", ["true", "false"])
+@pytest.mark.parametrize("base", ["", "/tasks/0"])
+async def test_a_shell_pattern_is_accepted_with_a_warning(shared, strict, base):
+    async def work(ctx, data):
+        return None
+
+    async with fleet_of(shared, work) as fleet:
+        await fleet.run("work")
+        task = {"task_type": f"{fleet.prefix}work", "reads": ["src/**/*.py"], "writes": ["src/*", "a.{c,h}"]}
+        body = {"tasks": [task]} if base else task
+        answer = await fleet.client.link.call("POST", "/tasks/distributed", json=body, params={"strict": strict})
+    found = [(warning["code"], warning["field"]) for warning in answer.body["warnings"]]
+    assert found == [("shell_pattern", f"{base}/reads/0"), ("shell_pattern", f"{base}/writes/1")]
