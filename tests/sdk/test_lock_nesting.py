@@ -37,7 +37,8 @@ class Server:
         if "enclosing_owners" in body:
             if self.is_old:
                 return problem(422, "unknown_field")
-            self.enclosing[name] = [self._locks_by_owner[owner] for owner in body["enclosing_owners"]]
+            if body["enclosing_owners"] != [body["owner"]]:
+                self.enclosing[name] = [self._locks_by_owner[owner] for owner in body["enclosing_owners"]]
         self._locks_by_owner[body["owner"]] = name
         return web.json_response({"token": 7, "expires_in_ms": 30_000, "revision": 7})
 

@@ -1151,6 +1151,8 @@ export interface components {
             reads?: {
                 [key: string]: components["schemas"]["TrackedRead"];
             };
+            /** @description With `reads`, the number of times that a stale read has discarded steps since the last manual retry. */
+            stale_rollbacks?: number;
         };
         /**
          * StepRecord

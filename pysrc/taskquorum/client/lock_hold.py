@@ -86,7 +86,7 @@ class Hold:
         self._until = 0.0
         self._pid = 0
         self._enclosing_owners: list[str] = []
-        self._names_enclosing_at = 0.0
+        self._names_enclosing_at = math.inf
         self._rejection: ConflictError | None = None
         """The error of a renewal that was rejected before the lock would have expired."""
         self._renewal: asyncio.Task[None] | None = None
@@ -110,6 +110,8 @@ class Hold:
         """Waits for the lock. Raises ConflictError with the code `lock_held` after `timeout_s`, or with the code `deadlock`."""
         if self.owner is None:
             self._body["owner"] = new_owner()
+        if self.timeout_s is None and "owner" in self._body and not self._enclosing_owners:
+            self._enclosing_owners = [self._body["owner"]]  # This shows that the wait does not end by itself.
         self._pid = os.getpid()
         self._rejection = None
         closings = self.link.closings
@@ -170,6 +172,7 @@ class Hold:
                     is_older_node = isinstance(error, ProblemError) and error.code == "unknown_field"
                     if is_older_node and self._enclosing_owners:
                         self._enclosing_owners = []
+                        requests.pop()  # The request before it still holds the place in the queue.
                     else:
                         await patience.pause_after(error)
             raise ServerUnreachableError(

@@ -68,6 +68,18 @@ class Caller:
 _ENTERED: ContextVar[tuple[Block, ...]] = ContextVar("taskquorum_lock_blocks", default=())
 
 
+_ACQUIRED: ContextVar[frozenset[Hold]] = ContextVar("taskquorum_acquired_locks", default=frozenset())
+
+
+def note_acquired(hold: Hold) -> None:
+    _ACQUIRED.set(frozenset(one for one in _ACQUIRED.get() if not one.lost) | {hold})
+
+
+def holds_any_lock() -> bool:
+    """Returns whether a lock that this context has entered is still held, even one with `owner=` or one entered by hand."""
+    return any(not hold.lost for hold in _ACQUIRED.get())
+
+
 def enclosing_blocks() -> tuple[Block, ...]:
     """Returns the open blocks of the calling thread or task, outermost first."""
     return tuple(block for block in _ENTERED.get() if block.is_open and block.runner is _runner())

@@ -23,7 +23,7 @@ from taskquorum.client.lock_hold import Hold as Hold
 from taskquorum.client.lock_hold import LockLost as LockLost
 from taskquorum.client.lock_hold import finish
 from taskquorum.client.lock_hold import new_owner as new_owner
-from taskquorum.client.lock_nesting import Caller, EnterMethod, Gate, OpenBlocks, enclosing_blocks
+from taskquorum.client.lock_nesting import Caller, EnterMethod, Gate, OpenBlocks, enclosing_blocks, note_acquired
 from taskquorum.common.lease import lease_clock
 from taskquorum.errors import ConflictError
 
@@ -270,6 +270,7 @@ class Lock:
         except BaseException:  # Ctrl-C may have arrived just as the lock was acquired.
             self._run(self._undo_enter(entered))
             raise
+        note_acquired(self._hold)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -285,6 +286,7 @@ class Lock:
         task = asyncio.current_task()
         assert task is not None
         await self._enter(Caller(task, enclosing_blocks()), [])
+        note_acquired(self._hold)
         self._blocks.setdefault(task, _Block(task)).depth += 1
         return self
 

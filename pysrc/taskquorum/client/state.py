@@ -24,7 +24,7 @@ from taskquorum.client.transport import Answer
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member, offload_tasks
-from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, WRITER_HEADER
+from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, SETTLE_HEADER, WRITER_HEADER
 from taskquorum.common.urls import segment, state_path
 from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
@@ -173,6 +173,7 @@ class StateCalls(BlobCalls):
             for hook in WRITE_HOOKS:
                 if (writer := await hooks.enter_async_context(hook(_written_keys(wire)))) is not None:
                     headers[WRITER_HEADER] = writer
+                    headers[SETTLE_HEADER] = "true"
             answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
         shown: responses.TransactionDone = await self._loaded(answer, answer.body)
         return shown

@@ -50,6 +50,8 @@ CLOSE_SIGNAL: Final = "taskquorum.close"
 """`ctx.close_signal` is recorded as a wait for this reserved signal. The wait's `name` holds the signal to close."""
 WRITER_HEADER: Final = "Taskquorum-Task"
 """Names the task that sends a transaction, so that its writes do not make its own reads stale."""
+SETTLE_HEADER: Final = "Taskquorum-Settle"
+"""With `true`, those writes may settle the task's reads. Its agent must then stop reporting them."""
 WARNINGS_HEADER: Final = "Taskquorum-Warnings"
 """Carries the warnings that a client attaches to the tasks that it submits."""
 SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
@@ -59,7 +61,7 @@ CONSTRAINTS_VERSION: Final = 11
 DOUBTS_VERSION: Final = 12
 """The first machine version that remembers the effects of discarded work, and divides a budget among parallel steps."""
 FLEET_VERSION: Final = 14
-"""The first machine version that can protect claims."""
+"""The first machine version that can protect claims and settle reads."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
 

@@ -319,6 +319,7 @@ impl Body {
     fn is_of_version_14(&self) -> bool {
         let is_new = match self {
             Self::CallTasks(call) => call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()),
+            Self::Txn(txn) => txn.settles_reads,
             Self::AcquireLock(acquire) => acquire.gives_way || !acquire.enclosing_owners.is_empty(),
             _ => false,
         };

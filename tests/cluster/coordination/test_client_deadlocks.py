@@ -79,3 +79,20 @@ async def test_a_cycle_that_an_asyncio_timeout_ends_is_no_deadlock(shared: Clust
     async with AsyncClient(shared.servers) as client:
         lock = functools.cache(client.lock) if shares_objects else client.lock
         assert await asyncio.gather(transfer("x", "y", 0.5), transfer("y", "x", None)) == ["backed off", "done"]
+
+
+@pytest.mark.parametrize(("timeout_s", "code"), [(2, "lock_held"), (None, "deadlock")])
+def test_a_writer_between_two_shared_blocks_is_a_deadlock_only_without_a_timeout(shared: Cluster, timeout_s, code) -> None:
+    def enter(**options):
+        try:
+            with client.lock("shelf", **options):
+                return "done"
+        except ConflictError as error:
+            return error.code
+
+    with Client(shared.servers) as client, ThreadPoolExecutor(1) as threads:
+        with client.lock("shelf", mode="shared"):
+            writer = threads.submit(enter, timeout_s=timeout_s)
+            until(lambda: writer.done() or client.show_lock("shelf")["queue"], "the writer waits")
+            reader = enter(mode="shared")
+        assert {reader, writer.result(TIMEOUT_S)} == {"done", code}

@@ -1,6 +1,7 @@
 """Tests that a task keeps a lock while it is suspended inside the lock's block, using the SDK on three real nodes."""
 
 import asyncio
+import contextlib
 from typing import Any
 
 import pytest
@@ -219,12 +220,14 @@ async def test_strict_replay_fails_a_task_whose_lock_was_taken_during_a_wait(sha
     assert "write" not in [step["name"] for step in steps]
 
 
-async def test_waiters_make_way_in_their_order_unless_they_have_a_timeout(shared: Cluster) -> None:
+@pytest.mark.parametrize("block", ["timeout", "client lock"])
+async def test_waiters_make_way_in_their_order_unless_that_would_interrupt_a_block(shared: Cluster, block: str) -> None:
     runs, order = [], []
 
     async def deploy(ctx, name):
         runs.append(name)
-        async with asyncio.timeout(600 if name == "timed" else None), ctx.lock(fleet.prefix):
+        outer = asyncio.timeout(600) if block == "timeout" else fleet.client.lock(fleet.prefix + name, owner="me")
+        async with outer if name == "enclosed" else contextlib.nullcontext(), ctx.lock(fleet.prefix):
             if name == "holder":
                 await ctx.ask("Deploy?")
             order.append(name)
@@ -235,11 +238,11 @@ async def test_waiters_make_way_in_their_order_unless_they_have_a_timeout(shared
     async with fleet_of(shared, deploy, plus_one, slots=3, strict_replay=True) as fleet:
         tasks = [await fleet.client.submit(fleet.task("deploy", "holder"))]
         await fleet.reaches(tasks[0].id, "input_required")
-        for position, name in enumerate(("first", "timed", "last"), 1):
+        for position, name in enumerate(("first", "enclosed", "last"), 1):
             tasks.append(await fleet.client.submit(fleet.task("deploy", name, priority=position)))
             await eventually(queue_length, position)
         assert (await fleet.run("plus_one", 1)).result == 2
         await fleet.client.give_input(tasks[0].id, True)
         states = [await fleet.client.wait(task.id, timeout_s=30) for task in tasks]
-    assert order == ["holder", "first", "timed", "last"]
-    assert runs.count("timed") == 1 and warning_codes(*states) == []
+    assert order == ["holder", "first", "enclosed", "last"]
+    assert runs.count("enclosed") == 1 and warning_codes(*states) == []

@@ -35,7 +35,7 @@ class Editor:
         await ctx.step("write", lambda: setattr(self, "lines", lines), match=lines)
 
     async def race(self, fleet, rival=None, **options):
-        first = await fleet.client.submit(fleet.task("edit", "one", writes=[fleet.prefix], **options))
+        first = await fleet.client.submit(fleet.task("edit", "one", writes=[f"{fleet.prefix}*"], **options))
         await asyncio.wait_for(self.has_begun.wait(), TIMEOUT_S)
         second = await fleet.client.submit(fleet.task("edit", "two", writes=[fleet.prefix], **rival or {}))
         self.has_rival.set()
@@ -138,3 +138,31 @@ async def test_a_shell_pattern_is_accepted_with_a_warning(shared, strict, base):
         answer = await fleet.client.link.call("POST", "/tasks/distributed", json=body, params={"strict": strict})
     found = [(warning["code"], warning["field"]) for warning in answer.body["warnings"]]
     assert found == [("shell_pattern", f"{base}/reads/0"), ("shell_pattern", f"{base}/writes/1")]
+
+
+async def test_a_narrow_exception_does_not_unprotect_a_wide_claim(shared):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit) as fleet:
+        keys = {f"{fleet.prefix}*": True, f"{fleet.prefix}tmp/*": False}
+        assert shared.leader().call("PUT", "/settings", {"conflicts": {"protected_keys": keys}}).status < 300
+        await editor.race(fleet)
+    assert editor.lines == ["one", "two"]
+
+
+async def test_a_task_that_starts_again_asks_before_it_pays_under_a_new_key(shared):
+    payments = []
+
+    async def work(ctx, data):
+        await ctx.effect("pay", payments.append, 1, key=str(await ctx.uuid()))
+        await ctx.ask("Go on?")
+
+    async def rival(ctx, data):
+        return None
+
+    async with fleet_of(shared, work, rival, strict_replay=True) as fleet:
+        task = await fleet.client.submit(fleet.task("work", writes=[fleet.prefix], protect_claims=True, idempotent=True))
+        await fleet.reaches(task.id, "input_required")
+        await fleet.run("rival", writes=[fleet.prefix], **URGENT)
+        await fleet.client.give_input(task.id, True)
+        [question] = (await fleet.reaches(task.id, "input_required")).questions
+    assert "'pay'" in question["prompt"] and payments == [1]

@@ -1,11 +1,14 @@
 """Tests `ctx.read` in tasks that are replayed after the key has changed."""
 
+import asyncio
 import contextlib
+import threading
 import time
 
 import pytest
 
-from tests.support.fleet import fleet_of
+from taskquorum import Client
+from tests.support.fleet import fleet_of, sibling
 from tests.support.waiting import TIMEOUT_S
 
 pytestmark = pytest.mark.cluster
@@ -98,3 +101,77 @@ async def test_reruns_on_a_busy_key_slow_down_and_have_no_limit(shared):
         state = await fleet.run("work", fleet.prefix, conflict_policy="priority", retry={"max_attempts": 1})
     assert state.succeeded and [warning["code"] for warning in state.warnings] == ["key_busy"]
     assert starts[5] - starts[4] > 0.7
+
+
+@pytest.mark.parametrize("shape", ["older SDK", "second write", "checkpoint", "read in the block"])
+async def test_a_rerun_after_a_guarded_update_keeps_a_rivals_change(shared, monkeypatch, shape):
+    """Each task adds itself to a set. Before it completes, a rival does so too, and changes another key."""
+    runs = []
+    if shape == "older SDK":
+        monkeypatch.setattr("taskquorum.client.state.SETTLE_HEADER", "Unknown")
+
+    async def add(members):
+        await fleet.client.kv_put(fleet.prefix, sorted({*members, "task"}))
+
+    async def work(ctx, key):
+        async with ctx.lock(key):
+            members = ctx.checkpoint or await ctx.read(key)
+            if shape == "checkpoint":
+                await ctx.save_checkpoint(members)
+                await ctx.read(f"{key}other")
+            await ctx.step("add", add, members)
+            if shape == "second write":
+                await ctx.read(f"{key}other")
+                await ctx.step("add again", add, members)
+            if shape == "read in the block":
+                await ctx.step("show", str, await ctx.read(key))
+        runs.append(key)
+        if len(runs) == 1:
+            for changed in (key, f"{key}other"):
+                assert shared.leader().call("PUT", f"/state/{changed}", {"value": ["first", "rival", "task"]}).status < 300
+
+    async with fleet_of(shared, work, strict_replay=True) as fleet:
+        await fleet.client.kv_put(fleet.prefix, ["first"])
+        state = await fleet.run("work", fleet.prefix)
+        assert (state.error, len(runs)) == (None, 2)
+        assert (await fleet.client.kv_get(fleet.prefix)).value == ["first", "rival", "task"]
+
+
+@pytest.mark.parametrize("run_ms", [0, 3000])
+async def test_a_thread_that_outlives_its_attempt_does_not_update_the_key(shared, run_ms):
+    has_begun, may_write = threading.Event(), threading.Event()
+
+    def put(left):
+        has_begun.set()
+        may_write.wait(TIMEOUT_S)
+        with Client(shared.servers) as client:
+            client.kv_put(fleet.prefix, left)
+
+    async def take(ctx, key):
+        try:
+            await ctx.step("put", put, await ctx.read(key) - 1)
+        finally:
+            threading.Timer(0.5, may_write.set).start()
+
+    async with fleet_of(shared, take, strict_replay=True) as fleet:
+        key = fleet.prefix
+        await fleet.client.kv_put(key, 10)
+        task = await fleet.client.submit(fleet.task("take", key, writes=[f"state/{key}"], protect_claims=True, run_ms=run_ms))
+        assert await asyncio.to_thread(has_begun.wait, TIMEOUT_S)
+        if not run_ms:
+            await fleet.client.reschedule(task.id)
+        assert (await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).succeeded
+        assert (await fleet.client.kv_get(key)).value == 9
+
+
+async def test_a_parent_learns_that_its_own_child_makes_its_read_stale(shared):
+    async def child(ctx, key):
+        await ctx.step("put", fleet.client.kv_put, key, [await ctx.read(key)])
+
+    async def parent(ctx, key):
+        await ctx.read(key)
+        await ctx.call(sibling(ctx, "child", key))
+
+    async with fleet_of(shared, parent, child) as fleet:
+        state = await fleet.run("parent", fleet.prefix, retry={"max_attempts": 1})
+    assert state.error["code"] == "stale_read" and "A descendant has written" in state.warnings[0]["message"]

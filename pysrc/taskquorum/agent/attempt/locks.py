@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.client.lock_hold import Hold
+from taskquorum.client.lock_nesting import holds_any_lock
 from taskquorum.client.locks import LocalLock, Lock, Run
 from taskquorum.client.transport import Link
 from taskquorum.common.lease import lease_clock
@@ -71,14 +72,15 @@ class _Visit:
     """One pass of the function through a lock's block."""
 
     replayed_before: int
+    settled_before: int = 0
     is_over: bool = False
 
 
 class _AttemptHold(Hold):
     """A lock that an attempt holds.
 
-    Used only on the agent's event loop, except that `_AttemptLock` sets `is_caller_alone` and `is_left_by_error` from the
-    caller's thread.
+    Used only on the agent's event loop, except that `_AttemptLock` sets `is_caller_alone`, `gives_way` and `is_left_by_error`
+    from the caller's thread.
     """
 
     def __init__(
@@ -86,7 +88,7 @@ class _AttemptHold(Hold):
     ) -> None:
         super().__init__(link, name, body, tenant=tenant, ttl_s=None, timeout_s=timeout_s)
         self.is_caller_alone = False
-        self.is_caller_timed = False
+        self.gives_way = False
         self.is_left_by_error = False
         self._state = state
         self._visit = _Visit(0)
@@ -128,7 +130,7 @@ class _AttemptHold(Hold):
                 raise LeaseLost(str(error)) from error
             raise
         locks.entered.append(self)
-        visit = self._visit = _Visit(state.replayed_count)
+        visit = self._visit = _Visit(state.replayed_count, state.key_reads.settled_replays)
         if was_in_doubt is not None:
             locks.broken[self.name] = was_in_doubt or not self._is_carried
         if (not self._is_carried or locks.broken.get(self.name)) and self.grant.get("keep") != "attempt":
@@ -192,8 +194,7 @@ class _AttemptHold(Hold):
     async def _request(self, yields: bool) -> None:
         self._body |= {"keep": "retries" if self._state.strict_replay else "waits", "yields": yields}
         self._body.pop("gives_way", None)
-        # An asyncio timeout would start again in the next attempt, so only a deadlock may take the slot of such a waiter.
-        if yields and not self.is_caller_timed:
+        if yields and self.gives_way:
             self._body["gives_way"] = True
         while True:
             try:
@@ -215,7 +216,17 @@ class _AttemptHold(Hold):
 
         Those steps ran in an earlier attempt, which then lost the lock. Called when the replay has caught up.
         """
-        if not visit.is_over and self._state.replayed_count > visit.replayed_before:
+        state = self._state
+        if visit.is_over or state.replayed_count <= visit.replayed_before:
+            return
+        has_settled_update = state.key_reads.settled_replays > visit.settled_before
+        if has_settled_update and state.ensure_replay().history.stale_rollbacks:
+            state.warnings.warn(
+                "lock_interrupted",
+                f"a stale read has made the task repeat the end of its block of the lock {self.name!r}, but not the update "
+                "before it. Another task may have held the lock in between. Move the later ctx.read out of the block.",
+            )
+        else:
             self._report_interruption("an earlier attempt lost it because of a crash, a failure or a release to avoid a deadlock")
 
     def _report_interruption(self, reason: str) -> None:
@@ -296,13 +307,19 @@ class _AttemptLock(Lock):
             self._local = None
         await super()._enter(caller, entered)
 
+    def _note_caller(self) -> None:
+        hold = self._attempt_hold
+        hold.is_caller_alone = self._state.is_alone()
+        # A new attempt would restart an asyncio timeout and interrupt a client's lock, which only a deadlock justifies.
+        hold.gives_way = hold.is_caller_alone and not self._state.branches.has_pending_timer() and not holds_any_lock()
+
     def _note_exit(self, error: BaseException | None) -> None:
         # If several blocks share this lock concurrently, `_hold` is the hold of the block that was entered first.
         if isinstance(self._hold, _AttemptHold):
             self._hold.is_left_by_error = error is not None
 
     def __enter__(self) -> Self:
-        self._attempt_hold.is_caller_alone = self._state.is_alone()
+        self._note_caller()
         return super().__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -310,8 +327,7 @@ class _AttemptLock(Lock):
         super().__exit__(kind, error, trace)
 
     async def __aenter__(self) -> Self:
-        self._attempt_hold.is_caller_alone = self._state.is_alone()
-        self._attempt_hold.is_caller_timed = self._attempt_hold.is_caller_alone and self._state.branches.has_pending_timer()
+        self._note_caller()
         return await super().__aenter__()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

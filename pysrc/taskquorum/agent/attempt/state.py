@@ -84,6 +84,8 @@ class KeyReads:
         """For each key, the record and the value of its latest read in each place."""
         self.settled: set[str] = set()
         """The keys that the run has read and then overwritten under a claim or lock."""
+        self.settled_replays = 0
+        """Number of settled reads that the run has replayed."""
 
     def clear(self) -> None:
         for part in (self.counts, self.replayed, self.unsaved):

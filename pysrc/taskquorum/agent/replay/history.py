@@ -119,6 +119,7 @@ class History:
         """The revision of the task's own last write to each key."""
         self.tracked_reads: Mapping[str, Mapping[str, Any]] = {}
         """The cluster's record of the latest read of each key. It is empty before machine version 14."""
+        self.stale_rollbacks = 0
         self.notes: TaskNotes = {}
         self.last_number = 0
         self.generation = 0
@@ -223,6 +224,7 @@ class History:
         self.rewound_after = page.get("rewound_after")
         self.version = page.get("version")
         self.written_revisions = page.get("written_revisions", {})
+        self.stale_rollbacks = page.get("stale_rollbacks", 0)
         self._track_reads(page.get("reads", {}))
         given = page.get("replacement")
         # A replacement stays in the task's queue of signals, but applies only until the steps are rewound or forgotten again.

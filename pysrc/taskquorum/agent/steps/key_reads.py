@@ -60,6 +60,7 @@ def depend_on(state: AttemptState, key: str, revision: int | None) -> None:
             raise ValueError(f"a task can read at most {READS_MAX} keys with ctx.read. Read the remaining keys with a client.")
         if revision is None:
             settled.add(key)
+            state.key_reads.settled_replays += 1
         else:
             state.hold.reads.setdefault(key, revision)
 
@@ -70,6 +71,9 @@ async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[str | No
     if not any(key in state.hold.reads or key in state.key_reads.settled for key in keys):
         yield None
         return
+    if state.step is not None:
+        # A step's thread can outlive its attempt. The next attempt would read the result of this write, and update it again.
+        state.hold.check_held()
     if state.requests.machine_version >= CONSTRAINTS_VERSION:
         await await_from(state.requests.loop, _record(state, keys, state.step.id if state.step else None))
     yield state.key[0]

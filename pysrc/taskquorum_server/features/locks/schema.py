@@ -37,7 +37,7 @@ class LockAcquire(Struct, forbid_unknown_fields=True):
     With `gives_way` as well, it may also do so for other ready tasks while the holder is suspended.
 
     `enclosing_owners` names the owners that cannot release their locks until this request is granted. It is used only to detect
-    deadlocks.
+    deadlocks among requests that will be repeated without end. Such a request names its own owner if it has no others.
     """
 
     owner: Name | UnsetType = UNSET

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, STATUSES, WRITER_HEADER
+from taskquorum.common.protocol import CONSTRAINTS_VERSION, FLEET_VERSION, SETTLE_HEADER, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import complete_command
@@ -241,6 +241,9 @@ def _transact(
     )
     if (writer := call.request.headers.get(WRITER_HEADER.lower())) and call.node.has_machine_version(CONSTRAINTS_VERSION):
         command.writer = checked_task_id(writer)
+        command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true" and call.node.has_machine_version(
+            FLEET_VERSION
+        )
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key = key

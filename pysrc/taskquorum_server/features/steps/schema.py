@@ -350,6 +350,8 @@ class StepPage(Struct):
     """For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key."""
     reads: dict[str, TrackedRead] | UnsetType = UNSET
     """The keys on which the steps rest, from machine version 14 on."""
+    stale_rollbacks: int | UnsetType = UNSET
+    """With `reads`, the number of times that a stale read has discarded steps since the last manual retry."""
 
 
 class PreviewedStep(Struct):

@@ -579,6 +579,7 @@ class Txn(Command):
     then: Sequence[TxnStep] = []
     otherwise: Sequence[TxnStep] = []
     writer: str = ""
+    settles_reads: bool = False
 
 
 class StepId(Part):

@@ -29,6 +29,9 @@ pub struct Txn {
     #[prost(bytes = "vec", tag = "7")]
     #[serde(deserialize_with = "json::id")]
     pub writer: Vec<u8>,
+    /// True if the writer's SDK stops reporting the reads that these writes settle. Added in machine version 14.
+    #[prost(bool, tag = "8")]
+    pub settles_reads: bool,
 }
 
 /// A condition that compares a field of a key, task, lock or budget with a value.

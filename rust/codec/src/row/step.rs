@@ -246,6 +246,12 @@ pub struct TrackedRead {
     /// The reads of this key that were recorded up to this step number are settled. 0 if none is.
     #[prost(uint32, tag = "5")]
     pub settled_number: u32,
+    /// True if the task's checkpoint rests on a settled read of this key.
+    #[prost(bool, tag = "6")]
+    pub is_in_checkpoint: bool,
+    /// The next step number when the task last wrote the key again after a settled read, or 0.
+    #[prost(uint32, tag = "7")]
+    pub written_number: u32,
 }
 
 impl TrackedRead {

@@ -152,3 +152,8 @@ fn protected_claims_need_version_14_and_the_hints_of_a_lock_request_are_dropped_
     request.adapt_to(13);
     assert_eq!(request.machine_version(), 2);
 }
+
+#[test]
+fn settling_reads_needs_version_14() {
+    assert_eq!(common::fleet::settling_txn().machine_version(), 14);
+}

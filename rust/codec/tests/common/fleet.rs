@@ -21,8 +21,20 @@ pub fn enclosed_lock_request() -> Body {
     Body::AcquireLock(AcquireLock { gives_way: true, enclosing_owners: vec![text("outer")], ..AcquireLock::default() })
 }
 
+pub fn settling_txn() -> Body {
+    Body::Txn(Txn { settles_reads: true, ..Txn::default() })
+}
+
 fn task_with_reads() -> TaskRow {
-    let read = TrackedRead { key: text("k"), revision: 1, from_number: 2, state: ReadState::Closed as i32, settled_number: 4 };
+    let read = TrackedRead {
+        key: text("k"),
+        revision: 1,
+        from_number: 2,
+        state: ReadState::Closed as i32,
+        settled_number: 4,
+        is_in_checkpoint: true,
+        written_number: 5,
+    };
     let steps = Steps { restarted_after: 1, reads: vec![read], ..Steps::default() };
     let wanted = WantedLock { place: 5, priority: -1, gave_way: true, ..WantedLock::default() };
     let holding = Holding { wanted_lock: Some(wanted), ..Holding::default() };
@@ -48,6 +60,7 @@ pub fn samples() -> Vec<Sample> {
     vec![
         frame_sample("command_submit_protected", FrameKind::EntryPayload, entry(protected_submit())),
         frame_sample("command_acquire_lock_enclosed", FrameKind::EntryPayload, entry(enclosed_lock_request())),
+        frame_sample("command_txn_settles_reads", FrameKind::EntryPayload, entry(settling_txn())),
         row_sample("task_tracked_reads", task_with_reads()),
         row_sample("lost_claims", lost_claims()),
         row_sample("lock_placeholder", LockRow { waiting: vec![wait], ..LockRow::default() }),

@@ -9,7 +9,7 @@ use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::machine::Machine;
 
 /// Returns whether the task protects its claims. Its own option comes first. Otherwise it does if the settings protect any of its
-/// claims, by the longest pattern that meets the claim, or else by the task's type.
+/// claims, by the longest pattern that applies, or else by the task's type.
 pub(super) fn protects_claims(machine: &Machine, row: &TaskRow) -> bool {
     let Some(sharing) = row.sharing.as_deref() else { return false };
     if !row.has_claims() || row.releases_while_waiting || !machine.knows_protected_claims() {
@@ -17,11 +17,16 @@ pub(super) fn protects_claims(machine: &Machine, row: &TaskRow) -> bool {
     }
     let settings = &machine.documents.settings().conflicts;
     let is_protected = |claim: &String| {
-        let meeting = settings.protected_keys.iter().filter(|(pattern, _)| codec::pattern::meet(pattern, claim));
+        let meeting = settings.protected_keys.iter().filter(|(pattern, protects)| applies(pattern, **protects, claim));
         let by_key = meeting.max_by_key(|(pattern, _)| pattern.len()).map(|(_, protects)| protects);
         by_key.or(settings.protected_task_types.get(&row.task_type)) == Some(&true)
     };
     sharing.protects_claims.unwrap_or_else(|| sharing.writes.iter().chain(&sharing.reads).any(is_protected))
+}
+
+/// A protecting pattern applies if it shares any name with the claim. An exception must cover the whole claim.
+fn applies(pattern: &str, protects: bool, claim: &str) -> bool {
+    if protects { codec::pattern::meet(pattern, claim) } else { codec::pattern::meet(pattern, &claim.replace('*', "\0")) }
 }
 
 /// Returns whether the task has started, holds its claims, and protects them.

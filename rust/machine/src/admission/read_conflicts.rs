@@ -12,6 +12,7 @@ use codec::row::{
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
+use crate::admission::hold_index::Tenures;
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{KEY_BYTES_MAX, READS_MAX, STALE_PAUSE_MS_MAX, STALE_RERUNS_AT_ONCE};
@@ -30,8 +31,8 @@ const REPLAY_ERRORS: [&str; 3] = ["step_changed", "replay_diverged", "input_chan
 struct StaleReads {
     first: KeyRead,
     current_revision: u64,
-    /// The keys whose reads a rollback undoes.
-    keys: Vec<String>,
+    /// The reads that a rollback undoes.
+    undone: Vec<KeyRead>,
     is_checkpoint_stale: bool,
 }
 
@@ -103,7 +104,7 @@ impl ApplyContext<'_> {
     fn accept_stale_reads(&mut self, id: TaskId, stale: &StaleReads) -> ApplyResult<bool> {
         let mut is_any_new = false;
         for read in &mut self.steps_of(id)?.reads {
-            if read.state() == ReadState::Open && stale.keys.contains(&read.key) {
+            if read.state() == ReadState::Open && stale.undone.iter().any(|one| one.key == read.key) {
                 read.set_state(ReadState::Accepted);
                 is_any_new = true;
             }
@@ -189,12 +190,29 @@ impl ApplyContext<'_> {
         });
         for (key, after) in written.collect::<std::collections::BTreeMap<_, _>>() {
             let before = self.state.key_revision_before(&tenant, key)?;
-            self.note_overwrite(id, key, before)?;
+            self.note_overwrite(id, &KeyRead { key: key.clone(), revision: before }, command.settles_reads)?;
+            self.warn_reading_ancestors(id, key)?;
             let all = &mut self.steps_of(id)?.own_writes;
             let earlier = all.iter().position(|own| own.key == *key).map(|at| all.remove(at)).filter(|own| own.after == before);
             let (before, first) = earlier.map_or((before, revision), |own| (own.before, own.first));
             all.insert(0, OwnWrites { key: key.clone(), before, first, after });
             all.truncate(READS_MAX);
+        }
+        Ok(())
+    }
+
+    /// Warns the ancestors whose read this task's write makes stale, because their rerun repeats the write.
+    fn warn_reading_ancestors(&mut self, id: TaskId, key: &str) -> ApplyResult {
+        let has_read =
+            |above: &TaskId| self.machine.row(*above).is_some_and(|row| open_reads(&row).iter().any(|read| read.key == key));
+        for above in self.ancestors(id).filter(has_read).collect::<Vec<_>>() {
+            if verdict(self.rule_for(above, ConflictKind::State, &format!("state/{key}"))?).is_some() {
+                let message = format!(
+                    "A descendant has written the key \"{key:.100}\", which makes this task's ctx.read stale. Each rerun can repeat \
+                     that write, so check the key's value. In the parent, read such a key with a client inside a step."
+                );
+                self.warn(above, "write_kept", &message)?;
+            }
         }
         Ok(())
     }
@@ -208,8 +226,11 @@ impl ApplyContext<'_> {
     }
 
     fn roll_back_stale_work(&mut self, id: TaskId, stale: &StaleReads, answers: Answers) -> ApplyResult {
-        let from_number = self.number_after_settled(id, &stale.keys, stale.is_checkpoint_stale)?;
-        if stale.is_checkpoint_stale {
+        let from_number = self.number_after_settled(id, &stale.undone, stale.is_checkpoint_stale)?;
+        let (row, state) = self.task_and_state(id)?;
+        if from_number.is_none() && state.has_outdated_update_in_checkpoint(row)? {
+            self.discard_checkpoint(id)?;
+        } else if stale.is_checkpoint_stale {
             self.roll_back_checkpoint(id)?;
         }
         if self.task(id)?.has_forgotten_steps {
@@ -280,11 +301,19 @@ impl StateContext<'_> {
         let changed = self.changed(task, reads)?;
         let Some((first, current_revision)) = changed.first().or(in_checkpoint.first()).cloned() else { return Ok(None) };
         let is_checkpoint_stale = !in_checkpoint.is_empty();
-        let mut keys: Vec<String> = changed.into_iter().map(|(read, _)| read.key).collect();
+        let mut undone: Vec<KeyRead> = changed.into_iter().map(|(read, _)| read).collect();
         if is_checkpoint_stale {
-            keys.extend(task.checkpoint_reads.iter().map(|read| read.key.clone()));
+            undone.extend_from_slice(&task.checkpoint_reads);
         }
-        Ok(Some(StaleReads { first, current_revision, keys, is_checkpoint_stale }))
+        Ok(Some(StaleReads { first, current_revision, undone, is_checkpoint_stale }))
+    }
+
+    /// Returns whether the checkpoint rests on a settled read of a key that someone else has written since. Repeating the task's
+    /// write from that checkpoint would erase the other one.
+    fn has_outdated_update_in_checkpoint(&self, task: &TaskRow) -> ApplyResult<bool> {
+        let settled = task.steps.iter().flat_map(|steps| &steps.reads).filter(|read| read.is_in_checkpoint);
+        let reads: Vec<KeyRead> = settled.map(|read| KeyRead { key: read.key.clone(), revision: read.revision }).collect();
+        Ok(!self.changed(task, &reads)?.is_empty())
     }
 
     /// Returns those of `reads` whose key someone else has changed, each with the key's current revision.

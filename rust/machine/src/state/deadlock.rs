@@ -5,6 +5,7 @@
 //! that made the latest request, so the search starts there. It is skipped unless that owner also holds or wants another lock.
 //!
 //! A request also counts as a wait of its enclosing owners, which stand for the `with` blocks that the caller is inside.
+//! Only requests without a timeout have those, and a search that starts from such a request follows only others like it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,9 +29,12 @@ pub(crate) fn ahead_in_queue(row: &LockRow, at: usize) -> impl Iterator<Item = &
 /// Returns the owners that block `owner` from acquiring a lock. Suspended tasks that keep the lock are left out. A deadlock that
 /// involves such a task does not cause the lock request to be rejected, and is broken later by
 /// [`crate::admission::hold_deadlocks`].
-fn in_the_way<'a>(row: &'a LockRow, owner: &LockOwner) -> Vec<&'a LockOwner> {
+fn in_the_way<'a>(row: &'a LockRow, owner: &LockOwner, only_endless: bool) -> Vec<&'a LockOwner> {
     let is_own = |wait: &LockWait| wait.owner.as_ref() == Some(owner) || is_among(owner, &wait.enclosing_owners);
     let Some(at) = row.waiting.iter().position(is_own) else { return Vec::new() };
+    if only_endless && row.waiting[at].enclosing_owners.is_empty() {
+        return Vec::new();
+    }
     let holders = blocking(row, &row.waiting[at]).filter(|hold| !hold.kept).map(|hold| &hold.owner);
     holders.chain(ahead_in_queue(row, at).map(|wait| &wait.owner)).flatten().collect()
 }
@@ -54,7 +58,7 @@ impl StateContext<'_> {
         while let Some(waits) = next.pop_front() {
             for name in self.entities_of_party::<LockRow>(&party(&waits), tenant) {
                 let Some(row) = self.entity::<LockRow>(&name) else { continue };
-                for other in in_the_way(&row, &waits) {
+                for other in in_the_way(&row, &waits, !enclosing.is_empty()) {
                     steps += 1;
                     if other == owner || is_among(other, enclosing) {
                         return links(&reached, owner, waits, name);

@@ -78,55 +78,54 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Records that the task has overwritten this revision of a key, which may settle its read.
-    pub(crate) fn note_overwrite(&mut self, id: TaskId, key: &str, revision: u64) -> ApplyResult {
+    /// Records that the task has overwritten this revision of a key, which settles its read if `may_settle` allows it.
+    pub(crate) fn note_overwrite(&mut self, id: TaskId, old: &KeyRead, may_settle: bool) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
-        let is_exclusive = state.excludes_writers(id, row, key);
+        let is_in_checkpoint = row.checkpoint_reads.contains(old);
+        // Settling deletes the checkpoint from before the read, and a task that has forgotten its steps cannot go back further.
+        let needs_earlier_checkpoint = is_in_checkpoint && row.has_forgotten_steps;
+        let may_settle = may_settle && !needs_earlier_checkpoint && state.excludes_writers(id, row, &old.key);
         let Some(steps) = row.steps.as_deref_mut() else { return Ok(()) };
-        let Some(read) = steps.reads.iter_mut().find(|read| read.key == key && read.is_open()) else { return Ok(()) };
-        if !is_exclusive || read.revision != revision {
+        let Some(read) = steps.reads.iter_mut().find(|read| read.key == old.key) else { return Ok(()) };
+        if !read.is_open() {
+            // This write may rest on the settled read too, so a rollback must not repeat it alone. Its step has no row yet.
+            read.written_number = steps.last_number + 1;
+            return Ok(());
+        }
+        if !may_settle || read.revision != old.revision {
             read.set_state(ReadState::Overwritten);
             return Ok(());
         }
         read.set_state(ReadState::Closed);
         read.settled_number = steps.last_number;
-        self.settle_checkpoint_read(id, &KeyRead { key: key.to_owned(), revision })
+        read.is_in_checkpoint |= is_in_checkpoint;
+        self.settle_checkpoint_read(id, old)
     }
 
-    /// Returns the number of the first step to roll back because of the `stale` keys, if that spares the task's settled updates.
+    /// Returns the number of the first step to roll back because of the `stale` reads, if that spares the task's settled updates.
     /// Returns `None` if it has none, or if one of them follows a stale read.
     pub(crate) fn number_after_settled(
         &mut self,
         id: TaskId,
-        stale: &[String],
+        stale: &[KeyRead],
         is_checkpoint_stale: bool,
     ) -> ApplyResult<Option<u32>> {
         let Some(steps) = self.task(id)?.steps.as_deref() else { return Ok(None) };
-        let settled_number = steps.reads.iter().map(|read| read.settled_number).max().unwrap_or(0);
-        if settled_number == 0 {
+        let settled_number = steps.reads.iter().map(|read| read.settled_number.max(read.written_number)).max().unwrap_or(0);
+        let is_stale = |read: &TrackedRead| read.is_open() && stale.iter().any(|one| one.key == read.key);
+        // The rollback may delete the recorded value of an overwritten key, so the steps that rest on it must go too.
+        let undone = steps.reads.iter().filter(|read| read.state() == ReadState::Overwritten || is_stale(read));
+        let number = undone.map(|read| read.from_number).min().unwrap_or(steps.last_number + 1);
+        let are_all_tracked = stale.iter().all(|one| steps.reads.iter().any(|read| read.key == one.key));
+        if settled_number == 0 || number <= settled_number || (is_checkpoint_stale && !are_all_tracked) {
             return Ok(None);
         }
-        // The rollback may delete the recorded value of an overwritten key, so the steps that rest on it must go too.
-        let is_undone =
-            |read: &&TrackedRead| read.state() == ReadState::Overwritten || (read.is_open() && stale.contains(&read.key));
-        let number = steps.reads.iter().filter(is_undone).map(|read| read.from_number).min().unwrap_or(steps.last_number + 1);
-        let untracked: Vec<&str> =
-            stale.iter().map(String::as_str).filter(|key| steps.reads.iter().all(|read| read.key != *key)).collect();
-        let has_unknown_steps = (is_checkpoint_stale && !untracked.is_empty()) || self.has_step_with_read(id, &untracked)?;
-        let spares_updates = number > settled_number && !has_unknown_steps;
-        Ok(spares_updates.then_some(number))
-    }
-
-    /// Finds the reads that were recorded before machine version 14.
-    fn has_step_with_read(&self, id: TaskId, keys: &[&str]) -> ApplyResult<bool> {
-        if keys.is_empty() {
-            return Ok(false);
-        }
-        for index in self.all_steps(id)? {
-            if self.step_row(id, index.number)?.reads.iter().any(|read| keys.contains(&read.key.as_str())) {
-                return Ok(true);
+        // An earlier step can have a stale read if an older SDK has resumed the task, or an older machine version recorded it.
+        for index in self.all_steps(id)?.into_iter().filter(|index| index.number < number) {
+            if self.step_row(id, index.number)?.reads.iter().any(|read| stale.contains(read)) {
+                return Ok(None);
             }
         }
-        Ok(false)
+        Ok(Some(number))
     }
 }

@@ -44,6 +44,7 @@ fn reopens_at_retry(row: &StepRow, number: u32, steps: &Steps) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answers {
     Keep,
+    /// The kept effects then count as after a retry from a step, so a call that may repeat one needs a decision.
     AskAgain,
 }
 
@@ -282,13 +283,17 @@ impl ApplyContext<'_> {
             let row = StepRow { reads: Vec::new(), ..self.delete_step(id, index)? };
             if row.is_effect || is_kept_answer(&row, answers) {
                 let row = if row.is_old() { row } else { reopened(row, self.next_number(id)?) };
-                self.put_step(id, None, row)?;
+                let rewound = row.rewound || (row.is_effect && answers == Answers::AskAgain);
+                self.put_step(id, None, StepRow { rewound, ..row })?;
             } else if !row.child_id.is_empty() {
                 self.doubt_unlisted_effects(id)?;
                 self.kill_child_of(id, &row)?;
             }
         }
         let steps = self.steps_of(id)?;
+        if answers == Answers::AskAgain {
+            steps.rewound_after = Some(steps.checkpoint_number);
+        }
         forget_reads_from(steps, from_number);
         if from_number <= steps.reads_from_number {
             steps.reads_from_number = 0;

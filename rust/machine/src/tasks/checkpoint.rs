@@ -52,7 +52,7 @@ impl ApplyContext<'_> {
         self.restore_checkpoint(id, earlier)
     }
 
-    pub(super) fn discard_checkpoint(&mut self, id: TaskId) -> ApplyResult {
+    pub(crate) fn discard_checkpoint(&mut self, id: TaskId) -> ApplyResult {
         self.restore_checkpoint(id, None)
     }
 

@@ -64,6 +64,7 @@ pub fn task_steps(rows: &dyn StateRead, id: TaskId, after: u32) -> Result<Option
     }
     if !steps.reads.is_empty() {
         tracked_reads(object.value("reads"), &steps.reads);
+        object.number("stale_rollbacks", steps.stale_rollbacks.into());
     }
     super::task::warnings(&mut object, rows, id, &task)?;
     let queue = task
