@@ -150,7 +150,7 @@ async def _trouble(cluster: Cluster, down: int, seconds: float, counted: Counter
                 assert node.process is not None
                 node.process.send_signal(signal.SIGCONT)
             else:
-                node.process.wait()
+                node.process.wait(60)
                 node.start()
         while not all([await asyncio.to_thread(node.ready) for node in victims]):
             await asyncio.sleep(0.1)

@@ -48,7 +48,8 @@ def figures(bench: Path, load: Path) -> dict[str, dict[str, Any]]:
         with stats.open(newline="") as file:
             total = next(row for row in csv.DictReader(file) if row["Name"] == "Aggregated")
         found["Locust: requests per second"] = {"value": float(total["Requests/s"]), "more_is_better": True}
-        found["Locust: p99, ms"] = {"value": float(total["99%"]), "more_is_better": False}
+        if total["99%"] != "N/A":  # Locust writes that if it has completed no request.
+            found["Locust: p99, ms"] = {"value": float(total["99%"]), "more_is_better": False}
     return found
 
 

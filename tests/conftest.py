@@ -20,7 +20,12 @@ for variable in ("FORCE_COLOR", "PY_COLORS", "TTY_COMPATIBLE", "TERMINAL_WIDTH")
     os.environ.pop(variable, None)
 os.environ |= {"_TYPER_FORCE_DISABLE_TERMINAL": "1", "COLUMNS": "80"}
 
-INSTALLED_BY_CI = re.compile(r"postgres|chromium|playwright|promtool|nginx|nftables|Run `make |\bnode\b", re.IGNORECASE)
+# Some tests check the permissions of the files that the product creates.
+os.umask(0o022)
+
+INSTALLED_BY_CI = re.compile(
+    r"postgres|chromium|playwright|promtool|nginx|nftables|faketime|fusermount|setsid|iproute2|Run `make |\bnode\b", re.IGNORECASE
+)
 
 
 def pytest_configure(config: pytest.Config) -> None:

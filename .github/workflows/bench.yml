@@ -19,7 +19,7 @@ concurrency:
 jobs:
   history:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     environment:
       name: github-pages
       url: ${{ steps.page.outputs.page_url }}
@@ -37,12 +37,15 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt') }}
           restore-keys: ${{ runner.os }}-
       - run: make bench
-      # A benchmark that fails must not hide the charts of the others. It still fails the job.
+        timeout-minutes: 60
+      # A step that fails or hangs must not hide the charts of the others. It still fails the job.
       - if: ${{ !cancelled() }}
         run: make loadtest
+        timeout-minutes: 10
       # The sets that generate their loads; the others need the public data sets beside the checkout.
       - if: ${{ !cancelled() }}
         run: make bench-scheduling SETS=match,bind,fair,balance SEEDS=1,2
+        timeout-minutes: 40
       # One file a commit on a branch of its own: the sources stay free of figures.
       - name: Take this commit into the history
         id: history

@@ -41,8 +41,10 @@ with subprocess.Popen(["taskquorum", "serve", *flags], stdout=subprocess.DEVNULL
         with Client("http://127.0.0.1:8080", timeout_s=60) as client:
             client.submit(Task("traced"))
             client.upload_blob(b"content")
-    finally:
         node.terminate()
+        node.wait(60)
+    finally:
+        node.kill()
 assert "POST /v1/traces" in received and any(request.startswith("PUT /bucket/") for request in received), received
 for service in ("sts", "sso", "sso-oidc"):  # botocore creates these clients to get credentials.
     boto3.client(service)

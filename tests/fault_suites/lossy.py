@@ -1,6 +1,8 @@
 """Mounts rust/testing/lossyfs, a file system that can lose unsynced data, fail or slow down on command. Each node gets one."""
 
 import os
+import select
+import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -11,6 +13,7 @@ from tests.fault_suites.suite import Skip
 LOSSES = ("clear", "torn_op", "torn_sequence")
 # Timeout of one control command. It is long because simulating a power loss copies the whole disk.
 ANSWER_S = 60.0
+FUSERMOUNT = shutil.which("fusermount3") or shutil.which("fusermount")
 
 
 def binary() -> Path:
@@ -21,6 +24,8 @@ def binary() -> Path:
         raise Skip(f"the lossy file system was not found at {path}. Run `make lossyfs`.")
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         raise Skip("cannot open /dev/fuse. Run on a kernel with FUSE, as a user who is allowed to mount.")
+    if os.geteuid() != 0 and FUSERMOUNT is None:
+        raise Skip("fusermount is missing, which a user without root needs. Install fuse3.")
     return path
 
 
@@ -41,7 +46,9 @@ class LossyDisk:
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
         assert self._process.stdout is not None
-        if self._process.stdout.readline() != b"ready\n":
+        readable, _, _ = select.select([self._process.stdout], [], [], ANSWER_S)
+        if not readable or self._process.stdout.readline() != b"ready\n":
+            self._process.kill()
             self._process.wait(10)
             raise RuntimeError(f"the lossy file system did not mount: {self._log.read_text()}")
         return self
@@ -56,7 +63,8 @@ class LossyDisk:
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait(10)
-            subprocess.run(["umount", "-l", str(self.root)], check=False, stderr=subprocess.DEVNULL, timeout=120)
+            unmount = [FUSERMOUNT, "-uz"] if FUSERMOUNT else ["umount", "-l"]
+            subprocess.run([*unmount, str(self.root)], check=False, stderr=subprocess.DEVNULL, timeout=120)
         self._process.stdout.close()
 
     def obey(self, command: str) -> dict[str, int]:

@@ -58,7 +58,7 @@ def command(name: str) -> tuple[list[str], dict[str, str]]:
 def _host() -> str:
     return subprocess.run(
         ["rustc", "--print", "host-tuple"], capture_output=True, text=True, check=True, timeout=3_600
-    ).stdout.strip(timeout=3_600)
+    ).stdout.strip()
 
 
 def _http_module() -> Path:

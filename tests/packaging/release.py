@@ -62,8 +62,10 @@ def use(wheels: list[Path], folder: Path) -> None:
             program = f"from taskquorum import *; print({client}.submit(Task('sum', [1, 2]), wait=True).result)"
             assert run(programs / "python", "-c", program, folder=folder, path=str(programs)).split() == ["3"]
             finished = time.monotonic()
-        finally:
             cluster.terminate()
+            cluster.wait(60)
+        finally:
+            cluster.kill()
     print(f"pip install: {installed - began:.0f} s; from its start to the first finished task: {finished - began:.0f} s")
     assert finished - began < FIRST_TASK_S_MAX
     loads = "from taskquorum_server.scheduling.kernels import library; assert library.load()"

@@ -17,6 +17,7 @@ from taskquorum.common import lease, process
 from taskquorum.common.fsync import fsync
 from taskquorum_server.process import file_limits
 from taskquorum_server.tools.dev_cluster import Fleet
+from tests.support.process import spawned
 from tools.build_backend import rocksdb, toolchain
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -91,7 +92,7 @@ def test_a_child_ends_with_its_supervisor_without_the_help_of_the_kernel() -> No
     )
     reading, writing = os.pipe()
     try:
-        with subprocess.Popen([sys.executable, "-c", supervisor], stdin=reading, stdout=subprocess.PIPE) as running:
+        with spawned([sys.executable, "-c", supervisor], stdin=reading, stdout=subprocess.PIPE) as running:
             assert running.stdout is not None and running.stdout.readline() == b"\n"
             running.kill()
             running.communicate(timeout=60)  # The output pipe closes only when the child has exited too.

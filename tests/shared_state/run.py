@@ -8,7 +8,7 @@ import sys
 import time
 from collections import Counter
 
-from taskquorum import AsyncClient, ConflictError, NotFoundError, OutcomeUnknownError
+from taskquorum import AsyncClient, ConflictError, NotFoundError, ServerUnreachableError, UnavailableError
 from tests.shared_state.documents import generate
 from tests.shared_state.judge import Outcome
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
@@ -18,7 +18,7 @@ from tests.support.waiting import PATIENCE
 DOCUMENTS_AT_ONCE = 24
 TASK_S_MAX = 100 * PATIENCE
 TASK_TYPES = ("edit-strictly", "edit-strictly", "edit")
-TOO_LATE = (ConflictError, NotFoundError, OutcomeUnknownError)
+TOO_LATE = (ConflictError, NotFoundError, ServerUnreachableError, UnavailableError)
 """The errors of an intervention whose task has moved on, or whose node was killed."""
 
 

@@ -42,10 +42,10 @@ def documented_site(nodes: Sequence[Node], *, below_path: bool = False) -> str:
 def nginx(site: str, folder: Path) -> Iterator[str]:
     """Runs nginx with this content of its http block, and yields its URL. `access.log` in the folder has one status per line."""
     [port] = free_ports(1)
-    paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    paths = "".join(f"{kind}_temp_path '{folder}/{kind}';" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (folder / "nginx.conf").write_text(
-        f"daemon off; master_process off; pid {folder}/pid; error_log stderr; events {{}} "
-        f"http {{ log_format status $status; access_log {folder}/access.log status; {paths} "
+        f"daemon off; master_process off; pid '{folder}/pid'; error_log stderr; events {{}} "
+        f"http {{ log_format status $status; access_log '{folder}/access.log' status; {paths} "
         f"{site.replace(LISTEN, f'listen 127.0.0.1:{port};')} }}"
     )
     with Process([program(), "-c", str(folder / "nginx.conf")], folder / "nginx.log") as process:

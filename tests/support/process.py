@@ -8,9 +8,9 @@ import signal
 import subprocess
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from taskquorum.common.process import child_environment
 
@@ -110,3 +110,14 @@ def stop_all(processes: Iterable[Process], timeout_s: float = STOP_S) -> None:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait(10)
+
+
+@contextlib.contextmanager
+def spawned(command: list[Any], **options: Any) -> Iterator[subprocess.Popen[Any]]:
+    """Like `with subprocess.Popen(...)`, but kills the process and fails if it has not exited soon after the block."""
+    with subprocess.Popen(command, **options) as process:
+        try:
+            yield process
+            process.wait(STOP_S)
+        finally:
+            process.kill()

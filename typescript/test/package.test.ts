@@ -10,7 +10,13 @@ const PACKAGE = join(ROOT, "typescript");
 const read = (name: string) => readFileSync(join(ROOT, name), "utf8");
 
 function run(cwd: string, [command = "", ...rest]: string[], options = {}): string {
-  const { status, stdout, stderr } = spawnSync(command, rest, { cwd, encoding: "utf8", maxBuffer: 1 << 24, ...options });
+  const { status, stdout, stderr } = spawnSync(command, rest, {
+    cwd,
+    encoding: "utf8",
+    maxBuffer: 1 << 24,
+    timeout: 300_000,
+    ...options,
+  });
   assert.equal(status, 0, `${command} has failed: ${stdout}${stderr}`);
   return stdout;
 }

@@ -14,6 +14,7 @@ import pytest
 from taskquorum import Agent, Client, Context, Task
 from tests.support.cluster import Cluster, Node
 from tests.support.ports import held_ports
+from tests.support.process import spawned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -77,7 +78,7 @@ def test_a_drain_reports_its_progress(shared: Cluster, serving: Callable[[Agent]
         task = node.call("POST", "/tasks/distributed", {"task_type": "long"}).body["id"]
         until(lambda: holder(node, task), "the task is assigned")
         command = [sys.executable, "-m", "taskquorum", "cluster", "drain", drained.name, "--wait", "--server", node.url]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
+        with spawned(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
             assert waiting.stderr is not None and "tasks left: 1\n" in waiting.stderr.readline()
             assert "leaves no agent for tasks of these types: long." in waiting.stderr.readline()
             seen = progress()
@@ -121,7 +122,7 @@ def test_rust_code_also_logs_json_lines(tmp_path: Path) -> None:
         command = [sys.executable, "-m", "taskquorum", "serve", "--node-id", "node-1", "--data-dir", str(tmp_path)]
         command += ["--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--log-format", "json"]
         command += ["--cluster", f"node-1=127.0.0.1:{raft},node-2=nowhere.invalid:1"]
-        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as serving:
+        with spawned(command, stderr=subprocess.PIPE, text=True) as serving:
             assert serving.stderr is not None
             line = next(line for line in map(json.loads, serving.stderr) if line["logger"] == "runtime::net")
             serving.terminate()

@@ -1,6 +1,7 @@
 """Tests snapshot transfers between real nodes: rate limiting, progress reports, and resuming after either side is killed."""
 
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 from typing import Any
@@ -125,6 +126,9 @@ def test_the_log_is_kept_for_a_follower_unless_disk_space_is_low(is_disk_low: bo
     cluster = Cluster(3)
     cluster.configure(f"{SETTINGS}[alerts]\ndisk_free = {int(is_disk_low)}\n")
     with cluster:
+        disk = shutil.disk_usage(cluster.directory)
+        if not is_disk_low and disk.free < 0.08 * disk.total:
+            pytest.skip("the log is never kept on a disk that is this full")
         leader, behind, ids = leave_behind(cluster)
         behind.start()
         until(lambda: shown(leader), "the transfer has begun")

@@ -25,6 +25,7 @@ from taskquorum_server.tools.demo import DemoOptions, provider
 from taskquorum_server.tools.demo.drive import Course
 from taskquorum_server.tools.demo.plan import Plan
 from taskquorum_server.tools.dev_cluster import Fleet
+from tests.support.process import spawned
 
 TASKQUORUM = [sys.executable, "-m", "taskquorum"]
 
@@ -107,7 +108,7 @@ def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     with socket.create_server(("127.0.0.1", 0)) as other, log.open("wb") as output:
         port = other.getsockname()[1]
         command = [*TASKQUORUM, "dev", "--nodes", "1", "--agents", "1", "--http-port", str(port)]
-        with subprocess.Popen(command, stdout=output, stderr=output) as process:
+        with spawned(command, stdout=output, stderr=output) as process:
             try:
                 running = Dev(process, log, port)
                 running.url = running.wait_for(r"dashboard: (\S+)/ui/")[1]
@@ -128,7 +129,7 @@ def test_dev_says_that_its_data_is_temporary(dev):
 
 def test_dev_names_every_node_for_clients_and_keeps_a_named_directory(tmp_path):
     command = [*TASKQUORUM, "dev", "--agents", "0", "--http-port", "0", "--data-dir", tmp_path / "data"]
-    with (tmp_path / "output").open("wb") as output, subprocess.Popen(command, stdout=output) as process:
+    with (tmp_path / "output").open("wb") as output, spawned(command, stdout=output) as process:
         try:
             servers = Dev(process, tmp_path / "output", 0).wait_for(r"TASKQUORUM_SERVER=(\S+)\n.*the same --data-dir")[1]
         finally:

@@ -14,6 +14,7 @@ import psutil
 import pytest
 
 from taskquorum import AsyncClient, Task
+from tests.support.process import spawned
 from tests.support.replaying import assert_failed, assert_warned, result_of
 from tests.support.waiting import until
 
@@ -223,7 +224,7 @@ def test_a_program_ends_when_its_isolated_agent_is_killed(site, tmp_path):
         "agent = Agent(sys.argv[1], isolation='process'); agent.add(sys.argv[2], runs_program); agent.run()"
     )
     command = [sys.executable, "-c", text, site.cluster.url, site.prefix + "job"]
-    with subprocess.Popen(command, cwd=Path(__file__).parents[3]) as agent:
+    with spawned(command, cwd=Path(__file__).parents[3]) as agent:
         try:
             site.client.submit(Task(site.prefix + "job", {"file": str(tmp_path / "pid")}))
             program = started_program(tmp_path / "pid")

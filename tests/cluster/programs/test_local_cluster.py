@@ -18,7 +18,7 @@ from taskquorum.testing import LocalCluster, local_cluster
 from taskquorum_server._native import SKIP_MS_MAX
 from tests.manual.pages import read_blocks
 from tests.support.cluster import LONG_LEASE_S, Cluster
-from tests.support.process import Process
+from tests.support.process import Process, spawned
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -240,7 +240,7 @@ def test_a_node_that_does_not_start_shows_its_log_and_leaves_nothing(tmp_path, m
 def test_the_node_ends_with_a_test_process_that_is_killed(tmp_path):
     program = "from taskquorum.testing import LocalCluster\nwith LocalCluster(): input('ready\\n')"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(tmp_path)}, **pipes) as test:
+    with spawned([sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(tmp_path)}, **pipes) as test:
         assert test.stdout.readline() == b"ready\n"
         (node,) = psutil.Process(test.pid).children()
         test.kill()

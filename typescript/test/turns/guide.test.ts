@@ -30,10 +30,15 @@ for (const [, name = "", code = ""] of guide.matchAll(/```\w+ title="(.+?)"\n(.*
 }
 writeFileSync(join(folder, "sign-in.ts"), 'export const signedIn = async (_request: Request) => "ann";');
 writeFileSync(join(folder, "sign_in.py"), 'import fastapi, typing\nUser = typing.Annotated[str, fastapi.Depends(lambda: "ann")]');
-const tsc = (...args: string[]) => execFileSync(join(PACKAGE, "node_modules/.bin/tsc"), args, { cwd: folder, encoding: "utf8" });
+const tsc = (...args: string[]) =>
+  execFileSync(join(PACKAGE, "node_modules/.bin/tsc"), args, { cwd: folder, timeout: 300_000, encoding: "utf8" });
 tsc("--project", PACKAGE, "--outDir", "dist");
 tsc("--strict", "--skipLibCheck", "--module", "nodenext", "agent.ts", "route.ts", "recipes.ts");
-execFileSync("sh", ["setup.sh"], { cwd: folder, env: { ...process.env, PATH: `${dirname(PYTHON)}:${process.env.PATH}` } });
+execFileSync("sh", ["setup.sh"], {
+  cwd: folder,
+  timeout: 300_000,
+  env: { ...process.env, PATH: `${dirname(PYTHON)}:${process.env.PATH}` },
+});
 
 function start(t: TestContext, program: string, ...args: string[]): void {
   const child = spawn(program, args, { cwd: folder, stdio: ["ignore", "ignore", "inherit"] });
