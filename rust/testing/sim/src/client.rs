@@ -195,7 +195,7 @@ fn sharing(rng: &mut Rng) -> Sharing {
     let quotas = (0..2).filter(|_| rng.chance(3_000)).map(|quota| format!("q{quota}")).collect();
     let negotiate = rng.chance(2_500).then(|| negotiated(rng));
     let max_cost = if rng.chance(2_500) { tokens(rng.below(4 * TASK_TOKENS)) } else { Vec::new() };
-    Sharing { reads, writes, rule, budget, quotas, max_cost, negotiate }
+    Sharing { reads, writes, rule, budget, quotas, max_cost, negotiate, protects_claims: None }
 }
 
 /// Returns a command that answers a task's newest question, as a person would. If the question has an id, the answer's value
