@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-import ssl
 from collections.abc import Callable
-from functools import cached_property
 from typing import Any, Final, cast
 
 import orjson
@@ -112,10 +110,6 @@ class DirectPosts:
         for connection in (*self._idle, *self._busy):
             connection.transport.abort()
 
-    @cached_property
-    def _tls(self) -> ssl.SSLContext:
-        return self._link.credentials.tls()
-
     async def _open(self, server: str, path: str, body: bytes, then: Then) -> None:
         url = URL(url_of(server, ""), encoded=True)
         link = self._link
@@ -129,7 +123,7 @@ class DirectPosts:
         lines = "".join(f"{name}: {value}\r\n" for name, value in {"User-Agent": "taskquorum", **headers}.items())
         connection = _Connection(server, (url.raw_path.encode(), lines.encode()), self._on_end)
         async with asyncio.timeout(CONNECT_S):
-            tls = self._tls if url.scheme == "https" else None
+            tls = link.tls() if url.scheme == "https" else None
             await self._loop.create_connection(lambda: connection, url.raw_host or "", url.port or 0, ssl=tls)
         if connection.transport.is_closing():
             raise ConnectionResetError

@@ -25,6 +25,7 @@ import aiohttp
 import orjson
 from yarl import URL
 
+from taskquorum.client.ca_file import CaFile
 from taskquorum.client.connections import Connections, Unanswered, is_unconnected
 from taskquorum.client.liveness import Liveness, expire
 from taskquorum.client.long_polls import LongPolls
@@ -36,7 +37,6 @@ from taskquorum.common.json_values import decode, encode
 from taskquorum.common.logs import escape_records
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BLOB_PART_BYTES_MAX, WAIT_MS_MAX
 from taskquorum.common.sse import SseMessage, SseParser
-from taskquorum.common.tls import authorities
 from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 from taskquorum.common.urls import no_server_hint, url_of, without_userinfo
 from taskquorum.common.urls import parse_servers as parse_servers
@@ -127,15 +127,10 @@ class Credentials:
 
     def tls(self) -> ssl.SSLContext:
         """Returns the TLS context for HTTPS. Raises OSError if the CA file is unreadable or has no certificates."""
-        file = self.ca or os.environ.get("TASKQUORUM_CA") or None
-        try:
-            return authorities(file)
-        except OSError as error:
-            reason = error.strerror or str(error)
-            raise type(error)(
-                f"cannot load CA certificates from {file!r}: {reason}. Set --ca, ca= or TASKQUORUM_CA to a PEM file with "
-                "the CA's certificate"
-            ) from error
+        return self.ca_file().context()
+
+    def ca_file(self) -> CaFile:
+        return CaFile(self.ca or os.environ.get("TASKQUORUM_CA") or None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +190,7 @@ class Link:
         self.servers = [without_userinfo(url) for url in urls]
         self.basic_credentials = {without_userinfo(url): basic_credentials(urlsplit(url), "Authorization") for url in urls}
         """For each server, the header for the user and password in its URL, which a reverse proxy may ask for."""
+        self._ca_file: CaFile | None = None
         self.credentials = credentials
         self.timeout_s = timeout_s
         self.closings = 0
@@ -341,6 +337,8 @@ class Link:
         # The URL is passed as already encoded. Otherwise `%2E%2E` would be decoded to `..` and removed from the path.
         url = URL(url_of(server, path, params), encoded=True)
         options.setdefault("allow_redirects", False)
+        if server.startswith("https:"):
+            options["ssl"] = self.tls()
         # Call this even for a stream, which uses another pool, because it raises if another thread is using the link.
         session = self.session()
         if pool is not None:
@@ -379,10 +377,16 @@ class Link:
         """Returns the running event loop's connection pool, and opens it on first use. Raises OSError for an invalid CA file."""
         return self._connections.session()
 
+    def tls(self) -> ssl.SSLContext:
+        """Returns the TLS context for a new connection. The first call raises OSError for an invalid CA file."""
+        if self._ca_file is None:
+            self._ca_file = self.credentials.ca_file()
+        return self._ca_file.context()
+
     def _open(self, connections_max: int) -> aiohttp.ClientSession:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
         secure = any(server.startswith("https:") for server in self.servers)
-        connector = aiohttp.TCPConnector(limit=connections_max, ssl=self.credentials.tls() if secure else True)
+        connector = aiohttp.TCPConnector(limit=connections_max, ssl=self.tls() if secure else True)
         headers = {**self.credentials.headers, MEMBER_HEADER: MEMBER}
         session = aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers)
         # aiohttp would resend a PUT or DELETE after a lost response, but only `call` knows whether that is safe.
@@ -409,6 +413,7 @@ class Link:
         expire(self._waits)  # Closing a connection does not wake a task that is reading from it.
         self._liveness.clear()
         await self._connections.close()
+        self._ca_file = None
         await self._polls.close()
         await self._streams.close()
 
