@@ -34,11 +34,17 @@ pub struct Start {
     pub applied_index: u64,
 }
 
+/// A follower stops answering heartbeats once a sync has taken this many election timeouts. Each response makes the leader send
+/// more entries, which would pile up in memory.
+const STALLED_SYNC_TIMEOUTS: usize = 10;
+
 struct Unpersisted {
     number: u64,
     must_sync: bool,
     /// Whether this batch of Raft output changes the member's term or vote.
     elects: bool,
+    /// The value of `Consensus::ticks` when the write was requested.
+    tick: usize,
     messages: Vec<Outgoing>,
 }
 
@@ -58,6 +64,7 @@ pub struct Consensus {
     next_fetch: u64,
     configuration: ConfState,
     timeout: ElectionTimeout,
+    ticks: usize,
     /// Whether this member is excluded from elections. See [`Consensus::set_fenced`].
     fenced: bool,
 }
@@ -91,6 +98,7 @@ impl Consensus {
             next_fetch: 1,
             configuration: start.configuration,
             fenced: false,
+            ticks: 0,
         };
         consensus.timeout.keep(&mut consensus.raw.raft);
         Ok(consensus)
@@ -99,8 +107,9 @@ impl Consensus {
     // ---- Inputs ----
 
     pub fn tick(&mut self) {
+        self.ticks += 1;
         // A fenced member must not start elections. Skipping the tick keeps its election timeout from expiring.
-        if !self.fenced && !self.awaits_snapshot() {
+        if !self.fenced && !self.awaits_snapshot() && self.timeout.counts_tick(self.ticks, self.raw.raft.state) {
             self.raw.tick();
         }
         self.timeout.keep(&mut self.raw.raft);
@@ -357,11 +366,19 @@ impl Consensus {
             }
             self.saved_commit = round.hard_state.as_ref().map_or(self.saved_commit, |saved| saved.commit);
         }
-        held.extend(ready.take_persisted_messages().into_iter().map(encode));
+        // A heartbeat's response acknowledges no entry, so it needs only a synced term (invariants.md: slow-disks-keep-a-leader).
+        let answers_heartbeats = !waits && self.is_sync_slow();
+        for message in ready.take_persisted_messages() {
+            if answers_heartbeats && message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                round.messages.push(encode(message));
+            } else {
+                held.push(encode(message));
+            }
+        }
         let committed = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
         self.take_committed(committed, &mut round);
-        self.unpersisted.push_back(Unpersisted { number, must_sync, elects, messages: held });
+        self.unpersisted.push_back(Unpersisted { number, must_sync, elects, tick: self.ticks, messages: held });
         if must_sync {
             round.persist = number;
             if mutant::active("ack-before-fsync") {
@@ -375,6 +392,13 @@ impl Consensus {
             round.messages.append(&mut self.released);
         }
         Some(round)
+    }
+
+    /// Returns whether the oldest pending sync has lasted for a heartbeat interval, but does not count as stalled yet.
+    fn is_sync_slow(&self) -> bool {
+        let raft = &self.raw.raft;
+        let slow_ticks = raft.heartbeat_timeout()..STALLED_SYNC_TIMEOUTS * raft.election_timeout();
+        self.unpersisted.front().is_some_and(|oldest| slow_ticks.contains(&(self.ticks - oldest.tick)))
     }
 
     fn take_committed(&mut self, committed: Vec<raft::eraftpb::Entry>, round: &mut Round) {

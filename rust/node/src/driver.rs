@@ -13,6 +13,7 @@ mod inputs;
 pub(crate) mod leader;
 pub(crate) mod node;
 mod round;
+mod slow_disk;
 pub(crate) mod view;
 
 use std::collections::BTreeSet;

@@ -127,6 +127,10 @@ impl Leases {
         }
     }
 
+    pub fn is_any_due(&self, now_us: Micros) -> bool {
+        self.by_expiry.first().is_some_and(|(at_us, _)| *at_us <= now_us)
+    }
+
     /// Returns the agents whose expiration must be proposed now. Each comes with the time at which its lease expired, unless it
     /// has been returned before. A heartbeat cannot restore an expired lease, so the agent has to register again.
     pub fn take_expired(&mut self, now_us: Micros, limit: usize) -> Vec<(ExpiredAgent, Option<Micros>)> {

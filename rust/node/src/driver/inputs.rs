@@ -185,6 +185,7 @@ impl Driver {
                 && let Some(consensus) = &mut self.node.consensus
             {
                 consensus.tick();
+                self.hand_over_if_slow();
                 ticks += 1;
             } else {
                 // Skip the remaining missed ticks. Otherwise Raft would count the time that this process was stalled as time

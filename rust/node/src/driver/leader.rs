@@ -2,11 +2,13 @@
 
 use codec::command::{Body, Command, Expire, Retention};
 use codec::peer::{Beat, BeatAnswer, BeatAnswers, Lane, PeerBody, ReadIndexAnswer};
+use codec::row::DrainState;
 use codec::{EntryPayload, Message};
 
 use crate::compaction::retention_pacer::RetentionPacer;
 use crate::driver::Driver;
 use crate::driver::entry_pacer::EntryPacer;
+use crate::driver::slow_disk::SlowDisk;
 use crate::effect::Effect;
 use crate::event::{ApplyInput, Micros};
 use crate::leases::Standing;
@@ -47,6 +49,7 @@ pub struct Leader {
     /// first. Without that wait, the leader might not know an agent whose registration the relaying node has already applied.
     waiting_beats: Vec<(Option<u64>, Beat, u64)>,
     salt: u64,
+    slow_disk: SlowDisk,
     /// True if this leader has already proposed raising the cluster's state machine version.
     pub(crate) version_asked: bool,
 }
@@ -113,6 +116,9 @@ impl Driver {
         }
         let lease_us = self.node.config.lease_ms * 1_000;
         self.leases.excuse_stall(self.node.now_us, lease_us, self.node.config.tick_us);
+        if self.leases.is_any_due(self.node.now_us) {
+            self.excuse_waiting_beats(lease_us);
+        }
         let expired = if self.is_closing { Vec::new() } else { self.leases.take_expired(self.node.now_us, 1_000) };
         if !expired.is_empty() {
             let (agents, ends): (_, Vec<Option<Micros>>) = expired.into_iter().unzip();
@@ -127,6 +133,33 @@ impl Driver {
         self.leader.raise_version(&self.node, &self.observers);
         self.integrity_handler().check_hashes();
         self.integrity_handler().propose_fences();
+    }
+
+    /// Keeps the leases of the agents whose heartbeats this leader has received but cannot answer yet.
+    fn excuse_waiting_beats(&mut self, lease_us: Micros) {
+        for (_, beat, _) in &self.leader.waiting_beats {
+            if self.leases.standing(&beat.agent_id, beat.agent_epoch) == Standing::Current {
+                self.leases.extend(&beat.agent_id, self.node.now_us + lease_us);
+            }
+        }
+    }
+
+    /// Transfers leadership to a voter that has synced an entry long before this node. Call this once per tick of Raft.
+    pub(super) fn hand_over_if_slow(&mut self) {
+        let Some(consensus) = self.node.consensus.as_ref().filter(|_| self.node.is_leader()) else { return };
+        let timeout_ticks = self.node.config.consensus.election_ticks_max as u64;
+        let slow_disk = &mut self.leader.slow_disk;
+        slow_disk.tick(consensus.last_index(), consensus.commit_index(), consensus.persisted_index());
+        let Some(index) = slow_disk.overdue_index(timeout_ticks).filter(|_| !consensus.transferring()) else { return };
+        let progress = consensus.progress();
+        let is_faster = |id: u64| progress.iter().any(|peer| peer.raft_id == id && peer.match_index >= index);
+        let members = self.node.peers.members();
+        let may_lead = |id: u64| members.iter().any(|one| one.raft_id == id && !one.fenced && one.drain == DrainState::None);
+        let target = self.node.most_caught_up_of(|id| is_faster(*id) && may_lead(*id));
+        if let (Some(to), Some(consensus)) = (target, &mut self.node.consensus) {
+            consensus.transfer_leader(to);
+            slow_disk.note_transfer(timeout_ticks);
+        }
     }
 
     /// Marks the leader as ready once an entry of its own term has been applied, and starts the agents' leases.

@@ -8,3 +8,4 @@ mod integrity;
 mod membership;
 mod observers;
 mod pacing;
+mod slow_disks;

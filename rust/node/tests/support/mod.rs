@@ -68,6 +68,10 @@ pub struct Cluster {
     pub cut: BTreeSet<(u64, u64)>,
     /// Nodes that do not apply entries until `catch_up` is called.
     pub applying_slowly: BTreeSet<u64>,
+    /// The time that a sync of the log takes on each slow node.
+    pub sync_us: BTreeMap<u64, u64>,
+    /// The writes of those nodes, each with its node and the time at which it is synced.
+    unsynced: Vec<(u64, u64, Effect)>,
     /// If set, messages only travel on dialled connections. Otherwise every node can reach every other node.
     pub links: Option<links::Links>,
     /// Results of operations such as leadership transfers and verifications, by node and token.
@@ -203,6 +207,8 @@ impl Cluster {
             down: BTreeSet::new(),
             cut: BTreeSet::new(),
             applying_slowly: BTreeSet::new(),
+            sync_us: BTreeMap::new(),
+            unsynced: Vec::new(),
             links: None,
             told: BTreeMap::new(),
             to_apply: Vec::new(),
@@ -287,9 +293,19 @@ impl Cluster {
                 return;
             }
             for effect in effects {
-                self.effect(at, effect);
+                match self.sync_us.get(&at) {
+                    Some(sync_us) if matches!(effect, Effect::Persist { .. }) => self.sync_later(at, *sync_us, effect),
+                    _ => self.effect(at, effect),
+                }
             }
         }
+    }
+
+    /// The writes that arrive during one sync share the next.
+    fn sync_later(&mut self, at: u64, sync_us: u64, write: Effect) {
+        let running = self.unsynced.iter().find(|(node, ..)| *node == at);
+        let starts_us = running.map_or(self.now_us, |(_, ends_us, _)| *ends_us);
+        self.unsynced.push((at, starts_us + sync_us, write));
     }
 
     fn effect(&mut self, at: u64, effect: Effect) {
@@ -383,6 +399,10 @@ impl Cluster {
 
     pub fn tick(&mut self) {
         self.now_us += 10_000;
+        let synced: Vec<_> = self.unsynced.extract_if(.., |(_, ends_us, _)| *ends_us <= self.now_us).collect();
+        for (at, _, write) in synced {
+            self.effect(at, write);
+        }
         self.link_observers();
         self.connect();
         let runs = |h: &&Host| !self.down.contains(&h.raft_id) && h.halted.is_none();
