@@ -95,6 +95,7 @@ def test_a_node_without_its_state_keeps_its_identity(cluster: Cluster) -> None:
     assert "CURRENT" in victim.log.read_text()
     (kept,) = victim.call("GET", "/cluster/status").body["kept_aside"]
     assert (data / kept / state.name).exists()
+    until(lambda: _quorum_of_three(victim), "three voters")
     answer = victim.call("POST", "/cluster/verify", {"timeout_ms": 10_000}).body
     assert answer["complete"] and answer["agrees"]
     check_keys(victim)

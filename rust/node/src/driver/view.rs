@@ -224,7 +224,7 @@ impl Driver {
     fn verify_view(&self) -> Option<VerifyView> {
         let round = self.integrity.verifies.newest()?;
         let voters = &self.node.consensus.as_ref()?.configuration().voters;
-        let complete = round.is_complete(&self.node.verifying_members());
+        let complete = round.is_complete(&self.node.members_with_log());
         let sound = round.results.keys().map(|id| (*id, round.is_sound(*id, voters))).collect();
         Some(VerifyView { round: round.clone(), complete, sound })
     }

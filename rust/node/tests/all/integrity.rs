@@ -305,6 +305,18 @@ fn verification_finds_corruption_that_the_incremental_hash_misses() {
     assert!(seen.complete && seen.sound.iter().all(|(_, sound)| *sound), "{seen:?}");
 }
 
+#[test]
+fn a_verification_without_one_voter_ends_at_once_and_is_incomplete() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    cluster.down.insert(leader % 3 + 1);
+    (0..300).for_each(|_| cluster.tick());
+    cluster.step(leader, Event::Verify { token: 1, deadline_us: cluster.now_us + 60_000_000 });
+    cluster.until(2, "an answer", |c| c.told.contains_key(&(leader, 1)));
+    let seen = cluster.hosts[&leader].driver.view().verify.expect("a round");
+    assert!(!seen.complete && seen.sound.len() == 2, "{seen:?}");
+}
+
 /// A data directory that was restored from an older copy is missing entries that the node had acknowledged.
 #[test]
 fn a_log_that_is_shorter_than_what_the_leader_saw_acknowledged_retires() {
