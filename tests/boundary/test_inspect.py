@@ -2,12 +2,12 @@
 
 import fcntl
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from taskquorum_server.cli.inspect import CannotInspect, read
+from tests.support.archives import unpack
 
 GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 RELEASES = sorted(path.parent for path in GOLDEN.glob("*/expected.json"))
@@ -20,8 +20,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 
 @pytest.fixture(params=["clean", "killed"])
 def data_dir(request: pytest.FixtureRequest, release: Path, tmp_path: Path) -> Path:
-    with tarfile.open(release / f"{request.param}.tar.gz") as tar:
-        tar.extractall(tmp_path, filter="data")
+    unpack(release / f"{request.param}.tar.gz", tmp_path)
     return tmp_path / "node-1"
 
 
@@ -40,8 +39,7 @@ def test_inspect_reads_a_stopped_nodes_files_without_changing_them(data_dir: Pat
 
 
 def test_inspect_names_the_commands_in_the_log(release: Path, tmp_path: Path) -> None:
-    with tarfile.open(release / "killed.tar.gz") as tar:
-        tar.extractall(tmp_path, filter="data")
+    unpack(release / "killed.tar.gz", tmp_path)
     names = {name for entry in read(tmp_path / "node-1", 1_000)["log"]["entries"] for name in entry["commands"]}
     assert {"submit", "assign", "start", "complete", "put_key", "open_session"} <= names
     expected = json.loads((release / "expected.json").read_text())["killed"]

@@ -2,13 +2,13 @@
 
 import json
 import os
-import shutil
 from pathlib import Path
 
 import httpx
 import pytest
 
 from taskquorum import Agent, Client, Task
+from tests.support.archives import unpack
 from tests.support.browser import Watched, browser
 from tests.support.cluster import Cluster
 from tests.support.fleet import agent_in_thread
@@ -45,7 +45,7 @@ def site(only_loopback, tmp_path_factory):
     """Yields the node, a client of Keycloak's administration API for the realm, and the browser."""
     folder, cluster = tmp_path_factory.mktemp("keycloak"), Cluster(1)
     (node,) = cluster.nodes.values()
-    shutil.unpack_archive(next(DOWNLOAD.glob("*.tar.gz")), folder, filter="data")
+    unpack(next(DOWNLOAD.glob("*.tar.gz")), folder)
     (home,) = folder.glob("keycloak-*")
     (home / "data" / "import").mkdir(parents=True)
     (home / "data" / "import" / "company-realm.json").write_text(json.dumps(realm(f"{node.url}/ui/")))

@@ -12,9 +12,10 @@ import json
 import shutil
 import subprocess
 import sys
-import tarfile
 import tomllib
 from pathlib import Path
+
+from tests.support.archives import unpack
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -57,8 +58,7 @@ def prepare() -> Path:
     if stamp_file.exists() and stamp_file.read_text() == stamp.hexdigest():
         return COPY
     shutil.rmtree(COPY, ignore_errors=True)
-    with tarfile.open(crate) as archived:
-        archived.extractall(HERE, filter="data")
+    unpack(crate, HERE)
     (HERE / f"raft-{version}").rename(COPY)
     # The copy does not need the crate's own lock file or its original manifest.
     for unused in ("Cargo.lock", "Cargo.toml.orig"):

@@ -39,12 +39,16 @@ def calls_the_c_library(count):
 
 def compiled_kernels(which):
     import numba
+    from llvmlite.binding import ExecutionEngine
 
     from taskquorum_server.scheduling import warmup
     from taskquorum_server.scheduling.kernels import compilation
 
     if which == "all":
-        return compilation.compile_kernels(compilation.record_signatures(warmup.call_all_kernels))
+        # Generating code for this machine rewrites a module with its processor's instructions, so that must happen on a copy.
+        add_module = ExecutionEngine.add_module
+        with mock.patch.object(ExecutionEngine, "add_module", lambda engine, module: add_module(engine, module.clone())):
+            return compilation.compile_kernels(compilation.record_signatures(warmup.call_all_kernels))
     dispatcher = numba.njit(no_cpython_wrapper=True, no_cfunc_wrapper=True)(calls_the_c_library)
     dispatcher.compile((numba.int64,))
     return {"taskquorum_sample": dispatcher.overloads[numba.int64,]}

@@ -4,13 +4,13 @@ import json
 import signal
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from taskquorum_server import _native
+from tests.support.archives import unpack
 from tests.support.cluster import Cluster, Node
 from tests.support.waiting import until
 
@@ -31,8 +31,7 @@ GROUPS_VERSION = 10
 def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -> None:
     expected = json.loads((release / "expected.json").read_text())[kind]
     cluster = Cluster(1)
-    with tarfile.open(release / f"{kind}.tar.gz") as tar:
-        tar.extractall(cluster.directory, filter="data")
+    unpack(release / f"{kind}.tar.gz", cluster.directory)
     with cluster:
         node = cluster.nodes["node-1"]
         # Extend the retention period, or these old finished tasks would be deleted half a minute after the start.
@@ -69,8 +68,7 @@ def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -
 def test_old_and_new_tasks_are_listed_and_expire_together(release: Path) -> None:
     old = json.loads((release / "expected.json").read_text())["clean"]["tasks"]
     cluster = Cluster(1)
-    with tarfile.open(release / "clean.tar.gz") as tar:
-        tar.extractall(cluster.directory, filter="data")
+    unpack(release / "clean.tar.gz", cluster.directory)
     with cluster:
         node = cluster.nodes["node-1"]
         assert node.call("PUT", "/settings", {"retention": {"tasks_ms": TEN_YEARS_MS}}).status == 201

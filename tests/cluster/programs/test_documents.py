@@ -18,6 +18,7 @@ import pytest
 
 from taskquorum.testing import LocalCluster
 from taskquorum_server.alerts.webhook import signature
+from tests.support.archives import unpack
 from tests.support.cluster import Cluster
 from tests.support.process import Process
 from tests.support.replaying import Site
@@ -119,7 +120,7 @@ def test_backup(shared: Cluster, tmp_path: Path) -> None:
 
 def test_troubleshooting(shared: Cluster, tmp_path: Path) -> None:
     """The page inspects a stopped node, so the test unpacks a data directory from the golden files."""
-    shutil.unpack_archive(Path(__file__).parents[2] / "golden" / "v0.1.0" / "clean.tar.gz", tmp_path, filter="data")
+    unpack(Path(__file__).parents[2] / "golden" / "v0.1.0" / "clean.tar.gz", tmp_path)
     subprocess.run([sys.executable, "-m", "taskquorum", "certs", "init", tmp_path / "certs", "--node", "node-1"], check=True)
     instead = {"transfer node-2": f"transfer {shared.follower().name}", "/var/lib/taskquorum": str(tmp_path / "node-1")}
     assert "log.last_index" in run_page("operations/troubleshooting.md", shared, tmp_path, instead)
