@@ -31,7 +31,7 @@ class Outcome:
             yield "an update is lost or repeated"
 
     def _has_each_update_once(self):
-        """A task that has not completed may have made its updates or not."""
+        """Checks the updates of the completed tasks. A failed task may have stopped before or after its write."""
         edits = self.document.edits
         completed = [edit for edit, task in zip(edits, self.tasks, strict=True) if task.succeeded]
         if self.document.is_counter:

@@ -111,7 +111,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Lets a task resume from the steps that a retry or fork from a step has kept, whoever has written its claims so far.
+    /// Records that a user has retried or forked the task from a step. If the task was overtaken, it then resumes with a warning
+    /// instead of failing or starting again.
     pub(crate) fn accept_lost_claims(&mut self, id: TaskId) -> ApplyResult {
         if self.overtaking_of(id)?.is_some() {
             let lost = self.state.entity::<LostClaimsRow>(&id.0).unwrap_or_default();

@@ -201,7 +201,7 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Warns the ancestors whose read this task's write makes stale, because their rerun repeats the write.
+    /// Warns each ancestor that has read the key that this task writes. That ancestor will run again and repeat the write.
     fn warn_reading_ancestors(&mut self, id: TaskId, key: &str) -> ApplyResult {
         let has_read =
             |above: &TaskId| self.machine.row(*above).is_some_and(|row| open_reads(&row).iter().any(|read| read.key == key));
