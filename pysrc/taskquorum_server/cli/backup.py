@@ -27,6 +27,9 @@ def backup(
     server: ServerOption = SERVER,
     json: JsonOption = False,
     complete: Annotated[bool, typer.Option("--require-complete", help="Exit with 1 if the backup lacks a lost blob.")] = False,
+    rescue: Annotated[
+        bool, typer.Option("--rescue", help="Back up a node even if it has no leader. The newest writes may be missing.")
+    ] = False,
 ) -> None:
     """Back up a running cluster to a new file.
 
@@ -34,7 +37,14 @@ def backup(
     """
     from taskquorum_server.tools.backup import save_backup
 
-    _print(manifest := asyncio.run(save_backup(server, file)), {"file": str(file), "file_bytes": None}, json)
+    manifest = asyncio.run(save_backup(server, file, rescue=rescue))
+    _print(manifest, {"file": str(file), "file_bytes": None}, json)
+    if rescue:
+        say(
+            f"warning: this backup has the state of {manifest['node_id']} at revision {manifest['revision']}. Newer writes that "
+            "the cluster has acknowledged may be missing. If other nodes have survived, rescue each of them, and restore the "
+            "backup with the highest revision."
+        )
     if complete and manifest.get("lost_blobs"):
         raise typer.Exit(1)
 

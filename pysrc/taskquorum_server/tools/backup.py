@@ -47,14 +47,17 @@ class _BrokenOffError(Exception):
     """Raised when a node has started to send a backup but the transfer was interrupted."""
 
 
-async def save_backup(servers: str | list[str] | tuple[str, ...], path: Path) -> Mapping[str, Any]:
-    """Writes a backup of the cluster to the new file `path`, and returns its manifest. Raises TaskquorumError or OSError."""
+async def save_backup(servers: str | list[str] | tuple[str, ...], path: Path, *, rescue: bool = False) -> Mapping[str, Any]:
+    """Writes a backup of the cluster to the new file `path`, and returns its manifest. Raises TaskquorumError or OSError.
+
+    With `rescue`, the node needs no leader, and the backup may lack the newest writes and some blobs.
+    """
     if path.exists():
         raise BackupFailedError(f"{path} exists, and a backup is never overwritten. Choose another file name")
     draft = path.with_name(f".{path.name}.part-{os.getpid()}")
     link = Link(servers)
     try:
-        await _fetch(link, draft)
+        await _fetch(link, draft, rescue)
         manifest: Mapping[str, Any] = orjson.loads(_verify(draft, path))
         os.rename(draft, path)
         fsync_path(path.parent)
@@ -64,7 +67,7 @@ async def save_backup(servers: str | list[str] | tuple[str, ...], path: Path) ->
         await link.close()
 
 
-async def _fetch(link: Link, draft: Path) -> None:
+async def _fetch(link: Link, draft: Path, rescue: bool) -> None:
     """Downloads a backup, trying each server in turn.
 
     An interrupted transfer is retried. A node that found a damaged blob fetches another copy or marks the blob as lost, so its
@@ -75,7 +78,7 @@ async def _fetch(link: Link, draft: Path) -> None:
     while refusals < len(link.servers):
         server = link.server
         try:
-            await _stream(link, server, draft)
+            await _stream(link, server, draft, rescue)
             return
         except _BrokenOffError as error:
             breaks += 1
@@ -92,14 +95,17 @@ async def _fetch(link: Link, draft: Path) -> None:
             failed = error
             refusals = refusals + 1
         link.next_server(server)
-    raise ServerUnreachableError(
-        f"could not get a backup from {', '.join(link.servers)} ({failed}). Check the address and that the cluster is running"
-    ) from failed
+    advice = "Check the address and that the cluster is running"
+    if isinstance(failed, ProblemError) and failed.code == "no_leader" and not rescue:
+        advice += ". If a majority of its nodes is lost for good, use --rescue"
+    raise ServerUnreachableError(f"could not get a backup from {', '.join(link.servers)} ({failed}). {advice}") from failed
 
 
-async def _stream(link: Link, server: str, draft: Path) -> None:
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
-    async with link.request(server, "GET", "/cluster/backup", None, {}, timeout=timeout, allow_redirects=True) as response:
+async def _stream(link: Link, server: str, draft: Path, rescue: bool) -> None:
+    # For a rescue, the node reads all blobs before it sends the first byte, which can take hours.
+    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=None if rescue else SILENCE_S)
+    params = {"rescue": "true"} if rescue else None
+    async with link.request(server, "GET", "/cluster/backup", params, {}, timeout=timeout, allow_redirects=True) as response:
         if response.status != 200:
             raise parse_problem(response.status, await response.read(), response.headers.get("Retry-After"))
         with draft.open("wb") as file:

@@ -1,5 +1,6 @@
 //! Python bindings for streaming, verifying and restoring backups.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -45,6 +46,14 @@ impl Backup {
             None => Err("the backup has been closed. Start a new backup".to_owned()),
         });
         added.map_err(failed)
+    }
+
+    fn leave_out(&self, py: Python<'_>, positions: BTreeSet<usize>) -> PyResult<()> {
+        let left_out = released(py, || match &mut *self.inner.lock() {
+            Some(backup) => backup.leave_out(&positions).map_err(|e| e.to_string()),
+            None => Err("the backup has been closed. Start a new backup".to_owned()),
+        });
+        left_out.map_err(failed)
     }
 
     fn close(&self, py: Python<'_>) {

@@ -4,24 +4,43 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncGenerator
 from typing import Any
 
 import msgspec
 
-from taskquorum.errors import UnavailableError
+from taskquorum.errors import ProblemError, UnavailableError
 from taskquorum_server._native import NativeError
 from taskquorum_server.features.blobs.schema import BlobCopy, BlobShown
 from taskquorum_server.features.blobs.service import NodeBlobs
 from taskquorum_server.features.blobs.store import BlobStore
 from taskquorum_server.http.byte_stream import answer_later, send_bytes
 from taskquorum_server.http.call import Call
+from taskquorum_server.node.node import guarded
 from taskquorum_server.node.protocol import NativeBackup
+
+LOG = logging.getLogger("taskquorum.api")
 
 
 def backup(call: Call, blobs: NodeBlobs) -> None:
-    """Streams this node's state at one revision, which includes every write acknowledged before the request."""
-    call.read(lambda: call.audit(lambda: answer_later(call, lambda: _send(call, blobs))))
+    """Streams this node's state at one revision, which includes every write acknowledged before the request.
+
+    With `rescue`, a node that cannot reach a leader streams the state that it has.
+    """
+
+    def send() -> None:
+        answer_later(call, lambda: _send(call, blobs))
+
+    def send_without_leader(problem: ProblemError) -> None:
+        if not call.query.get("rescue"):
+            call.fail(problem)
+            return
+        caller = call.principal.id or "a caller without a token"
+        LOG.warning("%s is rescuing this node's data. The audit log has no record of it, because there is no leader", caller)
+        guarded(send, call.fail)
+
+    call.node.await_read_index(lambda: call.audit(send), send_without_leader)
 
 
 async def _send(call: Call, blobs: NodeBlobs) -> None:
@@ -33,6 +52,9 @@ async def _send(call: Call, blobs: NodeBlobs) -> None:
             raise _no_backup(str(error)) from error
         try:
             manifest = msgspec.json.decode(native.manifest())
+            if call.query.get("rescue"):
+                native.leave_out(await _unreadable(blobs, manifest.get("blobs", ())))
+                manifest = msgspec.json.decode(native.manifest())
             listed = manifest.get("blobs", ())
             if listed and blobs.service.store.is_observer:
                 raise _no_backup(
@@ -42,6 +64,20 @@ async def _send(call: Call, blobs: NodeBlobs) -> None:
             await send_bytes(call, _chunks(blobs, native, listed), extra)
         finally:
             await asyncio.to_thread(native.close)
+
+
+async def _unreadable(blobs: NodeBlobs, manifest: list[dict[str, Any]]) -> set[int]:
+    """Reads every blob, and returns the positions of those that have no intact copy within this node's reach."""
+    positions = set()
+    for position, listed in enumerate(manifest):
+        store = blobs.service.store
+        try:
+            async for _ in store.read(_as_known(store, listed), 0, listed["bytes"]):
+                pass
+        except OSError as error:
+            LOG.warning("the rescued backup leaves out a blob: %s", error)
+            positions.add(position)
+    return positions
 
 
 async def _chunks(blobs: NodeBlobs, native: NativeBackup, manifest: list[dict[str, Any]]) -> AsyncGenerator[bytes, None]:

@@ -62,6 +62,7 @@ ROUTES: Final = (
     route(
         "download_backup", "GET", "/cluster/backup", backup.backup,
         "Download a backup of the state as one file (docs/operations/backup.md)", "cluster", {200: "application/octet-stream"},
+        query=queries(query.boolean("rescue", "Work without a leader, and list the blobs that cannot be read as lost.")),
         permission=all_tenants("admin"),
     ),
     route(

@@ -88,7 +88,7 @@ pub struct Manifest {
     /// The blobs in the backup. Each blob was checked against its SHA-256 while it was written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blobs: Vec<BlobFile>,
-    /// Stored values refer to these blobs, but the cluster had no copy of them, so the backup lacks them.
+    /// Stored values refer to these blobs, but no copy of them could be read, so the backup lacks them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_blobs: Vec<BlobFile>,
 }

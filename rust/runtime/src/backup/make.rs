@@ -88,11 +88,46 @@ impl Backup {
         let copy = Copy { path: folder.join(format!("{number:016x}")), _place: place };
         state.checkpoint(&copy.path).map_err(|e| BackupError::Refused(e.to_string()))?;
         let manifest = manifest(&copy.path, options, node_id)?;
-        let ready = header(&manifest)?;
-        let mut digest = Xxh3::new();
-        digest.update(&ready);
-        let blob_bytes_left = manifest.blobs.iter().map(|blob| blob.bytes).sum();
-        Ok(Self { manifest, copy, digest, ready, file: 0, open: None, blob_bytes_left, ended: false })
+        let mut backup = Self {
+            manifest,
+            copy,
+            digest: Xxh3::new(),
+            ready: Vec::new(),
+            file: 0,
+            open: None,
+            blob_bytes_left: 0,
+            ended: false,
+        };
+        backup.write_header()?;
+        Ok(backup)
+    }
+
+    fn write_header(&mut self) -> Result<(), BackupError> {
+        self.ready = header(&self.manifest)?;
+        self.digest.reset();
+        self.digest.update(&self.ready);
+        self.blob_bytes_left = self.manifest.blobs.iter().map(|blob| blob.bytes).sum();
+        Ok(())
+    }
+
+    /// Lists the blobs at these positions of the manifest as lost, so that the backup leaves them out.
+    ///
+    /// # Errors
+    /// Fails if the backup has already been read from.
+    pub fn leave_out(&mut self, positions: &BTreeSet<usize>) -> Result<(), BackupError> {
+        if self.ready.is_empty() {
+            let problem = "internal error: blobs were left out of a backup after its manifest was sent. Please report this bug";
+            return Err(BackupError::Refused(problem.to_owned()));
+        }
+        for (position, blob) in std::mem::take(&mut self.manifest.blobs).into_iter().enumerate() {
+            if positions.contains(&position) {
+                self.manifest.bytes -= blob.bytes;
+                self.manifest.lost_blobs.push(blob);
+            } else {
+                self.manifest.blobs.push(blob);
+            }
+        }
+        self.write_header()
     }
 
     pub fn manifest(&self) -> &Manifest {
