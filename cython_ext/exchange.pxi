@@ -36,6 +36,15 @@ cdef class Request:
         if self.connection is not None:
             self.connection.write_answer(self, status, body if type(body) is list else [body], content_type, extra)
 
+    def answer_in_advance(self, int status, bytes body, bytes content_type, bytes extra):
+        """Responds in place of the handler, and closes the connection.
+
+        The handler continues as if the client were still waiting, and its own response is discarded.
+        """
+        if self.connection is not None and not self.answered:
+            self.connection.last = True
+            self.connection.write_answer(self, status, [body], content_type, extra)
+
     def drop_body(self):
         """Discards the body, including the part that has not arrived yet. Returns False if the request was already dispatched."""
         if self.connection is None or self.connection.current is self:

@@ -58,6 +58,15 @@ cdef class Server:
         """Returns the protocol object for a new connection. Pass this method to `loop.create_server`."""
         return Connection(self)
 
+    def waiting_requests(self):
+        """Returns the dispatched requests whose response has not begun."""
+        cdef Connection connection
+        waiting = []
+        for connection in self.connections:
+            if connection.current is not None and not connection.current.answered:
+                waiting.append(connection.current)
+        return waiting
+
     @property
     def open_connections(self):
         return len(self.connections)

@@ -25,6 +25,20 @@ groups:
           summary: "{{ $value }} elections failed in 5 min. The nodes cannot agree on a leader."
           runbook: docs/operations/alerts.md#election_failures
 
+      - alert: slow_disk
+        expr: max by (job) (taskquorum_alert{name="slow_disk"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a node's log is on a slow disk. Run `taskquorum cluster status` to see which."
+          runbook: docs/operations/alerts.md#slow_disk
+
+      - alert: cluster_moved
+        expr: max by (job) (taskquorum_alert{name="cluster_moved"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "nodes are running at new addresses. Run `taskquorum cluster confirm-move` unless this is a copy."
+          runbook: docs/operations/alerts.md#cluster_moved
+
       - alert: assignment_latency
         # The second half of the expression covers assignments that are never committed.
         expr: >-
@@ -37,10 +51,14 @@ groups:
           runbook: docs/operations/alerts.md#assignment_latency
 
       - alert: node_failures
-        # Only running nodes report which nodes are down. The second half of the expression works even when none is left.
+        # Only running nodes report which nodes are down. The second half of the expression works even when none is left. A node
+        # lags briefly in every election, so lagging nodes count only if they have raised the nodes' own alert.
         expr: >-
           max by (job) (
-            sum by (job, instance) (taskquorum_nodes{status="down"}) / sum by (job, instance) (taskquorum_nodes)
+            sum by (job, instance) (
+              taskquorum_nodes{status="down"}
+              or taskquorum_nodes{status="lagging"} and on (job, instance) taskquorum_alert{name="node_failures"} > 0
+            ) / sum by (job, instance) (taskquorum_nodes)
           ) > 0.1
           or avg by (job) (up{job="taskquorum"} == bool 0) > 0.1
         keep_firing_for: 30s

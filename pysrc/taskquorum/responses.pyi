@@ -282,6 +282,7 @@ class ClusterStatus(TypedDict):
     node_role: str
     leader_is_self: bool
     waiting: str | Any
+    lagging: str | Any
     removed: bool
     revision: int
     last_index: int
@@ -631,10 +632,12 @@ class Node(TypedDict):
     node_id: str
     node_role: str
     status: str
+    lagging: str | Any
     role: str | Any
     state: str | Any
     parent: str | Any
     address: str | Any
+    new_address: str | Any
     http_address: str | Any
     load_factor: float | Any
     capabilities: dict[str, float]

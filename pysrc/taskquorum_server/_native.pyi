@@ -193,6 +193,7 @@ class Notice(IntEnum):
     BLOB = 11
     BLOBS = 12
     SESSION = 13
+    SERVICE = 14
 
 class ProposalEnd(IntEnum):
     """Result of a proposal.
@@ -238,6 +239,8 @@ class Backup:
 
         The result is empty at the point where the caller must insert the blobs, and at the end of the backup.
         """
+    def leave_out(self, positions: set[int]) -> None:
+        """Lists the blobs at these positions of the manifest as lost. Call it before the first `read`."""
     def add_blob_bytes(self, bytes: bytes) -> None:
         """Adds blob data to the backup's checksum. The caller sends this data next, in the order of the manifest.
 
@@ -573,6 +576,7 @@ class Node(StateReader):
         * EVENTS: (5, revision). Events up to this revision can be read. Only sent while events are watched.
         * DONE: (6, token, ok, detail). A call of `transfer_leader`, `await_member` or `snapshot` has finished.
         * LEADER: (7, node_id or None, term, is_self). This node's view of the leadership has changed.
+        * SERVICE: (14, is_slow, is_stalled). The node's ability to serve requests has changed (see `node::Service`).
         * STOPPED: (8, detail). The node cannot continue.
         * SCHEDULES: (9,). A schedule has changed or fired, so the next due time may be different.
         * SESSION: (13, tenant, name). A watched session may have changed.

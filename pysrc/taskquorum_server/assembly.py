@@ -24,7 +24,6 @@ from taskquorum_server.features.blobs.service import NodeBlobs
 from taskquorum_server.features.budgets.renewals import RENEWAL_CHECK_S, Renewals
 from taskquorum_server.features.cluster import skip_time
 from taskquorum_server.features.cluster.leadership import transfer_if_drained
-from taskquorum_server.features.cluster.probes import ApplyLag
 from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.dashboard.feed import DashboardFeed
 from taskquorum_server.features.demand.meter import DemandMeter
@@ -45,6 +44,7 @@ from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.lifetime import Lifetime
 from taskquorum_server.http.peers import Peers
 from taskquorum_server.http.routing import Router
+from taskquorum_server.http.send_away import WaitingRequests
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import ANY_AGENT, Node
@@ -77,6 +77,7 @@ class Assembly:
         router = Router(skip_time.allowed(ROUTES) if allow_skip_time else ROUTES)
         self.policy = policy = PolicyQueries(node)
         self.blobs = blobs = NodeBlobs()
+        self.waiting_requests = waiting_requests = WaitingRequests()
 
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))
         planning = NodeContext(state, estimates)
@@ -102,7 +103,7 @@ class Assembly:
         components = (
             TaskOperations(planning, disk, tracing, policy, pool_reports), QuestionOperations(), BlobOperations(blobs),
             estimates, planning, quota_waits, demand, pool_reports, RegistrationRate(loop.time), heartbeats, polls, agent_streams,
-            EventTail(node), output, blobs, status, ApplyLag(loop), alerts, dashboard, metrics, access, access.browsers, disk,
+            EventTail(node), output, blobs, status, alerts, dashboard, metrics, access, access.browsers, disk,
             tracing, policy, router, SignInGate(access.sign_in),
         )  # fmt: skip
         host = Host(node, Tenancy(state), lifetime, peers)
@@ -115,10 +116,11 @@ class Assembly:
             output.on_elected()
             blobs.on_elected()
 
-        def on_leader_lost() -> None:
-            """Disconnects all agents, so that they try another node."""
+        def on_out_of_service() -> None:
+            """Disconnects all agents and waiting clients, so that they try another node."""
             polls.end_all()
             agent_streams.end_all()
+            waiting_requests.send_away()
 
         def end_if_fenced() -> None:
             """Ends all waiting polls and streams if the node has stopped serving its state, because it may be damaged."""
@@ -127,7 +129,7 @@ class Assembly:
                 lifetime.end_streams()
 
         node.on_elected = on_elected
-        node.on_leader_lost = on_leader_lost
+        node.on_out_of_service = on_out_of_service
         node.on_schedules_changed = schedules.wake
         self.periodic: list[tuple[float, Callable[[], None]]] = [
             (FENCE_CHECK_S, end_if_fenced),

@@ -258,6 +258,7 @@ class _Process:
         delivery = self._start_webhook(alerts)
         server = Server(app.admit, app.dispatch, refuse, time.monotonic, self._limits)
         metrics.server = server
+        parts.waiting_requests.list = server.waiting_requests
         alerts.files = lambda: (file_limits.open_files(), resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         alerts.connections = lambda: (server.open_connections, self._limits.connections_max)
         try:

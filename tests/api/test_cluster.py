@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from taskquorum_server.features.cluster.probes import ApplyLag
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import ELECTION_TIMEOUT_S
 from taskquorum_server.scheduling.query_queue import PolicyQueryQueue
@@ -250,9 +249,10 @@ async def test_readiness_needs_a_leader_with_a_running_scheduler_and_little_lag(
     assert (await api.call("GET", "/readyz")).json["code"] == "no_leader"
     api.native.view |= {"leader": "node-1", "commit_index": 9}
     assert (await api.call("GET", "/readyz")).status == 200
-    api.component(ApplyLag)._unapplied = [(asyncio.get_running_loop().time() - 2, 6)]
-    assert (await api.call("GET", "/readyz")).json["code"] == "lagging"
-    api.native.view["applied_index"] = 9
+    api.native.view["lagging"] = "it is catching up with the log"
+    refused = (await api.call("GET", "/readyz")).json
+    assert refused["code"] == "lagging" and "because it is catching up with the log" in refused["detail"]
+    api.native.view["lagging"] = None
     assert (await api.call("GET", "/readyz")).status == 200
     api.assembly.app.host.lifetime.is_stopping = True
     assert (await api.call("GET", "/readyz")).json["code"] == "stopping"
@@ -390,12 +390,12 @@ async def test_a_leadership_transfer_can_be_requested_from_any_node(api: Api) ->
 
 async def test_a_drained_node_that_is_elected_transfers_leadership(api: Api) -> None:
     follower = {"node_id": "node-2", "status": "healthy", "node_role": "follower"}
-    api.native.view["nodes"] = [{"node_id": "node-1", "status": "drained"}, follower | {"status": "down"}]
+    api.native.view["nodes"] = [{"node_id": "node-1", "status": "lagging", "drain": "drained"}, follower | {"status": "down"}]
     api.native.tell((7, "node-1", 2, True))
     # A full request gives the server time to finish handling the notification.
     assert (await api.call("GET", "/healthz")).status == 200
     assert api.native.transfers == []
-    api.native.view["nodes"] = [{"node_id": "node-1", "status": "drained"}, follower]
+    api.native.view["nodes"] = [{"node_id": "node-1", "status": "lagging", "drain": "drained"}, follower]
     api.native.tell((7, "node-1", 3, True))
     await api.native.until(lambda: api.native.transfers)
     assert api.native.transfers == ["node-2"]

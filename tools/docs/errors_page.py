@@ -158,7 +158,7 @@ MEANINGS: Final = {
         "capability `taskquorum.journal`. Upgrade all nodes and the agent."
     ),
     "key_too_large": "The key is longer than 1,024 bytes. Use a shorter key.",
-    "lagging": "`/readyz` found that the node is more than a second behind the log. Use another node until it has caught up.",
+    "lagging": "The node does not [follow the current log](../operations/administration.md#health-checks). Use another node.",
     "limit_exceeded": (
         "The cluster has reached its limit for this kind of object, such as locks, leases or budgets. Delete unused objects, "
         "or retry later."

@@ -203,6 +203,9 @@ export class Link {
     const type = typeof request.body === "string" ? "application/json" : "application/octet-stream";
     const headers = new Headers({ ...this.headers, "Taskquorum-Blob-Member": this.blobField, ...request.headers });
     if (request.body !== undefined) headers.set("Content-Type", type);
+    // A node that cannot keep up ends such a request early, so that the retry goes to the next node.
+    const isRepeatable = request.method === "GET" || (request.isSafe && !request.conflictsWithItself);
+    if (isRepeatable) headers.set("Taskquorum-Repeatable", "1");
 
     const controller = new AbortController();
     const abort = (): void => controller.abort();

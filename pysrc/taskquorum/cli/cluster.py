@@ -71,6 +71,9 @@ def _print_summary(cluster: Mapping[str, Any]) -> None:
     )
     for alert in cluster.get("alerts") or ():
         print_line(f"Alert {alert['name']} ({alert['severity']}): {alert['summary']}")
+    for node in cluster.get("nodes") or ():
+        if node.get("lagging"):
+            print_line(f"{node['node_id']} lags, because {node['lagging']}.")
     for change in (cluster.get("membership") or {}).get("changes") or ():
         print_line(f"Membership change for {change['node_id']}: {change['progress']}")
     columns = ("node_id", "node_role", "state", "status", "address", "lag", "agents")
@@ -152,7 +155,7 @@ def add(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Add a node to the cluster, or change a member's role.
+    """Add a node to the cluster, or change a member's role or address.
 
     A new node must already be running at the address, with an empty data directory.
     """
@@ -181,6 +184,28 @@ def replace(
     """Replace a permanently lost node with a new one that has the same id and an empty data directory."""
     with Client(server) as client:
         _finish(lambda wait_ms: client.replace_member(node_id, address, wait_ms=wait_ms), wait, json)
+
+
+@app.command("confirm-move")
+def confirm_move(server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Store the new addresses at which the nodes are running.
+
+    Run this after you have changed addresses in `--cluster`. Never run it on a copy of a cluster that still exists, because the
+    copy would then delete the original's objects from the bucket.
+    """
+    with Client(server) as client:
+        moved = [node for node in client.nodes() if node.get("new_address")]
+        for node in moved:
+            if node["state"] == "replacing":
+                client.replace_member(node["node_id"], node["new_address"], wait_ms=0)
+            elif node["state"] != "leaving":
+                client.add_member(node["node_id"], node["new_address"], node["role"] or "voter", wait_ms=0)
+    if json:
+        print_json({"moved": {node["node_id"]: node["new_address"] for node in moved}})
+    elif moved:
+        print_rows(("node_id", "old_address", "address"), [[one["node_id"], one["address"], one["new_address"]] for one in moved])
+    else:
+        print_line("No node is running at a new address.")
 
 
 def _finish(ask: Callable[[int], Mapping[str, Any]], wait_s: int, json: bool) -> None:

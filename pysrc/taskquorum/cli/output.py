@@ -45,6 +45,7 @@ STYLES = {
     "lost": "red",
     "damaged": "red",
     "parked": "yellow",
+    "lagging": "yellow",
     "suspect": "yellow",
     "cordoned": "yellow",
     "draining": "yellow",

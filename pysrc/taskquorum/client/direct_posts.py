@@ -15,6 +15,7 @@ import orjson
 from yarl import URL
 
 from taskquorum.client.transport import ATTEMPT_S, CONNECT_S, Link
+from taskquorum.common.protocol import REPEATABLE_HEADER
 from taskquorum.common.urls import url_of
 
 IDLE_MAX: Final = 8
@@ -117,6 +118,7 @@ class DirectPosts:
         headers = {
             "Host": url.raw_authority,
             "Content-Type": "application/json",
+            REPEATABLE_HEADER: "1",
             **link.session().headers,
             **link.basic_credentials[server],
         }

@@ -35,7 +35,7 @@ from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
 from taskquorum.common.forward_proxy import basic_credentials, proxy_for
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.logs import escape_records
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BLOB_PART_BYTES_MAX, WAIT_MS_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BLOB_PART_BYTES_MAX, REPEATABLE_HEADER, WAIT_MS_MAX
 from taskquorum.common.sse import SseMessage, SseParser
 from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 from taskquorum.common.urls import no_server_hint, url_of, without_userinfo
@@ -436,13 +436,15 @@ class Link:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = ATTEMPT_S,
         raw: bool = False,
+        is_repeatable: bool = False,
         is_watched: bool = False,
         pool: Connections | None = None,
     ) -> Answer:
         """Sends one request to the current server, without retrying.
 
         `path` must already be encoded (see `urls.segment`). With `raw`, the response body is returned as bytes. With
-        `is_watched`, the request times out early if the server freezes.
+        `is_repeatable`, a node that cannot keep up ends the request early, so the caller must retry it. With `is_watched`, the
+        request times out early if the server freezes.
 
         Raises:
             ProblemError: The response has status 400 or higher.
@@ -451,6 +453,8 @@ class Link:
         server = self.server
         sent = {"Content-Type": "application/json"} if body is not None else {}
         sent.update(headers or {})
+        if is_repeatable:
+            sent[REPEATABLE_HEADER] = "1"
         wait = _Wait(self._waits, timeout_s, self._watch(server) if is_watched else None)
         async with wait, self.request(server, method, path, params, sent, pool=pool, data=body) as response:
             text = await response.content.read(-1)
@@ -545,6 +549,7 @@ class Link:
                     headers=headers,
                     timeout_s=limit_s,
                     raw=raw,
+                    is_repeatable=safe,
                     is_watched=safe and wait_ms > 0,
                     pool=self._polls if wait_ms > 0 else None,
                 )

@@ -51,12 +51,14 @@ UNPLACEABLE_QUERY_S: Final = 5.0
 """Interval at which the leader's policy is queried for tasks that no agent can run."""
 DOWN: Final = "down"
 DAMAGED: Final = "damaged"
-STATUSES: Final = ("healthy", "suspect", DOWN, "draining", "drained", DAMAGED)
+STATUSES: Final = ("healthy", "lagging", "suspect", DOWN, "draining", "drained", DAMAGED)
 
 
 class _Member(msgspec.Struct):
     node_id: str
     status: str = ""
+    state: str | None = None
+    lagging: str | None = None
 
 
 class _Hash(msgspec.Struct):
@@ -239,6 +241,12 @@ class AlertMonitor:
             return []
         return [member.node_id for member in view.nodes if member.status == DOWN]
 
+    def _lagging(self, view: _View) -> dict[str, str]:
+        """Returns the reason for each member that lags. A joining member is expected to lag, and without a leader all do."""
+        if self._node.leader is None:
+            return {}
+        return {member.node_id: member.lagging for member in view.nodes if member.lagging and member.state != "joining"}
+
     def _sample(self, view: _View) -> Sample:
         metrics = self._metrics
         node = self._node
@@ -254,6 +262,7 @@ class AlertMonitor:
             placing_us=int(policy.get("placement_oldest_seconds", 0) * 1e6) if node.is_leader else 0,
             members=len(view.nodes),
             down=self._down(view),
+            lagging=self._lagging(view),
             inconsistent=_inconsistency(view),
             requests=requests,
             errors=errors,

@@ -42,6 +42,8 @@ WEBHOOK_FAILING: Final = "webhook_failing"
 RELOAD_FAILING: Final = "reload_failing"
 NODE_TWIN: Final = "node_twin"
 LOG_RELEASED: Final = "log_released"
+SLOW_DISK: Final = "slow_disk"
+CLUSTER_MOVED: Final = "cluster_moved"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
@@ -70,6 +72,8 @@ REQUESTS_MIN: Final = 10
 """Minimum number of requests in the window for the availability to be evaluated."""
 BURST_S: Final = 15.0
 """Failed requests that all fall within this many seconds, as during one election, raise only a warning."""
+LAGGING_S: Final = 5.0
+"""A node that lags counts as failed after this many seconds, like a node that does not respond."""
 POINTS_MAX: Final = 300
 """Maximum number of samples that a sliding window keeps."""
 CERTIFICATE_CRITICAL_DAYS: Final = 3
@@ -163,6 +167,8 @@ class Sample(NamedTuple):
     """Age of the oldest assignment that is possible but not committed yet."""
     members: int = 0
     down: Sequence[str] = ()
+    lagging: Mapping[str, str] = {}
+    """The members that respond but do not follow the current log, each with the reason."""
     inconsistent: str = ""
     """Reason why the replicas may disagree or are not accepting writes, or "" if there is no problem."""
     requests: int = 0
@@ -261,6 +267,7 @@ class Alerts:
         self._answers = _Window(limits.availability_window_s)
         self._errors = 0
         self._errors_at_s: deque[float] = deque(maxlen=POINTS_MAX)
+        self._lagging_since_s: dict[str, float] = {}
         self._inconsistent = _Duration()
         self._unplaceable = _Duration()
         self._blobs_missing = _Duration()
@@ -308,9 +315,7 @@ class Alerts:
         )
         yield ASSIGNMENT_LATENCY, _Finding(late_ms > limits.assignment_ms, late_ms, limits.assignment_ms, text)
 
-        rate = len(sample.down) / sample.members if sample.members else 0.0
-        text = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}. Restart or replace them."
-        yield NODE_FAILURES, _Finding(rate > limits.node_failure_rate, rate, limits.node_failure_rate, text)
+        yield NODE_FAILURES, self._judge_members(sample, now_s)
 
         lasted_s = self._inconsistent.seconds(bool(sample.inconsistent), now_s)
         text = f"{sample.inconsistent} for {lasted_s:.0f} s. Check the nodes' logs and see docs/operations/alerts.md."
@@ -325,6 +330,17 @@ class Alerts:
                 share < limits.availability, share, limits.availability, text, self._severity_of_errors(sample.errors, now_s)
             ),
         )
+
+    def _judge_members(self, sample: Sample, now_s: float) -> _Finding:
+        self._lagging_since_s = {node_id: self._lagging_since_s.get(node_id, now_s) for node_id in sample.lagging}
+        lagging = [node_id for node_id, since_s in self._lagging_since_s.items() if now_s - since_s >= LAGGING_S]
+        sentences = [f"{node_id} lags, because {sample.lagging[node_id]}." for node_id in lagging[:NAMED_MAX]]
+        if sample.down:
+            down = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}. Restart or replace them."
+            sentences.insert(0, down)
+        rate = (len(sample.down) + len(lagging)) / sample.members if sample.members else 0.0
+        limit = self._limits.node_failure_rate
+        return _Finding(rate > limit, rate, limit, " ".join(sentences))
 
     def _severity_of_errors(self, errors: int, now_s: float) -> str:
         times = self._errors_at_s
@@ -462,6 +478,8 @@ def quantile(share: float, buckets: Buckets) -> float:
 
 _NODE_ALERTS: Final = (
     (re.compile(r"clock of "), "clock_skew", "warning"),
+    (re.compile(r"slow disk: "), SLOW_DISK, "warning"),
+    (re.compile(r"new addresses: "), CLUSTER_MOVED, "warning"),
     (re.compile(r"log released: "), LOG_RELEASED, "warning"),
     (re.compile(r".* runs twice, with copies"), NODE_TWIN, "critical"),
     (re.compile(r".* has fenced itself"), "node_fenced", "critical"),

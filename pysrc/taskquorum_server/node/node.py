@@ -44,6 +44,8 @@ VERSION_CHECK_S: Final = 1.0
 DRAIN_MAX: Final = 4_096
 ELECTION_TIMEOUT_S: Final = 1.0
 """After this long without a leader, polls fail with 503 and agents move to the next node."""
+SEND_AWAY_INTERVAL_S: Final = PROPOSE_TIMEOUT_MS / 1000
+"""A slow node sends its agents and requests away at most this often, so that a client without another address is still served."""
 
 
 class StepOutcome(NamedTuple):
@@ -109,7 +111,8 @@ class Node:
         self.is_leader = False
         self.stopped: str | None = None
         self.on_stopped: Callable[[str], None] = lambda detail: None
-        self.on_leader_lost: Callable[[], None] = lambda: None
+        self.on_out_of_service: Callable[[], None] = lambda: None
+        """Called when agents and waiting requests should move, because this node has lost its leader or cannot keep up."""
         self.on_leader_known: Callable[[], None] = lambda: None
         """Called when a leader becomes known after a period without one."""
         self.on_elected: Callable[[], None] = lambda: None
@@ -120,6 +123,9 @@ class Node:
         self._loop = loop
         self._now = clock or loop.time
         self._leaderless_since: float | None = self._now()
+        self._is_slow = False
+        self._is_stalled = False
+        self._has_just_sent_away = False
         self._has_journal = False
         self._machine_version = 0
         self._version_read_at = float("-inf")
@@ -150,7 +156,7 @@ class Node:
     def propose(self, commands: Sequence[Command], then: OnOutcomes, failed: Failed) -> None:
         """Proposes commands and calls `then` with one outcome per command. Fails immediately if no leader is reachable."""
         if self.is_cut_off:
-            failed(_no_leader())
+            failed(self._cut_off_problem())
             return
         if turns.is_active():
             then = turns.continued(partial(guarded, then, failed))
@@ -183,7 +189,7 @@ class Node:
         leader is reachable.
         """
         if self.is_cut_off:
-            failed(_no_leader())
+            failed(self._cut_off_problem())
             return
         if turns.is_active():
             then = turns.continued(partial(guarded, then, failed))
@@ -420,7 +426,21 @@ class Node:
 
     def _check_leaderless(self, since: float) -> None:
         if self._leaderless_since == since:
-            self.on_leader_lost()
+            self.on_out_of_service()
+
+    def _on_service(self, is_slow: bool, is_stalled: bool) -> None:
+        self._is_slow = is_slow
+        self._is_stalled = is_stalled
+        if not self._has_just_sent_away:
+            self._send_away_if_slow()
+
+    def _send_away_if_slow(self) -> None:
+        self._has_just_sent_away = self._is_slow
+        if self._is_slow:
+            reason = msgspec.json.decode(self.native.status()).get("lagging") or "it was behind the log"
+            LOG.warning("this node sends its agents and clients to other nodes, because %s", reason)
+            self._loop.call_later(SEND_AWAY_INTERVAL_S, self._send_away_if_slow)
+            self.on_out_of_service()
 
     def _on_stop(self, detail: str) -> None:
         self.stopped = detail
@@ -438,6 +458,7 @@ class Node:
         Notice.EVENTS: _on_events,
         Notice.DONE: _on_done,
         Notice.LEADER: _on_leader,
+        Notice.SERVICE: _on_service,
         Notice.STOPPED: _on_stop,
         Notice.SCHEDULES: _on_schedules,
         Notice.LOCK: _on_lock,
@@ -454,11 +475,20 @@ class Node:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether the leader appears to be unreachable. Requests that need a leader are then rejected immediately."""
+        """Whether the leader appears to be unreachable, or this node has stalled. Requests that need a leader are then rejected
+        immediately.
+        """
         if self._liveness.is_silent:
             self._probe()
             return True
-        return self.is_leaderless
+        return self._is_stalled or self.is_leaderless
+
+    def _cut_off_problem(self) -> ProblemError:
+        if self._is_stalled:
+            detail = "this node is not keeping up with the cluster, so nothing was done. Retry, or use another node."
+            # A new connection lets a load balancer choose another node.
+            return UnavailableError(detail, code="no_leader", headers=b"Connection: close\r\n")
+        return _no_leader()
 
     def _probe(self) -> None:
         """Sends a read index request to check whether a silent leader responds again."""

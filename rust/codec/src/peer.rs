@@ -38,6 +38,7 @@ pub struct Hello {
     pub cluster_id: u64,
     #[prost(string, tag = "2")]
     pub node_id: String,
+    /// 0 in a probe. Every release responds to such a message with its own `Hello`, and then closes the connection.
     #[prost(fixed64, tag = "3")]
     pub raft_id: u64,
     /// A random number chosen each time the process starts.
@@ -259,7 +260,7 @@ pub struct BeatAnswer {
     pub heartbeat_ms: u64,
 }
 
-/// The status report that each node sends to the others once per second.
+/// The status report that each node sends to the others once per second, and whenever its health changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeReport {
     #[prost(uint64, tag = "1")]
@@ -288,9 +289,43 @@ pub struct NodeReport {
     /// The highest machine version that the sender supports. Releases that support only version 1 send 0.
     #[prost(uint32, tag = "11")]
     pub machine_version_max: u32,
+    /// The reason why the sender does not follow the current log. Empty if it does, and in releases up to 0.7.0.
+    #[prost(string, tag = "12")]
+    pub lagging: String,
+    /// Missing in releases up to 0.7.0.
+    #[prost(message, optional, tag = "13")]
+    pub pace: Option<NodePace>,
+    /// The Raft ids of the members from which the sender has recently received nothing.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub silent: Vec<u64>,
+    /// True if the receiver should send its own report immediately.
+    #[prost(bool, tag = "15")]
+    pub wants_reply: bool,
+    #[prost(bool, tag = "16")]
+    pub has_slow_disk: bool,
+    /// The addresses from the sender's settings that it uses in place of the stored ones.
+    #[prost(message, repeated, tag = "17")]
+    pub moved: Vec<NewAddress>,
     /// The reason that the sender has fenced itself. Empty if it is not fenced.
     #[prost(string, tag = "40")]
     pub fenced: String,
+}
+
+/// The longest times that a node has recently waited for a sync of its log, and for a batch of entries to be applied.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct NodePace {
+    #[prost(uint64, tag = "1")]
+    pub slowest_sync_us: u64,
+    #[prost(uint64, tag = "2")]
+    pub slowest_apply_us: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct NewAddress {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(string, tag = "2")]
+    pub address: String,
 }
 
 /// Starts a snapshot transfer by listing the snapshot's files and the Raft message that they belong to.

@@ -178,6 +178,9 @@ pub struct PlacedVoter {
     pub match_index: u64,
     #[prost(string, tag = "6")]
     pub http_address: String,
+    /// The reason why the node does not follow the current log, or empty if it does.
+    #[prost(string, tag = "7")]
+    pub lagging: String,
 }
 
 /// An observer's request to become a member. A follower forwards it to the leader.
@@ -221,4 +224,7 @@ pub struct ObserverReport {
     /// The highest machine version that the observer supports. Releases that support only version 1 send 0.
     #[prost(uint32, tag = "8")]
     pub machine_version_max: u32,
+    /// The reason why the observer does not follow the current log, or empty if it does.
+    #[prost(string, tag = "9")]
+    pub lagging: String,
 }

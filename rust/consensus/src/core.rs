@@ -367,7 +367,7 @@ impl Consensus {
             self.saved_commit = round.hard_state.as_ref().map_or(self.saved_commit, |saved| saved.commit);
         }
         // A heartbeat's response acknowledges no entry, so it needs only a synced term (invariants.md: slow-disks-keep-a-leader).
-        let answers_heartbeats = !waits && self.is_sync_slow();
+        let answers_heartbeats = !waits && self.is_sync_slow() && !mutant::active("heartbeat-waits-for-sync");
         for message in ready.take_persisted_messages() {
             if answers_heartbeats && message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 round.messages.push(encode(message));
@@ -398,7 +398,7 @@ impl Consensus {
     fn is_sync_slow(&self) -> bool {
         let raft = &self.raw.raft;
         let slow_ticks = raft.heartbeat_timeout()..STALLED_SYNC_TIMEOUTS * raft.election_timeout();
-        self.unpersisted.front().is_some_and(|oldest| slow_ticks.contains(&(self.ticks - oldest.tick)))
+        self.sync_wait_ticks().is_some_and(|ticks| slow_ticks.contains(&ticks))
     }
 
     fn take_committed(&mut self, committed: Vec<raft::eraftpb::Entry>, round: &mut Round) {

@@ -42,6 +42,9 @@ impl ElectionTimeout {
     /// Returns whether the tick with this number counts toward the timeout. A pre-vote needs no sync, so it is never slowed.
     pub(crate) fn counts_tick(&self, tick: usize, role: StateRole) -> bool {
         let doublings = self.leaderless_terms.saturating_sub(1).min(DOUBLINGS_MAX);
+        if mutant::active("elections-never-lengthen") {
+            return true;
+        }
         role == StateRole::PreCandidate || tick.is_multiple_of(1 << doublings)
     }
 

@@ -204,10 +204,12 @@ impl RaftLoop {
             | Effect::CompleteBeats(_)
             | Effect::CompleteTask { .. }
             | Effect::LeaderChanged { .. }
+            | Effect::ServiceChanged(_)
             | Effect::AgentLoads(_)
             | Effect::AgentsLost { .. }
             | Effect::SendSnapshot { .. }
             | Effect::DialPeers(_)
+            | Effect::ProbePeers(_)
             | Effect::RefusePeer { .. }) => host.notify(effect),
         }
         Next::Go

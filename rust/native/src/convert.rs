@@ -94,6 +94,7 @@ pub fn notice(py: Python<'_>, notice: Notice) -> PyResult<Bound<'_, PyAny>> {
         Notice::Events { revision } => (kind(names::Notice::Events), revision).into_bound_py_any(py),
         Notice::Done { token, done, detail } => (kind(names::Notice::Done), token, done, detail).into_bound_py_any(py),
         Notice::Leader { node_id, term, is_self } => (kind(names::Notice::Leader), node_id, term, is_self).into_bound_py_any(py),
+        Notice::Service(service) => (kind(names::Notice::Service), service.is_slow, service.is_stalled).into_bound_py_any(py),
         Notice::Stopped { detail } => (kind(names::Notice::Stopped), detail).into_bound_py_any(py),
         Notice::Schedules => (kind(names::Notice::Schedules),).into_bound_py_any(py),
         Notice::Blob(id) => (kind(names::Notice::Blob), id.tenant, id.sha256, id.create_revision).into_bound_py_any(py),

@@ -23,9 +23,10 @@ pub enum Notice {
     Blob,
     Blobs,
     Session,
+    Service,
 }
 
-const NOTICES: [Notice; 14] = [
+const NOTICES: [Notice; 15] = [
     Notice::Proposed,
     Notice::Readable,
     Notice::Beaten,
@@ -40,6 +41,7 @@ const NOTICES: [Notice; 14] = [
     Notice::Blob,
     Notice::Blobs,
     Notice::Session,
+    Notice::Service,
 ];
 
 /// The outcome of a proposal.

@@ -12,6 +12,8 @@ pub struct Config {
     pub node_id: String,
     /// The Raft address that other nodes connect to.
     pub address: String,
+    /// True if `address` comes from the settings. Otherwise it is only the address on which this process listens.
+    pub is_address_configured: bool,
     /// The HTTP address that is advertised to the other nodes.
     pub http_address: String,
     pub version: String,
@@ -70,6 +72,7 @@ impl Config {
         Self {
             node_id: node_id.into(),
             address: String::new(),
+            is_address_configured: true,
             http_address: String::new(),
             version: env!("CARGO_PKG_VERSION").into(),
             expected_nodes: Vec::new(),
@@ -92,6 +95,16 @@ impl Config {
             keep_bytes: 128 << 20,
             replace_dead_ms: 60_000,
         }
+    }
+
+    /// Returns the longest election timeout.
+    pub(crate) fn election_us_max(&self) -> u64 {
+        self.consensus.election_ticks_max as u64 * self.tick_us
+    }
+
+    /// Returns the address that the settings list for a node.
+    pub(crate) fn configured_address(&self, node_id: &str) -> Option<&str> {
+        self.expected_nodes.iter().find(|(name, _)| name == node_id).map(|(_, address)| address.as_str())
     }
 
     /// Returns how long after sending its last acknowledged heartbeat an agent stops its tasks.

@@ -9,11 +9,11 @@
 
 pub(crate) mod bootstrap;
 mod entry_pacer;
+mod health_checks;
 mod inputs;
 pub(crate) mod leader;
 pub(crate) mod node;
 mod round;
-mod slow_disk;
 pub(crate) mod view;
 
 use std::collections::BTreeSet;
@@ -31,6 +31,8 @@ use crate::driver::leader::Leader;
 use crate::driver::node::Node;
 use crate::effect::Effect;
 use crate::event::{AppliedReport, ApplyInput, InstalledReport, Micros};
+use crate::health::Health;
+use crate::health::slow_syncs::SlowSyncs;
 use crate::heartbeats::LocalHeartbeats;
 use crate::integrity::{Integrity, IntegrityHandler};
 use crate::leases::Leases;
@@ -70,6 +72,9 @@ pub struct Driver {
     integrity: Integrity,
     next_tick_us: Micros,
     next_report_us: Micros,
+    slow_syncs: SlowSyncs,
+    /// The earliest time at which this node asks the others for their reports again.
+    next_ask_us: Micros,
     revision: u64,
     live_tasks: u64,
     /// Commands that the leader still has to pack into entries, in arrival order.
@@ -104,6 +109,8 @@ impl Driver {
             wall_jump: WallJump::default(),
             next_tick_us: start.now_us + config.tick_us,
             next_report_us: start.now_us,
+            slow_syncs: SlowSyncs::default(),
+            next_ask_us: 0,
             revision: 0,
             live_tasks: 0,
             incoming_commands: Vec::new(),
@@ -117,6 +124,7 @@ impl Driver {
             leader_changes: 0,
             observers: Observers::default(),
             node: Node {
+                health: Health::new(config.election_us_max()),
                 config,
                 identity: start.identity,
                 consensus: None,
@@ -128,6 +136,7 @@ impl Driver {
                 machine_version: 0,
                 load_bp: None,
                 alerts: BTreeSet::new(),
+                is_report_due: false,
                 effects: Vec::new(),
             },
         };
@@ -218,8 +227,6 @@ impl Driver {
             leader: &mut self.leader,
             reads: &mut self.reads,
             heartbeats: &mut self.heartbeats,
-            leases: &self.leases,
-            compaction: &self.compaction,
         }
     }
 

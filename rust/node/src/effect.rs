@@ -5,6 +5,7 @@ use codec::log::{HardState, Identity, LogBase, LogEntry};
 use codec::peer::{BeatAnswer, Lane, PeerBody};
 
 use crate::event::{ApplyInput, Micros, Token};
+use crate::health::Service;
 
 /// The outcome of a group of proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +71,8 @@ pub enum Effect {
         term: u64,
         is_self: bool,
     },
+    /// Announces that requests should move to another node, or that they no longer need to.
+    ServiceChanged(Service),
     /// Loads that agents reported to this leader, as (agent id, CPU, memory and network in basis points).
     AgentLoads(Vec<(String, [u16; 3])>),
     /// Reports expired leases, with the time since each agent's last heartbeat or since this leader took over its lease.
@@ -110,6 +113,8 @@ pub enum Effect {
     },
     /// Sets the complete list of nodes to connect to, as (name, host:port).
     DialPeers(Vec<(String, String)>),
+    /// Sets the complete list of addresses to probe about once a second, as (name, host:port). A response is `Event::Probed`.
+    ProbePeers(Vec<(String, String)>),
     /// Closes the connections of a Raft id that was removed from the cluster, and notifies it of the removal if it reconnects.
     RefusePeer {
         raft_id: u64,

@@ -23,6 +23,11 @@ pub enum Event {
     PeerUp {
         hello: Hello,
     },
+    /// A node has responded at one of the addresses in `Effect::ProbePeers`.
+    Probed {
+        address: String,
+        hello: Hello,
+    },
     /// All connections to a peer were closed.
     PeerDown {
         raft_id: u64,

@@ -11,7 +11,7 @@ use mio::{Interest, Token};
 
 use crate::conn::{Conn, Side};
 use crate::event::NetEvent;
-use crate::link::{Dial, Link};
+use crate::link::{Dial, Link, Purpose};
 use crate::net::Net;
 use crate::outbox::Request;
 use crate::queue::SendQueue;
@@ -96,6 +96,7 @@ impl Net {
 
     /// Handles a writable socket. On an outgoing connection, the first such event means that the connect has succeeded or failed.
     pub(crate) fn writable(&mut self, token: usize, now: Instant) {
+        let is_probe = self.probe_of(token).is_some();
         let Some(conn) = self.conns.get_mut(&token) else { return };
         if !conn.connected {
             let connected = match conn.stream.tcp().take_error() {
@@ -111,9 +112,26 @@ impl Net {
             failpoint::point!("transport::dial::connected");
             conn.connected = true;
             let lane = conn.lane.map_or(0, |l| l as u32);
-            conn.push(PeerBody::Hello(Hello { lane, ..self.hello.clone() }));
+            let raft_id = if is_probe { 0 } else { self.hello.raft_id };
+            conn.push(PeerBody::Hello(Hello { lane, raft_id, ..self.hello.clone() }));
         }
         conn.set_writable();
+    }
+
+    /// Returns the key of the connection's link, if that link is a probe.
+    pub(crate) fn probe_of(&self, token: usize) -> Option<usize> {
+        let Side::Dialed { link } = self.conns.get(&token)?.side else { return None };
+        (self.links.get(&link)?.purpose == Purpose::Probe).then_some(link)
+    }
+
+    /// Reports the response to a probe, and closes its connection.
+    pub(crate) fn probed(&mut self, key: usize, hello: Hello, now: Instant) {
+        let Some(link) = self.links.get_mut(&key) else { return };
+        if hello.node_id == link.node_id {
+            link.peer = Some(hello.clone());
+            self.events.push_back(NetEvent::Probed { address: link.address.clone(), hello });
+        }
+        self.link_down(key, now, String::new());
     }
 
     pub(crate) fn snapshot_down(&mut self, key: usize) {
@@ -130,11 +148,15 @@ impl Net {
     pub(crate) fn link_down(&mut self, key: usize, now: Instant, reason: String) {
         let Some(link) = self.links.get_mut(&key) else { return };
         let (streams, peer) = link.down(now);
+        let is_probe = link.purpose == Purpose::Probe;
         for token in streams {
             if let Some(mut conn) = self.conns.remove(&token) {
                 self.again.remove(&token);
                 let _ = self.poll.registry().deregister(conn.stream.tcp_mut());
             }
+        }
+        if is_probe {
+            return;
         }
         if let Some(peer) = peer {
             self.shared.close(peer.raft_id);

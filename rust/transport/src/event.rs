@@ -30,6 +30,11 @@ pub enum NetEvent {
     PeerUp {
         hello: Hello,
     },
+    /// A node has responded at an address that is being probed.
+    Probed {
+        address: String,
+        hello: Hello,
+    },
     /// The peer has disconnected, and the messages queued for it were dropped.
     PeerDown {
         raft_id: u64,

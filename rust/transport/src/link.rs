@@ -16,7 +16,15 @@ pub(crate) enum Dial {
     Active(SocketAddr),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Messages,
+    /// The link closes after the peer's `Hello`, and is dialled again later.
+    Probe,
+}
+
 pub(crate) struct Link {
+    pub(crate) purpose: Purpose,
     pub(crate) node_id: String,
     /// The peer's address, as `host:port`.
     pub(crate) address: String,
@@ -33,8 +41,9 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(node_id: String, address: String, seed: u64, now: Instant) -> Self {
+    pub(crate) fn new(purpose: Purpose, node_id: String, address: String, seed: u64, now: Instant) -> Self {
         Self {
+            purpose,
             node_id,
             address,
             dial: Dial::Waiting(now),
@@ -94,7 +103,7 @@ mod tests {
         let now = Instant::now();
         let found: Vec<SocketAddr> =
             ["[::1]:5000", "127.0.0.1:5000"].iter().map(|text| text.parse().expect("an address")).collect();
-        let mut link = Link::new("b".to_owned(), "b:5000".to_owned(), 1, now);
+        let mut link = Link::new(Purpose::Messages, "b".to_owned(), "b:5000".to_owned(), 1, now);
         assert_eq!(pick(&found, link.failed), Some(found[0]));
         link.down(now);
         assert_eq!(pick(&found, link.failed), Some(found[1]));

@@ -17,7 +17,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use crate::conn::{Conn, Side};
 use crate::event::{NetConfig, NetEvent, PeerAddress, Sink};
 use crate::handshake::{self, Refused};
-use crate::link::Link;
+use crate::link::{Link, Purpose};
 use crate::outbox::{NetHandle, Request, Shared};
 use crate::stream::Stream;
 use crate::tls::Tls;
@@ -105,7 +105,7 @@ impl Net {
             stopping: false,
             polled: None,
         };
-        net.set_peers(config.peers, Instant::now());
+        net.set_links(Purpose::Messages, config.peers, Instant::now());
         Ok((net, handle, address))
     }
 
@@ -198,7 +198,8 @@ impl Net {
         let requests = std::mem::take(&mut *self.shared.requests.lock());
         for request in requests {
             match request {
-                Request::Peers(peers) => self.set_peers(peers, now),
+                Request::Peers(peers) => self.set_links(Purpose::Messages, peers, now),
+                Request::Probes(probes) => self.set_links(Purpose::Probe, probes, now),
                 Request::Cluster(cluster_id) => self.set_cluster(cluster_id),
                 Request::Refuse(raft_id) => self.refuse(raft_id, now),
                 Request::Tls(tls) => self.tls = Some(*tls),
@@ -208,20 +209,23 @@ impl Net {
         }
     }
 
-    fn set_peers(&mut self, peers: Vec<PeerAddress>, now: Instant) {
-        let gone = |l: &Link| !peers.iter().any(|p| p.node_id == l.node_id && p.address == l.address);
+    fn set_links(&mut self, purpose: Purpose, peers: Vec<PeerAddress>, now: Instant) {
+        let gone = |l: &Link| l.purpose == purpose && !peers.iter().any(|p| p.node_id == l.node_id && p.address == l.address);
         let gone: Vec<usize> = self.links.iter().filter(|(_, l)| gone(l)).map(|(k, _)| *k).collect();
         for key in gone {
             self.link_down(key, now, String::new());
             self.links.remove(&key);
         }
         for peer in peers {
-            let known = self.links.values().any(|l| l.node_id == peer.node_id);
-            if known || peer.node_id == self.hello.node_id {
+            // A node has one link for messages to each other node. It can probe any node, even itself, at several addresses.
+            let is_probe = purpose == Purpose::Probe;
+            let is_same =
+                |l: &Link| l.purpose == purpose && l.node_id == peer.node_id && (!is_probe || l.address == peer.address);
+            if self.links.values().any(is_same) || (!is_probe && peer.node_id == self.hello.node_id) {
                 continue;
             }
             let seed = self.hello.incarnation ^ (self.next_link as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            self.links.insert(self.next_link, Link::new(peer.node_id, peer.address, seed, now));
+            self.links.insert(self.next_link, Link::new(purpose, peer.node_id, peer.address, seed, now));
             self.next_link += 1;
         }
     }

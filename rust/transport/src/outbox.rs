@@ -87,6 +87,7 @@ impl PeerQueues {
 /// A control request for the network thread.
 pub(crate) enum Request {
     Peers(Vec<PeerAddress>),
+    Probes(Vec<PeerAddress>),
     Cluster(u64),
     Refuse(u64),
     Tls(Box<Tls>),
@@ -220,6 +221,12 @@ impl NetHandle {
     /// Replaces the list of peers to connect to. Connections to peers whose address is unchanged stay open.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         self.shared.request(Request::Peers(peers));
+    }
+
+    /// Replaces the list of addresses to probe about once a second. A probe only asks for the `Hello` of the node at the address,
+    /// and does not affect that node's other connections.
+    pub fn set_probes(&self, probes: Vec<PeerAddress>) {
+        self.shared.request(Request::Probes(probes));
     }
 
     /// Sets this node's cluster id, and sends a new `Hello` to all connected peers.

@@ -1,7 +1,7 @@
 //! Lists the simulator profiles and cluster sizes that are most likely to detect each mutant.
 
 use sim::Profile::{
-    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Lagging, Liveness, Membership, Partition, Retention, Sessions,
+    self, Agents, Blobs, Bridge, Crash, Disk, Everything, Lagging, Liveness, Membership, Partition, Retention, Sessions, Sick,
     Snapshot, Steps, Support,
 };
 
@@ -26,6 +26,13 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "install-before-durable" => &[(Snapshot, 3)],
         "applied-index-apart" => &[(Crash, 3)],
         "log-released-at-install" => &[(Lagging, 3)],
+        "slow-leader-keeps-leading"
+        | "stalled-state-unnoticed"
+        | "slow-node-keeps-agents"
+        | "equal-disks-count-as-slow"
+        | "held-heartbeat-expires"
+        | "heartbeat-waits-for-sync"
+        | "elections-never-lengthen" => &[(Sick, 3)],
         "truncate-above-flushed" => &[(Snapshot, 3), (Crash, 3)],
         "torn-tail-is-corruption" | "corruption-is-torn-tail" => &[(Disk, 3)],
         "retry-applied-twice" => &[(Partition, 3), (Crash, 3)],

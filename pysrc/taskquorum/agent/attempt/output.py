@@ -411,7 +411,7 @@ class OutputSender:
             return response
         if is_direct:
             self._indirect_until = self._loop.time() + REFUSED_S
-        return (await self._link.once("POST", self._path, body=body, timeout_s=REQUEST_S)).body
+        return (await self._link.once("POST", self._path, body=body, timeout_s=REQUEST_S, is_repeatable=True)).body
 
     def _on_written(self, output: _Output, had_ended: bool, written: Mapping[str, Any]) -> None:
         if written["status"] == "stale_epoch":

@@ -32,6 +32,7 @@ from taskquorum.client.transport import (
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.json_values import decode
 from taskquorum.common.lease import Key
+from taskquorum.common.protocol import REPEATABLE_HEADER
 from taskquorum.common.urls import segment
 from taskquorum.errors import NotFoundError, ProblemError, ServerUnreachableError, StaleAgentError
 
@@ -164,7 +165,7 @@ class StreamChannel:
         attempts = self._handler.held_attempts()
         held = _items([*attempts.running, *attempts.ended, *attempts.prefetched])
         body = {"agent_epoch": self._agent_epoch, "seq": self._seq, "held": held}
-        headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
+        headers = {"Content-Type": "application/json", "Accept-Encoding": "identity", REPEATABLE_HEADER: "1"}
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=IDLE_S)
         options: dict[str, Any] = {"data": orjson.dumps(body), "timeout": timeout, "read_bufsize": STREAM_BYTES}
         request = self._link.request(server, "POST", f"{self._path}/stream", None, headers, **options)
@@ -225,7 +226,8 @@ class StreamChannel:
             body["bids"] = batch.bids
         server = self._link.server
         try:
-            answer = await self._link.once("POST", f"{self._path}/report", body=orjson.dumps(body), timeout_s=REPORT_S)
+            path = f"{self._path}/report"
+            answer = await self._link.once("POST", path, body=orjson.dumps(body), timeout_s=REPORT_S, is_repeatable=True)
         except Exception as error:
             self._link.next_server(server)
             if isinstance(error, ProblemError) and error.status in (404, 405) and not ends_registration(error):
@@ -398,7 +400,8 @@ class PollChannel:
         server = self._link.server
         try:
             timeout_s = wait_ms / 1000 + POLL_SLACK_S
-            answer = await self._link.once("POST", self._path, body=orjson.dumps(body), timeout_s=timeout_s, raw=True)
+            encoded = orjson.dumps(body)
+            answer = await self._link.once("POST", self._path, body=encoded, timeout_s=timeout_s, raw=True, is_repeatable=True)
         except Exception:
             self._link.next_server(server)
             raise

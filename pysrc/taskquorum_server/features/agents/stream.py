@@ -79,7 +79,7 @@ class AgentStreams:
             del self._streams[agent_id]
 
     def end_all(self) -> None:
-        """Ends all streams so that the agents reconnect to another node. Called when this node has no leader."""
+        """Ends all streams so that the agents reconnect to another node. Called when this node cannot serve them."""
         for stream in list(self._streams.values()):
             stream.finish("stopping")
 

@@ -63,7 +63,7 @@ class Replicator:
         self.missing: set[Key] = set()
         """Stored blobs whose files this node lacks."""
         self._store = store
-        self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket)
+        self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket, self.scan)
         self._uploads = _Lane(UPLOADS_AT_ONCE)
         self._backlog = _Lane(BACKLOG_AT_ONCE)
         self._active: dict[Key, bool] = {}

@@ -16,11 +16,15 @@ class Node(Struct):
     node_id: str
     node_role: str
     status: str
+    lagging: str | None
+    """With the status `lagging`, the reason why the node does not follow the current log."""
     role: str | None
     state: str | None
     parent: str | None
     """For an observer, the node that it replicates from."""
     address: str | None
+    new_address: str | None
+    """The address from `--cluster` that is in use in place of `address`, until an operator confirms the move."""
     http_address: str | None
     load_factor: float | None
     capabilities: dict[str, float]
@@ -60,7 +64,9 @@ class MemberChange(Struct):
 class Quorum(Struct):
     voters: int
     healthy: int
+    """Number of voters that follow the current log."""
     has_quorum: bool
+    """Whether a leader is known, and a majority of the voters is reachable."""
 
 
 class NodeHash(Struct):
@@ -146,6 +152,8 @@ class ClusterStatus(Struct):
     leader_is_self: bool
     waiting: str | None
     """The condition that the node is waiting for before it can take part in the cluster."""
+    lagging: str | None
+    """The reason why the node does not follow the current log. Null if it does."""
     removed: bool
     revision: int
     last_index: int

@@ -75,12 +75,12 @@ def transfer_if_drained(node: Node) -> None:
         return
     nodes = cluster_status(node).get("nodes", ())
     own: dict[str, Any] = next((item for item in nodes if item["node_id"] == node.node_id), {})
-    others = [
-        item["node_id"]
-        for item in nodes
-        if item["node_id"] != node.node_id and item.get("status") == "healthy" and item.get("node_role") == "follower"
-    ]
-    if own.get("status") in ("draining", "drained") and others:
+    if not own.get("drain"):
+        return
+    followers = [item for item in nodes if item.get("node_role") == "follower" and not item.get("drain")]
+    # Right after an election, the followers' last reports can still say that they lag because they know no leader.
+    others = [item["node_id"] for status in ("healthy", "lagging") for item in followers if item.get("status") == status]
+    if others:
         node.transfer_leader(others[0], _log_transfer, _log_failure)
 
 

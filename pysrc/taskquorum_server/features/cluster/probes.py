@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop
-from typing import Final
-
 from taskquorum.errors import UnavailableError
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.disk import FREE_SHARE_MIN, Disk
@@ -12,26 +9,6 @@ from taskquorum_server.http.leader_proxy import cluster_status
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import refusal
 from taskquorum_server.scheduling.policy_queries import PolicyQueries
-
-READY_LAG_MAX: Final = 1.0
-"""Maximum number of seconds by which a node may lag behind the known commit index and still be ready."""
-SAMPLES_MAX: Final = 64
-
-
-class ApplyLag:
-    """Measures how far applying log entries lags behind committing them. Each call takes one sample."""
-
-    def __init__(self, loop: AbstractEventLoop) -> None:
-        self._loop = loop
-        self._unapplied: list[tuple[float, int]] = []
-
-    def seconds(self, commit_index: int, applied_index: int) -> float:
-        """Returns the age in seconds of the oldest sampled commit index that has not been applied yet."""
-        now = self._loop.time()
-        self._unapplied = [(at, index) for at, index in self._unapplied[-SAMPLES_MAX:] if index > applied_index]
-        if commit_index > applied_index:
-            self._unapplied.append((now, commit_index))
-        return now - self._unapplied[0][0] if self._unapplied else 0.0
 
 
 def healthz(call: Call) -> None:
@@ -41,10 +18,8 @@ def healthz(call: Call) -> None:
     call.object({"status": "ok"})
 
 
-def readyz(call: Call, policy: PolicyQueries, apply_lag: ApplyLag, disk: Disk) -> None:
-    """The readiness probe. Succeeds if the node knows a leader, is nearly caught up and, if it leads, has loaded its placement
-    policy.
-    """
+def readyz(call: Call, policy: PolicyQueries, disk: Disk) -> None:
+    """The readiness probe. Succeeds if the node follows the current log and, if it leads, has loaded its placement policy."""
     if call.lifetime.is_stopping:
         raise UnavailableError("the node is stopping. Use another node", code="stopping")
     if call.node.stopped is not None:
@@ -64,10 +39,8 @@ def readyz(call: Call, policy: PolicyQueries, apply_lag: ApplyLag, disk: Disk) -
         raise UnavailableError(
             "this node is the leader, but its placement policy is still loading. Retry in a few seconds", code="starting"
         )
-    if apply_lag.seconds(status["commit_index"], status["applied_index"]) > READY_LAG_MAX:
-        raise UnavailableError(
-            "this node is more than a second behind in applying the log. Use another node until it has caught up", code="lagging"
-        )
+    if reason := status.get("lagging"):
+        raise UnavailableError(f"this node is not ready, because {reason}. Use another node meanwhile", code="lagging")
     free = disk.free_share()
     # A node with a full disk still serves reads and accepts results, so it stays ready and only reports the problem.
     full = (

@@ -37,9 +37,27 @@ fn node_report() -> NodeReport {
         version: text("0.1.0"),
         agents: 9,
         role: text("leader"),
-        machine_version_max: 0,
-        fenced: String::new(),
+        ..NodeReport::default()
     }
+}
+
+fn health_bodies() -> Vec<(&'static str, PeerBody)> {
+    let report = NodeReport {
+        lagging: text("it knows no leader"),
+        pace: Some(NodePace { slowest_sync_us: 1, slowest_apply_us: 2 }),
+        silent: vec![3],
+        wants_reply: true,
+        has_slow_disk: true,
+        moved: vec![NewAddress { node_id: text("node-1"), address: text("host:5000") }],
+        ..node_report()
+    };
+    let observer = ObserverReport { lagging: text("it knows no leader"), ..ObserverReport::default() };
+    let placement = Placement {
+        observers: vec![PlacedObserver { raft_id: 1, parent: 2, report: Some(observer) }],
+        voters: vec![PlacedVoter { lagging: text("it knows no leader"), ..PlacedVoter::default() }],
+        ..Placement::default()
+    };
+    vec![("node_report_health", PeerBody::NodeReport(report)), ("placement_health", PeerBody::Placement(placement))]
 }
 
 fn snapshot_offer() -> SnapshotOffer {
@@ -74,6 +92,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     let word = SnapshotAnswer { transfer: 1, index: 2, installed: true, reason: text("done") };
     let mut bodies = tail_bodies();
     bodies.extend(integrity_bodies());
+    bodies.extend(health_bodies());
     bodies.push(("node_report_able", PeerBody::NodeReport(NodeReport { machine_version_max: 2, ..report.clone() })));
     bodies.push(("node_report_fenced", PeerBody::NodeReport(fenced)));
     bodies.push(("hello_retired", PeerBody::Hello(retired)));
@@ -137,7 +156,7 @@ fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
         load_bp: vec![5],
         http_address: text("host:8080"),
         version: text("0.1.0"),
-        machine_version_max: 0,
+        ..ObserverReport::default()
     };
     let placement = Placement {
         term: 1,
@@ -152,6 +171,7 @@ fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
             alive: true,
             match_index: 4,
             http_address: text("host:8080"),
+            lagging: String::new(),
         }],
     };
     let register = ObserverRegister { raft_id: 1, node_id: text("observer-1"), address: text("host:5000") };

@@ -69,6 +69,11 @@ impl Consensus {
         self.raw.raft.raft_log.persisted
     }
 
+    /// Returns the age in ticks of the oldest write that is not synced yet, if there is one.
+    pub fn sync_wait_ticks(&self) -> Option<usize> {
+        self.unpersisted.front().map(|oldest| self.ticks - oldest.tick)
+    }
+
     pub fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }

@@ -190,6 +190,9 @@ impl Driver {
                 body: PeerBody::Bootstrap(bootstrap.clone()),
             });
         }
+        if hello.cluster_id != 0 {
+            self.send_report(raft_id, false);
+        }
         if self.node.consensus.as_ref().is_some_and(|c| c.leader() == raft_id) {
             self.proposers.resend_all();
             self.reads.give_up();

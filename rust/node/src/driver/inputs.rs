@@ -10,7 +10,6 @@ use super::Driver;
 use crate::compaction::holds::Positions;
 use crate::compaction::snapshots::Incoming;
 use crate::driver::bootstrap::names_this_node;
-use crate::driver::view::report;
 use crate::effect::Effect;
 use crate::event::{AppliedReport, Event, InstalledReport, Micros};
 use crate::heartbeats::unanswered;
@@ -29,6 +28,7 @@ impl Driver {
         match event {
             Event::Tick { now_us, wall_us } => self.tick(now_us, wall_us),
             Event::PeerUp { hello } => self.peer_up(hello),
+            Event::Probed { address, hello } => self.membership_handler().probed(address, &hello),
             Event::PeerDown { raft_id } => self.peer_down(raft_id),
             Event::Received { from, body } => self.received(from, body),
             Event::Propose { token, bodies, .. } if self.integrity_handler().refuses(token, &bodies) => {}
@@ -185,7 +185,7 @@ impl Driver {
                 && let Some(consensus) = &mut self.node.consensus
             {
                 consensus.tick();
-                self.hand_over_if_slow();
+                self.check_health();
                 ticks += 1;
             } else {
                 // Skip the remaining missed ticks. Otherwise Raft would count the time that this process was stalled as time
@@ -210,7 +210,7 @@ impl Driver {
             self.next_report_us = now_us + REPORT_US;
             let positions = self.peer_positions();
             self.compaction.observe_peers(&mut self.node, positions);
-            report(&mut self.node, &self.leases, &self.compaction, &self.integrity);
+            self.node.is_report_due = true;
         }
         if self.compaction.start_flush(&self.node.config, now_us) {
             self.node.effects.push(Effect::Flush);
@@ -263,7 +263,10 @@ impl Driver {
                     true => self.integrity_handler().hash_received(from, report.hash_index, &report.hash),
                     false => self.node.peers.hashes.forget(from),
                 }
-                self.node.peers.reported(from, report, self.node.wall_us);
+                if report.wants_reply {
+                    self.send_report(from, false);
+                }
+                self.node.peers.reported(from, report, self.node.now_us, self.node.wall_us);
                 if self.is_leader() && self.leader.is_established() {
                     self.integrity_handler().propose_fences();
                 }

@@ -2,13 +2,11 @@
 
 use codec::command::{Body, Command, Expire, Retention};
 use codec::peer::{Beat, BeatAnswer, BeatAnswers, Lane, PeerBody, ReadIndexAnswer};
-use codec::row::DrainState;
 use codec::{EntryPayload, Message};
 
 use crate::compaction::retention_pacer::RetentionPacer;
 use crate::driver::Driver;
 use crate::driver::entry_pacer::EntryPacer;
-use crate::driver::slow_disk::SlowDisk;
 use crate::effect::Effect;
 use crate::event::{ApplyInput, Micros};
 use crate::leases::Standing;
@@ -48,8 +46,11 @@ pub struct Leader {
     /// Agent heartbeats that await a response, each with the node that relayed it and the log index that the leader must apply
     /// first. Without that wait, the leader might not know an agent whose registration the relaying node has already applied.
     waiting_beats: Vec<(Option<u64>, Beat, u64)>,
+    /// Log index of the newest command that can start or end an agent's registration.
+    registration_index: u64,
     salt: u64,
-    slow_disk: SlowDisk,
+    /// The earliest time at which a slow leader tries to hand over again.
+    pub(super) next_transfer_us: Micros,
     /// True if this leader has already proposed raising the cluster's state machine version.
     pub(crate) version_asked: bool,
 }
@@ -116,7 +117,7 @@ impl Driver {
         }
         let lease_us = self.node.config.lease_ms * 1_000;
         self.leases.excuse_stall(self.node.now_us, lease_us, self.node.config.tick_us);
-        if self.leases.is_any_due(self.node.now_us) {
+        if self.leases.is_any_due(self.node.now_us) && !mutant::active("held-heartbeat-expires") {
             self.excuse_waiting_beats(lease_us);
         }
         let expired = if self.is_closing { Vec::new() } else { self.leases.take_expired(self.node.now_us, 1_000) };
@@ -141,24 +142,6 @@ impl Driver {
             if self.leases.standing(&beat.agent_id, beat.agent_epoch) == Standing::Current {
                 self.leases.extend(&beat.agent_id, self.node.now_us + lease_us);
             }
-        }
-    }
-
-    /// Transfers leadership to a voter that has synced an entry long before this node. Call this once per tick of Raft.
-    pub(super) fn hand_over_if_slow(&mut self) {
-        let Some(consensus) = self.node.consensus.as_ref().filter(|_| self.node.is_leader()) else { return };
-        let timeout_ticks = self.node.config.consensus.election_ticks_max as u64;
-        let slow_disk = &mut self.leader.slow_disk;
-        slow_disk.tick(consensus.last_index(), consensus.commit_index(), consensus.persisted_index());
-        let Some(index) = slow_disk.overdue_index(timeout_ticks).filter(|_| !consensus.transferring()) else { return };
-        let progress = consensus.progress();
-        let is_faster = |id: u64| progress.iter().any(|peer| peer.raft_id == id && peer.match_index >= index);
-        let members = self.node.peers.members();
-        let may_lead = |id: u64| members.iter().any(|one| one.raft_id == id && !one.fenced && one.drain == DrainState::None);
-        let target = self.node.most_caught_up_of(|id| is_faster(*id) && may_lead(*id));
-        if let (Some(to), Some(consensus)) = (target, &mut self.node.consensus) {
-            consensus.transfer_leader(to);
-            slow_disk.note_transfer(timeout_ticks);
         }
     }
 
@@ -241,6 +224,7 @@ impl Driver {
         }
         commands.extend(own);
         self.integrity.hold_back(&mut commands);
+        let on_registrations = commands.iter().filter_map(|command| command.body.as_ref()).any(changes_registration);
         let mut rest = commands.into_iter().peekable();
         while rest.peek().is_some() {
             let mut batch = Vec::new();
@@ -267,6 +251,9 @@ impl Driver {
         self.leader.entry_pacer.proposed(self.node.now_us, last_index);
         if due {
             self.leader.due_index = last_index;
+        }
+        if on_registrations {
+            self.leader.registration_index = last_index;
         }
         if on_members {
             self.membership.asked(last_index);
@@ -315,7 +302,9 @@ impl Driver {
         if !loads.is_empty() {
             self.node.effects.push(Effect::AgentLoads(loads));
         }
-        let index = self.node.consensus.as_ref().map_or(0, consensus::Consensus::commit_index);
+        // Other entries need not be applied first, so a slow disk or a long command delays no heartbeat.
+        let commit_index = self.node.consensus.as_ref().map_or(0, consensus::Consensus::commit_index);
+        let index = commit_index.min(self.leader.registration_index);
         // Token 0 marks a node's report that an agent is connected, which is not a heartbeat. It must not extend the lease,
         // because the agent measures its lease only from the heartbeats that it sent itself.
         let beats = beats.into_iter().filter(|beat| beat.token != 0);
@@ -397,6 +386,14 @@ fn items(body: &Body) -> usize {
         _ => 0,
     };
     tasks.max(1)
+}
+
+fn changes_registration(body: &Body) -> bool {
+    match body {
+        Body::RegisterAgent(_) | Body::LeaveAgent(_) => true,
+        Body::Expire(expire) => !expire.agents.is_empty(),
+        _ => false,
+    }
 }
 
 fn is_found_due(body: &Body) -> bool {

@@ -10,6 +10,7 @@ use consensus::{Consensus, Role, has_member};
 use crate::config::Config;
 use crate::effect::Effect;
 use crate::event::{Member, Micros, Token};
+use crate::health::Health;
 use crate::membership::peers::Peers;
 
 /// The driver's shared state: identity, current time, applied index, Raft state and pending effects. The runtime collects the
@@ -20,6 +21,7 @@ pub(crate) struct Node {
     /// The Raft state, or `None` while the node belongs to no cluster.
     pub(crate) consensus: Option<Consensus>,
     pub(crate) peers: Peers,
+    pub(crate) health: Health,
     pub(crate) now_us: Micros,
     pub(crate) wall_us: u64,
     pub(crate) applied_index: u64,
@@ -30,6 +32,8 @@ pub(crate) struct Node {
     pub(super) load_bp: Option<[u32; 3]>,
     /// Alert messages for operators.
     pub(crate) alerts: BTreeSet<String>,
+    /// True if the other members should get this node's status report with the next effects.
+    pub(crate) is_report_due: bool,
     pub(crate) effects: Vec<Effect>,
 }
 
@@ -43,14 +47,15 @@ impl Node {
         self.consensus.as_ref().map(Consensus::leader).filter(|id| *id != 0 && *id != self.identity.raft_id)
     }
 
-    /// Returns the most up-to-date active voter for which `fits` is true, as the target of a leadership transfer.
+    /// Returns the most up-to-date active voter for which `fits` is true, as the target of a leadership transfer. A voter that
+    /// lags is the last choice, because it may have the whole log without being able to apply it.
     pub(crate) fn most_caught_up_of(&self, fits: impl Fn(&u64) -> bool) -> Option<u64> {
         let consensus = self.consensus.as_ref()?;
         let voters = &consensus.configuration().voters;
         let mut progress = consensus.progress();
         progress.retain(|p| p.raft_id != self.identity.raft_id && p.recently_active && voters.contains(&p.raft_id));
         progress.retain(|p| fits(&p.raft_id));
-        progress.into_iter().max_by_key(|p| p.match_index).map(|p| p.raft_id)
+        progress.into_iter().max_by_key(|p| (self.peers.lagging(p.raft_id).is_empty(), p.match_index)).map(|p| p.raft_id)
     }
 
     pub(crate) fn send(&mut self, to: u64, lane: Lane, body: PeerBody) {

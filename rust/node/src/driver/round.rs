@@ -22,6 +22,7 @@ impl Driver {
             self.round(round);
         }
         self.announce_leader_name();
+        self.report_if_due();
         self.snapshots.refuse_received(&mut self.node);
         self.observers_handler().serve();
         self.compaction.fetch_and_snapshot(&mut self.node);
@@ -88,6 +89,8 @@ impl Driver {
         if leader != 0 {
             self.leader_changes += 1;
             self.proposers.resend_all();
+            // The previous leader has dropped these heartbeats. Their agents must retry before their leases run out.
+            self.heartbeats.give_up(&mut self.node.effects);
         }
         self.reads.forget_peers();
         self.leases.stop_leading();

@@ -1,17 +1,14 @@
 //! A node's local view of itself and the cluster, built without contacting other nodes.
 
-use codec::peer::{Lane, NodeReport, PeerBody};
 use codec::row::{DrainState, MemberRole, MemberState};
 use consensus::{Consensus, EntryReads, Role};
 
-use crate::compaction::Compaction;
 use crate::driver::Driver;
 use crate::driver::bootstrap::waiting_reason;
-use crate::driver::node::Node;
-use crate::integrity::Integrity;
+use crate::health::slow_syncs;
 use crate::integrity::verification::VerifyRound;
-use crate::leases::Leases;
-use crate::membership::peers::drained_or_healthy;
+use crate::membership::moves;
+use crate::membership::peers::reachable_status;
 
 /// The API name of the observer role.
 pub const OBSERVER: &str = "observer";
@@ -39,9 +36,12 @@ pub struct NodeView {
     pub cluster_us: u64,
     pub wall_us: u64,
     pub voters: u32,
-    /// Number of voters that were recently reachable, including this node.
+    /// Number of voters that were recently reachable and follow the current log.
     pub voters_healthy: u32,
+    /// True if a leader is known, and a majority of the voters was recently reachable.
     pub has_quorum: bool,
+    /// The reason why this node does not follow the current log, or empty if it does.
+    pub lagging: &'static str,
     pub hash_index: u64,
     pub hash: [u8; 16],
     /// Whether the peers' state hashes match this node's. `None` until a peer reports a hash at an index that can be compared.
@@ -94,8 +94,12 @@ pub struct MemberView {
     pub address: String,
     pub http_address: String,
     pub role: &'static str,
-    /// One of `healthy`, `suspect`, `down`, `draining`, `drained` or `damaged`.
+    /// One of `healthy`, `lagging`, `suspect`, `down`, `draining`, `drained` or `damaged`.
     pub status: &'static str,
+    /// The reason for the status `lagging`, and otherwise empty.
+    pub lagging: String,
+    /// The address from the settings that is in use in place of `address`, until an operator confirms it. Usually empty.
+    pub new_address: String,
     pub match_index: Option<u64>,
     pub lag: Option<u64>,
     /// For an observer, the node that it follows.
@@ -125,26 +129,10 @@ pub fn role_name(name: &str) -> &'static str {
         .unwrap_or("follower")
 }
 
-/// Sends this node's status report to the other members.
-pub(crate) fn report(node: &mut Node, leases: &Leases, compaction: &Compaction, integrity: &Integrity) {
-    let Some(consensus) = &node.consensus else { return };
-    let report = NodeReport {
-        applied_index: node.applied_index,
-        flushed_index: compaction.flushed_index(),
-        hash_index: node.applied_index,
-        hash: node.hash.to_vec(),
-        load_bp: node.load_bp.map(|l| l.to_vec()).unwrap_or_default(),
-        wall_us: node.wall_us,
-        http_address: node.config.http_address.clone(),
-        version: node.config.version.clone(),
-        agents: leases.live_agents() as u32,
-        role: consensus.role().name().into(),
-        machine_version_max: machine::MACHINE_VERSION,
-        fenced: integrity.fenced().unwrap_or_default().to_owned(),
-    };
-    for to in node.peers.others(node.identity.raft_id) {
-        node.send(to, Lane::Control, PeerBody::NodeReport(report.clone()));
-    }
+/// Counts the given voters that follow the current log. A drained voter counts too.
+pub(crate) fn count_healthy(members: &[MemberView], voters: &[u64]) -> u32 {
+    let is_healthy = |member: &&MemberView| matches!(member.status, "healthy" | "draining" | "drained");
+    members.iter().filter(|member| voters.contains(&member.raft_id)).filter(is_healthy).count() as u32
 }
 
 impl Driver {
@@ -173,12 +161,14 @@ impl Driver {
             elections: self.elections,
             leader_changes: self.leader_changes,
             removed: self.membership.is_removed(),
+            lagging: self.node.health.reason(),
             ..NodeView::default()
         };
         let own = [self.integrity.fenced(), self.integrity.stopped()].into_iter().flatten().map(str::to_owned);
         view.alerts = own.chain(self.node.alerts.iter().cloned()).chain(self.node.peers.alerts()).collect();
         view.alerts.extend(self.compaction.alert(self.node.now_us));
         view.alerts.extend(self.wall_jump.alert(&self.node.config.node_id));
+        view.alerts.extend(self.slow_syncs.is_disk_slow().then(|| slow_syncs::alert(&self.node.config.node_id)));
         let Some(consensus) = &self.node.consensus else {
             view.waiting = waiting_reason(&self.node.config, &self.empty_peers, &self.node.identity);
             return view;
@@ -194,16 +184,21 @@ impl Driver {
         view.entry_reads = consensus.entry_reads();
         view.log_bytes = self.compaction.log_bytes();
         let voters = &consensus.configuration().voters;
-        let healthy = self.node.peers.healthy(voters, self.node.identity.raft_id, self.node.now_us);
+        let reachable = self.node.peers.reachable(voters, self.node.identity.raft_id, self.node.now_us);
         let outgoing = &consensus.configuration().voters_outgoing;
-        let healthy_outgoing = self.node.peers.healthy(outgoing, self.node.identity.raft_id, self.node.now_us);
+        let reachable_outgoing = self.node.peers.reachable(outgoing, self.node.identity.raft_id, self.node.now_us);
         view.voters = voters.len() as u32;
-        view.voters_healthy = healthy as u32;
-        view.has_quorum = leader != 0 && healthy > voters.len() / 2;
+        view.has_quorum = leader != 0 && reachable > voters.len() / 2;
         // A joint configuration needs a majority of both the old and the new voters.
-        view.has_quorum &= outgoing.is_empty() || healthy_outgoing > outgoing.len() / 2;
+        view.has_quorum &= outgoing.is_empty() || reachable_outgoing > outgoing.len() / 2;
         self.membership_view(&mut view);
         view.members = self.member_views(consensus, leader);
+        view.voters_healthy = count_healthy(&view.members, voters);
+        let moved = self.node.peers.moved(self.membership.moved(), self.node.now_us);
+        for member in &mut view.members {
+            member.new_address = moved.get(&member.node_id).cloned().unwrap_or_default();
+        }
+        view.alerts.extend(moves::alert(&moved));
         view
     }
 
@@ -231,6 +226,7 @@ impl Driver {
 
     fn member_views(&self, consensus: &Consensus, leader: u64) -> Vec<MemberView> {
         let own = self.node.peers.members().iter().find(|m| m.raft_id == self.node.identity.raft_id);
+        let lagging = if self.integrity.fenced().is_none() { self.node.health.reason() } else { "" };
         let own_view = MemberView {
             node_id: self.node.config.node_id.clone(),
             raft_id: self.node.identity.raft_id,
@@ -239,8 +235,10 @@ impl Driver {
             role: consensus.role().name(),
             status: match self.integrity.fenced() {
                 Some(_) => "damaged",
-                None => drained_or_healthy(own.map_or(DrainState::None, |m| m.drain)),
+                None => reachable_status(lagging, own.map_or(DrainState::None, |m| m.drain)),
             },
+            lagging: lagging.to_owned(),
+            new_address: String::new(),
             match_index: Some(self.node.applied_index),
             lag: None,
             parent: None,

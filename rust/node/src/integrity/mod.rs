@@ -15,16 +15,13 @@ use codec::command::{Body, Command, FenceMember, HashCheck};
 use codec::integrity::{Acknowledged, StateHash, VerifyRequest, VerifyResult};
 use codec::peer::{Lane, PeerBody};
 
-use crate::compaction::Compaction;
 use crate::driver::leader::Leader;
 use crate::driver::node::Node;
-use crate::driver::view::report;
 use crate::effect::{Effect, ProposalEnd};
 use crate::event::{CheckApplied, Micros, Token};
 use crate::heartbeats::LocalHeartbeats;
 use crate::integrity::hashes::{CHECK_ENTRIES, Count, Hash, Verdict, short};
 use crate::integrity::verification::{ASK_AGAIN_US, Asker, Verifies, WAITING_MAX};
-use crate::leases::Leases;
 use crate::reads::Reads;
 
 /// Interval at which the leader proposes a hash check, if any entries were applied.
@@ -131,8 +128,6 @@ pub(super) struct IntegrityHandler<'d> {
     pub(super) leader: &'d mut Leader,
     pub(super) reads: &'d mut Reads,
     pub(super) heartbeats: &'d mut LocalHeartbeats,
-    pub(super) leases: &'d Leases,
-    pub(super) compaction: &'d Compaction,
     /// True while a snapshot is being installed.
     pub(super) installing: bool,
 }
@@ -291,7 +286,7 @@ impl IntegrityHandler<'_> {
         self.shut();
         // Report the damage to the peers immediately. The node may have recovered by the next periodic report, and the peers
         // would then never learn of it.
-        report(self.node, self.leases, self.compaction, self.integrity);
+        self.node.is_report_due = true;
     }
 
     /// Finishes taking a node with damaged state out of service, once it is no longer the leader or its leadership transfer has

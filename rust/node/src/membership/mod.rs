@@ -14,6 +14,8 @@
 //! * A Raft id that was removed from the member rows is rejected permanently.
 
 mod control;
+mod dialing;
+pub(crate) mod moves;
 pub(crate) mod peers;
 mod plan;
 
@@ -22,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use codec::command::Body;
 use codec::log::{BootstrapMember, Identity};
 use codec::peer::Hello;
-use codec::row::{MemberRole, MemberState};
+use codec::row::MemberState;
 use consensus::{Consensus, PeerProgress, has_member};
 
 use crate::compaction::Compaction;
@@ -30,10 +32,9 @@ use crate::driver::leader::Leader;
 use crate::driver::node::Node;
 use crate::effect::Effect;
 use crate::event::{Member, Micros, Token};
+use crate::membership::moves::{Endpoint, Moves};
 use crate::reads::{Reader, Reads};
 
-/// After this long without a leader, a node also connects to the peers that appear only in its settings.
-const LOST_US: Micros = 2_000_000;
 /// Number of recently removed Raft ids that are remembered and rejected when they reconnect.
 const REFUSED_MAX: usize = 1_024;
 /// Maximum number of tracked peers that are connected but belong to no cluster.
@@ -59,10 +60,12 @@ pub struct Membership {
     strangers: BTreeMap<String, Stranger>,
     waiters: Vec<Waiter>,
     refused: VecDeque<u64>,
-    dialed: Vec<(String, String)>,
+    /// The peers that this node connects to. Until the first choice is made, those are the peers in the settings.
+    dialed: Option<Vec<Endpoint>>,
+    moves: Moves,
     /// The member list sent by the leader that admitted this node. It is used to find peers until this node's own state lists the
     /// node as a member.
-    welcomed: Vec<(String, String)>,
+    welcomed: Vec<BootstrapMember>,
     leaderless_since_us: Option<Micros>,
     /// The cluster has removed this node.
     removed: bool,
@@ -92,6 +95,11 @@ impl Membership {
         self.doubted.clear();
     }
 
+    /// Returns the addresses from the settings that this node uses in place of the stored ones.
+    pub(crate) fn moved(&self) -> &[Endpoint] {
+        self.moves.moved()
+    }
+
     pub fn is_removed(&self) -> bool {
         self.removed
     }
@@ -107,7 +115,7 @@ impl Membership {
 
     /// Stores the member list sent by the leader that admitted this node.
     pub(super) fn welcomed(&mut self, members: Vec<BootstrapMember>) {
-        self.welcomed = members.into_iter().map(|m| (m.node_id, m.address)).collect();
+        self.welcomed = members;
     }
 
     fn met(&mut self, hello: &Hello) {
@@ -276,42 +284,6 @@ impl MembershipHandler<'_> {
         self.dial();
     }
 
-    /// Updates the list of peers to connect to. The stored member list may be outdated while this node is still joining or has
-    /// had no leader for a while. The peers from the settings and from the leader's `Welcome` message are then included too.
-    pub(super) fn dial(&mut self) {
-        if self.node.consensus.is_none() {
-            return;
-        }
-        let own = self.node.config.node_id.as_str();
-        let members = self.node.peers.members();
-        let rows = members.iter().filter(|m| m.role != MemberRole::Observer || m.raft_id == 0);
-        let mut dialed: Vec<_> = rows.map(|m| (m.node_id.clone(), m.address.clone())).collect();
-        let settled = members.iter().any(|m| m.raft_id == self.node.identity.raft_id && m.state != MemberState::Joining);
-        let lost = self.membership.leaderless_since_us.is_some_and(|since| self.node.now_us >= since + LOST_US);
-        if !settled || lost {
-            // While the stored member list does not include this node, the list in the leader's `Welcome` message is newer, so
-            // its addresses take precedence.
-            for (node_id, address) in &self.membership.welcomed {
-                match dialed.iter_mut().find(|(n, _)| n == node_id) {
-                    Some(known) if !settled => known.1 = address.clone(),
-                    Some(_) => {}
-                    None => dialed.push((node_id.clone(), address.clone())),
-                }
-            }
-            for (node_id, address) in &self.node.config.expected_nodes {
-                if !dialed.iter().any(|(n, _)| n == node_id) {
-                    dialed.push((node_id.clone(), address.clone()));
-                }
-            }
-        }
-        dialed.retain(|(node_id, address)| node_id != own && !address.is_empty());
-        dialed.sort();
-        if dialed != self.membership.dialed {
-            self.membership.dialed = dialed.clone();
-            self.node.effects.push(Effect::DialPeers(dialed));
-        }
-    }
-
     /// Runs the periodic membership work of every member: reconnects to peers while there is no leader, and times out waiting
     /// callers.
     pub(super) fn tick(&mut self) {
@@ -319,6 +291,7 @@ impl MembershipHandler<'_> {
         match (leader, self.membership.leaderless_since_us) {
             (0, None) => self.membership.leaderless_since_us = Some(self.node.now_us),
             (0, Some(_)) => self.dial(),
+            (_, None) if self.membership.moves.is_probing() => self.dial(),
             (_, None) => {}
             (_, Some(_)) => {
                 self.membership.leaderless_since_us = None;

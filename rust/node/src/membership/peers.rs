@@ -7,7 +7,9 @@ use codec::row::{DrainState, MemberRole};
 
 use crate::driver::view::{MemberView, role_name};
 use crate::event::{Member, Micros};
+use crate::health::slow_syncs;
 use crate::integrity::hashes::{Hash, Hashes};
+use crate::membership::moves::Endpoint;
 
 /// Time without a message after which a member is `suspect`. After `DOWN_US` it is `down`.
 const SUSPECT_US: Micros = 1_500_000;
@@ -21,6 +23,7 @@ struct Peer {
     heard_us: Option<Micros>,
     heard_wall_us: u64,
     report: Option<NodeReport>,
+    reported_us: Micros,
     clock_skew_us: i64,
 }
 
@@ -116,10 +119,31 @@ impl Peers {
         peer.heard_wall_us = wall_us;
     }
 
-    pub fn reported(&mut self, raft_id: u64, report: NodeReport, wall_us: u64) {
+    pub fn reported(&mut self, raft_id: u64, report: NodeReport, now_us: Micros, wall_us: u64) {
         let peer = self.peers.entry(raft_id).or_default();
         peer.clock_skew_us = report.wall_us as i64 - wall_us as i64;
         peer.report = Some(report);
+        peer.reported_us = now_us;
+    }
+
+    /// Returns the member's last report, unless the next one is overdue.
+    pub fn recent_report(&self, raft_id: u64, now_us: Micros) -> Option<&NodeReport> {
+        self.peers.get(&raft_id).filter(|peer| now_us < peer.reported_us + SUSPECT_US)?.report.as_ref()
+    }
+
+    /// Returns the reason why the member did not follow the current log at its last report, or "" if it did.
+    pub fn lagging(&self, raft_id: u64) -> &str {
+        let report = self.peers.get(&raft_id).and_then(|peer| peer.report.as_ref());
+        report.map_or("it has not reported its progress yet", |report| &report.lagging)
+    }
+
+    /// Returns the unconfirmed addresses that this node (`own`) or another member uses, by node name.
+    pub fn moved(&self, own: &[Endpoint], now_us: Micros) -> BTreeMap<String, String> {
+        let reports = self.members.iter().filter_map(|member| self.recent_report(member.raft_id, now_us));
+        let reported = reports.flat_map(|report| &report.moved).map(|new| (new.node_id.clone(), new.address.clone()));
+        let is_unconfirmed =
+            |(node_id, address): &Endpoint| self.members.iter().any(|m| m.node_id == *node_id && m.address != *address);
+        reported.chain(own.iter().cloned()).filter(is_unconfirmed).collect()
     }
 
     /// Returns how far this node's clock is ahead of the time that most reachable nodes have reached, or 0 for ordinary skew.
@@ -132,7 +156,7 @@ impl Peers {
     }
 
     /// Counts the given voters that were recently reachable, including this node.
-    pub fn healthy(&self, voters: &[u64], own: u64, now_us: Micros) -> usize {
+    pub fn reachable(&self, voters: &[u64], own: u64, now_us: Micros) -> usize {
         let fresh =
             |id: &&u64| **id == own || self.peers.get(*id).and_then(|p| p.heard_us).is_some_and(|at| now_us < at + SUSPECT_US);
         voters.iter().filter(fresh).count()
@@ -158,6 +182,9 @@ impl Peers {
             let Some(peer) = self.peers.get(&member.raft_id) else { continue };
             if let Some(fenced) = peer.report.as_ref().map(|r| r.fenced.as_str()).filter(|f| !f.is_empty()) {
                 alerts.push(format!("{} has fenced itself: {fenced}", member.node_id));
+            }
+            if peer.up && peer.report.as_ref().is_some_and(|report| report.has_slow_disk) {
+                alerts.push(slow_syncs::alert(&member.node_id));
             }
             if peer.clock_skew_us.abs() > CLOCK_SKEW_US_MAX {
                 alerts.push(format!(
@@ -189,7 +216,10 @@ impl Peers {
             (Some(silent), _) if silent >= DOWN_US => "down",
             (Some(silent), _) if silent >= SUSPECT_US => "suspect",
             _ if peer.and_then(|p| p.report.as_ref()).is_some_and(|r| !r.fenced.is_empty()) => "damaged",
-            (_, drain) => drained_or_healthy(drain),
+            (_, drain) => {
+                view.lagging = self.lagging(member.raft_id).to_owned();
+                reachable_status(&view.lagging, drain)
+            }
         };
         view.role = "follower";
         if let Some(peer) = peer {
@@ -208,9 +238,10 @@ impl Peers {
     }
 }
 
-/// Returns the status of a reachable member.
-pub fn drained_or_healthy(drain: DrainState) -> &'static str {
+/// Returns the status of a reachable member. `lagging` is the reason why it lags, or empty.
+pub fn reachable_status(lagging: &str, drain: DrainState) -> &'static str {
     match drain {
+        _ if !lagging.is_empty() => "lagging",
         DrainState::None => "healthy",
         DrainState::Draining => "draining",
         DrainState::Drained => "drained",

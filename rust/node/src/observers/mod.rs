@@ -189,7 +189,8 @@ impl ObserversHandler<'_> {
     fn tail_source(&self) -> Source {
         let leader = self.node.consensus.as_ref().map_or(0, Consensus::leader);
         Source {
-            leader,
+            // The children of a node that reports no leader look for another parent.
+            leader: if self.node.health.service().is_slow { 0 } else { leader },
             term: self.node.consensus.as_ref().map_or(0, Consensus::term),
             root: self.node.identity.raft_id ^ self.node.config.incarnation,
             pulse: self.node.now_us,
@@ -296,7 +297,7 @@ impl ObserversHandler<'_> {
             version: self.observers.version + 1,
             leader: own,
             observers: observers.iter().map(placed).collect(),
-            voters_healthy: self.node.peers.healthy(&configuration.voters, own, self.node.now_us) as u32,
+            voters_healthy: self.node.peers.reachable(&configuration.voters, own, self.node.now_us) as u32,
             voters: roots.iter().filter_map(|root| self.placed_voter(root, consensus)).collect(),
         };
         self.observers.version += 1;
@@ -317,6 +318,7 @@ impl ObserversHandler<'_> {
         let member = self.node.peers.members().iter().find(|m| m.raft_id == root.raft_id)?;
         let is_self = root.raft_id == self.node.identity.raft_id;
         let matched = consensus.progress().iter().find(|p| p.raft_id == root.raft_id).map_or(0, |p| p.match_index);
+        let lagging = if is_self { self.node.health.reason() } else { self.node.peers.lagging(root.raft_id) };
         Some(PlacedVoter {
             raft_id: root.raft_id,
             node_id: member.node_id.clone(),
@@ -328,6 +330,7 @@ impl ObserversHandler<'_> {
             } else {
                 self.node.peers.http_address(root.raft_id)
             },
+            lagging: lagging.to_owned(),
         })
     }
 

@@ -105,6 +105,8 @@ fn only_the_children_of_a_dead_observer_change_parents() {
     let mut c = cluster(2, 34);
     let leader = c.elect();
     c.until(10, "the leader feeds nobody", |c| !loads(c, 101..135).contains_key(&leader) && settled(c, 101..135));
+    // An observer follows any node until it has been told its place.
+    (0..600).for_each(|_| c.tick());
     let before: BTreeMap<u64, u64> = (101..135).map(|id| (id, c.parent_of(id))).collect();
     let parent = *before.values().find(|p| **p > 100).expect("an observer with children");
     c.kill(parent);

@@ -59,6 +59,7 @@ pub struct Host {
     /// The reason for each time that the node fenced itself.
     pub fences: Vec<String>,
     pub retired: Option<String>,
+    pub service: node::Service,
 }
 
 pub struct Cluster {
@@ -117,6 +118,7 @@ impl Host {
             leader: None,
             fences: Vec::new(),
             retired: None,
+            service: node::Service::default(),
         }
     }
 
@@ -365,6 +367,8 @@ impl Cluster {
                 self.links.iter_mut().for_each(|links| links.refused.entry(at).or_default().extend([raft_id]));
             }
             Effect::LeaderChanged { node_id, .. } => host.leader = node_id,
+            Effect::ServiceChanged(service) => host.service = service,
+            Effect::ProbePeers(_) => {}
             Effect::AgentLoads(_) | Effect::AgentsLost { .. } | Effect::DropSnapshot { .. } | Effect::StopReady => {}
             Effect::Fence { reason } => host.fences.push(reason),
             Effect::Retire { reason } => host.retired = Some(reason),

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use codec::command::BlobId;
 use codec::row::Status;
 use codec::{Outcome, TaskId};
-use node::{ProposalEnd, Token};
+use node::{ProposalEnd, Service, Token};
 use parking_lot::Mutex;
 
 use super::event_fd::EventFd;
@@ -85,6 +85,8 @@ pub enum Notice {
         term: u64,
         is_self: bool,
     },
+    /// Requests should move to another node, or no longer need to.
+    Service(Service),
     /// The node has stopped and cannot continue.
     Stopped {
         detail: String,
@@ -109,6 +111,7 @@ struct Inside {
     blobs: BTreeSet<BlobId>,
     all_blobs: Option<bool>,
     leader: Option<Notice>,
+    service: Option<Notice>,
     stopped: Option<Notice>,
     /// True if the descriptor has been written and not read since.
     awake: bool,
@@ -125,13 +128,14 @@ impl Inside {
             && self.all_blobs.is_none()
             && self.completions.is_empty()
             && self.leader.is_none()
+            && self.service.is_none()
             && self.stopped.is_none()
     }
 
-    /// Removes the next notice. A stop or a leader change comes first, then a change to any agent, then the results of requests,
-    /// then notifications about other watched items.
+    /// Removes the next notice. A stop or a change of leader or service comes first, then a change to any agent, then the
+    /// results of requests, then notifications about other watched items.
     fn pop(&mut self) -> Option<Notice> {
-        if let Some(notice) = self.stopped.take().or_else(|| self.leader.take()) {
+        if let Some(notice) = self.stopped.take().or_else(|| self.leader.take()).or_else(|| self.service.take()) {
             return Some(notice);
         }
         // Deliver this notice before any result, because it expires Python's cache of agents. Otherwise, a read that has waited
@@ -248,6 +252,11 @@ impl CompletionQueue {
     /// Adds a leader notice, replacing any leader notice that has not been drained.
     pub fn leader(&self, node_id: Option<String>, term: u64, is_self: bool) {
         self.put(|inside| inside.leader = Some(Notice::Leader { node_id, term, is_self }));
+    }
+
+    /// Adds a service notice, replacing any service notice that has not been drained.
+    pub fn service(&self, service: Service) {
+        self.put(|inside| inside.service = Some(Notice::Service(service)));
     }
 
     /// Reports that the node has stopped. Only the first reason is kept.

@@ -287,6 +287,7 @@ impl Config {
         };
         config.observer = self.role == NodeRole::Observer;
         config.address = address;
+        config.is_address_configured = !self.cluster.is_empty();
         config.seed = self.seed.clone();
         config.http_address = self.http_address.clone();
         config.consensus.election_ticks_min = self.election_ticks_min;

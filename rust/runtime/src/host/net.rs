@@ -26,6 +26,7 @@ impl Sink for Router {
         // Send errors are ignored. A receiver exits only when the node is stopping.
         match event {
             NetEvent::PeerUp { hello } => drop(self.raft.send(ToRaft::event(Event::PeerUp { hello }))),
+            NetEvent::Probed { address, hello } => drop(self.raft.send(ToRaft::event(Event::Probed { address, hello }))),
             NetEvent::PeerDown { raft_id } => {
                 self.blob_reads.peer_down(raft_id);
                 drop(self.snapshots_out.send(SnapshotNews::Broken { to: raft_id }));

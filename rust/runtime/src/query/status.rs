@@ -135,6 +135,7 @@ fn own_fields(object: &mut Object<'_>, view: &NodeView) {
     object.text("node_role", view.role);
     object.boolean("leader_is_self", view.leader_is_self);
     object.text_or_null("waiting", &view.waiting);
+    object.text_or_null("lagging", view.lagging);
     object.boolean("removed", view.removed);
     object.number("revision", view.revision);
     object.number("last_index", view.last_index);
@@ -234,6 +235,7 @@ fn write_member(out: &mut Vec<u8>, member: &MemberView, domain: &Domain, drain: 
     object.text("node_id", &member.node_id);
     object.text("node_role", member.role);
     object.text("status", member.status);
+    object.text_or_null("lagging", &member.lagging);
     match &member.parent {
         None => object.null("parent"),
         Some(parent) => object.text("parent", parent),
@@ -241,6 +243,7 @@ fn write_member(out: &mut Vec<u8>, member: &MemberView, domain: &Domain, drain: 
     object.text_or_null("role", member.wanted_role);
     object.text_or_null("state", member.state);
     object.text_or_null("address", &member.address);
+    object.text_or_null("new_address", &member.new_address);
     object.text_or_null("http_address", &member.http_address);
     match member.load_bp {
         None => object.null("load_factor"),

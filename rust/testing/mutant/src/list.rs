@@ -107,6 +107,13 @@ pub const ALL: &[Mutant] = &[
         "consensus",
         "batch_append in raft-rs adds entries to an append that names a different index (a real bug)",
     ),
+    mutant("slow-leader-keeps-leading", "node", "a leader with a stalled disk never hands over (a real bug)"),
+    mutant("stalled-state-unnoticed", "node", "a node that has stopped applying entries counts as healthy (a real bug)"),
+    mutant("slow-node-keeps-agents", "node", "agents stay on a node that cannot keep up (a real bug)"),
+    mutant("equal-disks-count-as-slow", "node", "a slow sync makes a node lag, however slow the other nodes are"),
+    mutant("held-heartbeat-expires", "node", "a leader expires an agent whose heartbeat it is holding (a real bug)"),
+    mutant("heartbeat-waits-for-sync", "consensus", "a follower answers a heartbeat only after its pending syncs (a real bug)"),
+    mutant("elections-never-lengthen", "consensus", "repeated elections get no more time than the first (a real bug)"),
 ];
 
 #[cfg(test)]

@@ -241,6 +241,13 @@ impl World {
         self.agents[agent].node = self.some_node(drawn);
     }
 
+    /// Moves the agent's stream and its unanswered report to another node.
+    pub(crate) fn send_agent_to(&mut self, agent: usize, node: usize) {
+        self.agents[agent].node = node;
+        self.reconnect(agent);
+        self.wake_agent_in(agent, 1_000, AgentStep::SendReport);
+    }
+
     pub(crate) fn propose_for_agent(&mut self, agent: usize, body: Body) -> u64 {
         self.propose_all_for_agent(agent, vec![body])
     }

@@ -31,6 +31,12 @@ pub struct Planned {
     over: bool,
 }
 
+impl Planned {
+    pub(crate) fn new(number: u32, kind: Kind, at: Time, lasts: Time, dice: u64) -> Self {
+        Self { number, kind, at, lasts, dice, blocked: BTreeSet::new(), over: false }
+    }
+}
+
 /// Chooses `budget.faults` random faults and spreads them evenly over the first phase of the run.
 pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
     let step = budget.fault_us / budget.faults;
@@ -44,8 +50,7 @@ pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
             2_500_000
         };
         let lasts = if kind == Kind::CrashLoop { rng.range(longest, budget.fault_us) } else { rng.skewed(50_000, longest) };
-        let (dice, blocked) = (rng.number(), BTreeSet::new());
-        plan.push(Planned { number: number as u32, kind, at, lasts, dice, blocked, over: false });
+        plan.push(Planned::new(number as u32, kind, at, lasts, rng.number()));
     }
     plan
 }
@@ -54,7 +59,7 @@ pub fn plan(budget: &Budget, rng: &mut Rng) -> Vec<Planned> {
 pub fn once(kind: Kind, lasts: (Time, Time), budget: &Budget, rng: &mut Rng) -> Option<Planned> {
     let at = 2_000_000 + rng.below(budget.fault_us - 2_000_000);
     let (number, lasts, dice) = (budget.faults as u32, rng.range(lasts.0, lasts.1), rng.number());
-    let planned = Planned { number, kind, at, lasts, dice, blocked: BTreeSet::new(), over: false };
+    let planned = Planned::new(number, kind, at, lasts, dice);
     rng.chance(2_500).then_some(planned)
 }
 
@@ -124,6 +129,9 @@ impl World {
             Kind::AddMember => self.add_member(&mut dice)?,
             Kind::RemoveMember => self.remove_member(some),
             Kind::ReplaceMember => self.lose_for_good(some)?,
+            Kind::SickLog | Kind::SickState | Kind::SlowLogs | Kind::SlowLogsKillLeader | Kind::StalledStates => {
+                self.sicken(kind, leader, lasts, &mut dice);
+            }
         }
         if recovers {
             self.queue.push(now + lasts, SimEvent::Recover { planned });

@@ -42,6 +42,8 @@ pub struct Host {
     pub number: u64,
     /// Extra latency of each disk write in microseconds, and the time until which it applies.
     pub slow_disk: (u64, Time),
+    /// The time until which no disk write completes.
+    pub disk_stalled_until: Time,
     /// Whether the next write to the log or the state will fail.
     pub fail_next_write: bool,
     /// The time until which the apply loop is stalled.

@@ -31,6 +31,7 @@ pub mod rng;
 mod run;
 mod scale;
 pub mod shrink;
+mod sickness;
 mod start;
 mod storage;
 mod trace;

@@ -50,6 +50,8 @@ pub enum Profile {
     Scale,
     /// Followers that are away until they need a snapshot, which is slow to arrive. They then get the log in small messages.
     Lagging,
+    /// Disks that are slow or stalled for many seconds. Tasks must keep completing meanwhile.
+    Sick,
 }
 
 /// One kind of fault.
@@ -119,6 +121,15 @@ pub enum Kind {
     KillAgent,
     /// An agent's process crashes every half second and is restarted.
     CrashLoop,
+    /// One node's disk stalls, or needs seconds for each write.
+    SickLog,
+    /// One node applies nothing.
+    SickState,
+    /// Every node needs 350 ms to 1.4 s for each write.
+    SlowLogs,
+    SlowLogsKillLeader,
+    /// No node applies anything, and an agent restarts.
+    StalledStates,
 }
 
 /// The parameters of one run. They are derived from the seed, within the limits of the profile.
@@ -331,6 +342,7 @@ impl Profile {
             Profile::Support => "support",
             Profile::Lagging => "lagging",
             Profile::Scale => "scale",
+            Profile::Sick => "sick",
         }
     }
 
@@ -348,6 +360,7 @@ impl Profile {
                 Self::Support,
                 Self::Lagging,
                 Self::Scale,
+                Self::Sick,
             ])
             .find(|p| p.name() == name)
     }
@@ -355,7 +368,7 @@ impl Profile {
     /// Chooses random parameters for one simulation run with this profile.
     pub fn budget(self, rng: &mut Rng) -> Budget {
         let kinds = match self {
-            Profile::Calm | Profile::Scale => CALM,
+            Profile::Calm | Profile::Scale | Profile::Sick => CALM,
             Profile::Partition => PARTITION,
             Profile::Bridge => BRIDGE,
             Profile::Crash => CRASH,

@@ -131,6 +131,7 @@ impl World {
             Effect::LeaderChanged { leader, term, .. } => {
                 self.trace.say(now, || format!("n{}: leader {leader} of term {term}", at + 1));
             }
+            Effect::ServiceChanged(service) => self.service_changed(at, service),
             Effect::SendSnapshot { to, raft_message } => self.transfer_news(at, SnapshotNews::Send { to, raft_message }),
             Effect::RefusePeer { raft_id } => {
                 process.refused.insert(raft_id);

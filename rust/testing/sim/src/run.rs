@@ -13,6 +13,7 @@ use crate::profile::{Kind, Profile};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::scale::{self, Lags};
+use crate::sickness;
 use crate::trace::Trace;
 use crate::world::{Options, Report, SimEvent, World};
 
@@ -54,6 +55,11 @@ impl World {
         let mut rng = stream(1);
         let mut budget = options.profile.budget(&mut rng);
         let mut plan = fault::plan(&budget, &mut stream(2));
+        if options.profile == Profile::Sick {
+            let fault = sickness::plan(&mut stream(2));
+            budget.fault_us = fault.at + fault.lasts;
+            plan = vec![fault];
+        }
         if options.profile == Profile::Disk && options.voters >= 3 {
             plan.extend(fault::once(Kind::Rot, (50_000, 500_000), &budget, &mut stream(5)));
         }
@@ -115,6 +121,9 @@ impl World {
         for agent in 0..self.agents.len() {
             self.agent_starts(agent);
         }
+        if self.options.profile == Profile::Sick {
+            self.queue.push(sickness::START_US / 2, SimEvent::Steady);
+        }
         self.queue.push(self.budget.fault_us, SimEvent::Phase);
         self.run()
     }
@@ -124,7 +133,8 @@ impl World {
     fn too_small(&self) -> Option<Violation> {
         let shrunk = self.options.faults.is_some() || self.options.operations.is_some();
         let (events, operations, faults) = (self.trace.events, self.report.operations, self.report.faults);
-        let small = events < EVENTS_MIN || operations < OPERATIONS_MIN || (faults < FAULTS_MIN && self.lags.is_none());
+        let has_many_faults = !matches!(self.options.profile, Profile::Scale | Profile::Sick);
+        let small = events < EVENTS_MIN || operations < OPERATIONS_MIN || (faults < FAULTS_MIN && has_many_faults);
         (small && !shrunk).then(|| {
             let text = format!("the run had only {events} events, {operations} operations and {faults} faults");
             self.violation("size of a run", text)

@@ -52,6 +52,7 @@ impl World {
                 process: None,
                 number: 0,
                 slow_disk: (0, 0),
+                disk_stalled_until: 0,
                 fail_next_write: false,
                 apply_stalled_until: 0,
                 restart_at: None,

@@ -35,7 +35,8 @@ impl World {
     /// Returns the extra latency of the node's disk at the moment, in microseconds.
     pub(crate) fn slowness(&mut self, at: usize) -> u64 {
         let (by_us, until) = self.hosts[at].slow_disk;
-        if until > self.now { self.rng.range(by_us / 2, by_us + 1) } else { 0 }
+        let stalled_us = self.hosts[at].disk_stalled_until.saturating_sub(self.now);
+        if until > self.now { self.rng.range(by_us / 2, by_us + 1) } else { stalled_us }
     }
 
     // ---- Log writer ----

@@ -95,6 +95,8 @@ pub enum SimEvent {
         at: usize,
         number: u64,
     },
+    /// The next task of the steady workload is due.
+    Steady,
     /// Checks whether the current phase of the run can end.
     Phase,
 }
@@ -253,6 +255,7 @@ impl World {
                 }
                 Ok(())
             }
+            SimEvent::Steady => self.submit_steadily(),
             SimEvent::Phase => self.next_phase(),
         }
     }

@@ -87,8 +87,13 @@ impl Net {
             };
             match (body, &conn.peer, &conn.side, conn.lane) {
                 (PeerBody::Hello(hello), ..) => {
+                    if let Some(key) = self.probe_of(token) {
+                        self.probed(key, hello, now);
+                        return false;
+                    }
+                    let is_probe = hello.raft_id == 0;
                     if let Err(refused) = self.hello(token, hello, now) {
-                        add(&self.shared.counters.refused, 1);
+                        add(&self.shared.counters.refused, u64::from(!is_probe));
                         // Send our `Hello` before closing, so that the peer can detect and report the same problem.
                         self.write_all(now);
                         self.close(token, now, refused.to_string());

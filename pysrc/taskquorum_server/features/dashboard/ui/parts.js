@@ -7,7 +7,7 @@ import { now } from "./live.js";
 const TONES = {
   good: ["healthy", "up", "completed", "leader", "agrees"],
   busy: ["running", "assigned", "voter", "observer"],
-  wait: ["ready", "waiting", "blocked", "delayed", "draining", "drained", "cancelling", "suspect", "cordoned", "input_required", "open"],
+  wait: ["ready", "waiting", "blocked", "delayed", "draining", "drained", "cancelling", "lagging", "suspect", "cordoned", "input_required", "open"],
   bad: ["failed", "parked", "down", "damaged", "lost", "differs", "critical"],
 };
 const TONE_OF = new Map(Object.entries(TONES).flatMap(([tone, names]) => names.map((name) => [name, tone])));

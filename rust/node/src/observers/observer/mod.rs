@@ -18,13 +18,16 @@
 //!   and wait while no leader is known.
 //! * A state that differs from a voter's at the same index raises an alert and is replaced.
 
+mod addresses;
 mod callers;
 mod follow;
+mod health_checks;
 mod state;
 mod view;
 
 use std::collections::BTreeSet;
 
+use addresses::Addresses;
 use codec::log::{ConfState, Identity};
 use codec::peer::{BeatAnswers, Hello, Lane, PeerBody, ReadIndexAnswer};
 use codec::row::MemberRole;
@@ -37,6 +40,7 @@ use crate::compaction::snapshots::Incoming;
 use crate::config::Config;
 use crate::effect::Effect;
 use crate::event::{Event, InstalledReport, Micros, Token};
+use crate::health::Health;
 use crate::heartbeats::LocalHeartbeats;
 use crate::leases::Leases;
 use crate::membership::peers::Peers;
@@ -102,6 +106,8 @@ pub struct ObserverDriver {
     /// Raft ids of the connected nodes.
     links: BTreeSet<u64>,
     dialed: Vec<PeerName>,
+    addresses: Addresses,
+    health: Health,
     known_leader: (u64, u64),
     leader_changes: u64,
     was_member: bool,
@@ -139,6 +145,8 @@ impl ObserverDriver {
             installing: None,
             links: BTreeSet::new(),
             dialed: Vec::new(),
+            addresses: Addresses::default(),
+            health: Health::new(config.election_us_max()),
             known_leader: (0, 0),
             leader_changes: 0,
             was_member: false,
@@ -214,6 +222,7 @@ impl ObserverDriver {
 
     fn tick(&mut self, now_us: Micros, wall_us: u64) {
         self.observe_time(now_us, wall_us);
+        self.check_health(now_us.saturating_sub(self.next_tick_us) + TICK_US);
         self.next_tick_us = now_us + TICK_US;
         self.expire_callers();
         if self.stopping {
@@ -312,11 +321,12 @@ impl ObserverDriver {
     }
 
     /// Returns the cluster status to forward to children. The leader is reported as 0 while this node has no contact with the
-    /// cluster.
+    /// cluster or cannot keep up, so that the children look for another parent.
     fn source(&self) -> Source {
         let (root, pulse) = self.follow.pulse();
+        let is_current = self.follow.has_contact(self.now_us) && !self.health.service().is_slow;
         Source {
-            leader: if self.follow.has_contact(self.now_us) { self.follow.leader } else { 0 },
+            leader: if is_current { self.follow.leader } else { 0 },
             term: self.follow.term,
             root,
             pulse,
@@ -392,6 +402,14 @@ impl ObserverDriver {
         }
         wanted.sort();
         wanted.dedup();
+        for (node_id, address) in &mut wanted {
+            if let Some(configured) = self.config.configured_address(node_id).filter(|configured| configured != address) {
+                let is_connected = self.links.iter().any(|id| self.name_of(*id).is_some_and(|(name, _)| name == *node_id));
+                if self.addresses.uses_settings(node_id, is_connected, self.now_us) {
+                    *address = configured.to_owned();
+                }
+            }
+        }
         if wanted != self.dialed {
             self.dialed = wanted.clone();
             self.effects.push(Effect::DialPeers(wanted));
@@ -426,6 +444,7 @@ impl ObserverDriver {
             http_address: self.config.http_address.clone(),
             version: self.config.version.clone(),
             machine_version_max: machine::MACHINE_VERSION,
+            lagging: self.health.reason().to_owned(),
         });
         self.send(parent, Lane::Control, PeerBody::ObserverReports(ObserverReports { reports }));
     }
@@ -448,7 +467,7 @@ impl ObserverDriver {
     /// Returns the monotonic time at which the driver needs its next tick.
     pub fn next_wake_us(&self) -> Micros {
         let has_callers = self.proposers.count() > 0 || self.reads.any_waits() || !self.heartbeats.is_empty();
-        let is_following = self.was_member && !has_callers && self.installing.is_none() && self.known_leader.0 != 0;
+        let is_following = self.was_member && !has_callers && self.installing.is_none() && self.health.lag().is_none();
         let tick_us = self.next_tick_us.max(if is_following { self.follow.quiet_until_us() } else { 0 });
         self.tail.due_us().map_or(tick_us, |due| due.min(tick_us)).max(self.now_us)
     }

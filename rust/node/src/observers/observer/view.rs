@@ -5,16 +5,16 @@ use codec::tail::{PlacedObserver, PlacedVoter};
 use consensus::Role;
 
 use super::ObserverDriver;
-use crate::driver::view::{MemberView, NodeView, OBSERVER};
+use crate::driver::view::{MemberView, NodeView, OBSERVER, count_healthy};
 use crate::event::Member;
-use crate::membership::peers::drained_or_healthy;
+use crate::membership::peers::reachable_status;
 
 impl ObserverDriver {
     /// Returns this node's view of the cluster.
     pub fn view(&self) -> NodeView {
         let leader = self.leader();
         let voters = self.configuration.voters.len();
-        let healthy =
+        let reachable =
             self.follow.placement().filter(|_| self.follow.is_informed(self.now_us)).map_or(0, |p| p.voters_healthy as usize);
         let mut view = NodeView {
             node_id: self.config.node_id.clone(),
@@ -31,8 +31,8 @@ impl ObserverDriver {
             cluster_us: self.clock.now(self.now_us, self.wall_us),
             wall_us: self.wall_us,
             voters: voters as u32,
-            voters_healthy: healthy as u32,
-            has_quorum: leader != 0 && healthy > voters / 2,
+            has_quorum: leader != 0 && reachable > voters / 2,
+            lagging: self.health.reason(),
             hash_index: self.position.index,
             hash: self.position.hash,
             alerts: self.alerts.iter().cloned().collect(),
@@ -51,6 +51,7 @@ impl ObserverDriver {
             };
         }
         view.members = self.peers.members().iter().map(|m| self.member_view(m, leader)).collect();
+        view.voters_healthy = count_healthy(&view.members, &self.configuration.voters);
         view
     }
 
@@ -60,12 +61,13 @@ impl ObserverDriver {
             raft_id: member.raft_id,
             address: member.address.clone(),
             role: Role::Follower.name(),
-            status: drained_or_healthy(member.drain),
             ..MemberView::default()
         };
         let commit_index = self.follow.commit_index.max(self.position.index);
         if member.raft_id == self.identity.raft_id {
             view.role = OBSERVER;
+            view.lagging = self.health.reason().to_owned();
+            view.status = reachable_status(&view.lagging, member.drain);
             view.parent = self.peers.node_id(self.follow.parent()).map(str::to_owned);
             view.http_address = self.config.http_address.clone();
             view.version = self.config.version.clone();
@@ -82,6 +84,7 @@ impl ObserverDriver {
         }
         if member.raft_id != self.identity.raft_id && view.status != "down" && !self.follow.is_informed(self.now_us) {
             view.status = "suspect";
+            view.lagging.clear();
         }
         view.lag = view.match_index.map(|m| commit_index.saturating_sub(m));
         view
@@ -99,7 +102,8 @@ pub(crate) fn show_observer(
     view.role = OBSERVER;
     view.parent = placed.and_then(|p| name(p.parent));
     let report = placed.and_then(|p| p.report.as_ref());
-    view.status = if report.is_some() { drained_or_healthy(drain) } else { "down" };
+    view.lagging = report.map(|report| report.lagging.clone()).unwrap_or_default();
+    view.status = if report.is_some() { reachable_status(&view.lagging, drain) } else { "down" };
     if let Some(report) = report {
         view.parent = name(report.parent).or(view.parent.take());
         view.match_index = Some(report.applied_index);
@@ -117,7 +121,10 @@ fn show_voter(view: &mut MemberView, placed: Option<&PlacedVoter>, member: &Memb
     };
     view.match_index = Some(voter.match_index).filter(|m| *m > 0);
     view.http_address = voter.http_address.clone();
-    if !voter.alive {
+    if voter.alive {
+        view.lagging = voter.lagging.clone();
+        view.status = reachable_status(&view.lagging, member.drain);
+    } else {
         view.status = "down";
     }
     if member.role == MemberRole::Learner {

@@ -145,14 +145,17 @@ impl RaftHost for Host {
                 self.work.appends.clear();
                 self.completions.leader(node_id, term, is_self);
             }
+            Effect::ServiceChanged(service) => {
+                self.work.view_due = true;
+                self.completions.service(service);
+            }
             Effect::AgentLoads(loads) => self.feed.loads(&loads),
             Effect::AgentsLost { silent_us } => silent_us.into_iter().for_each(|us| self.metrics.agent_loss_us.record(us)),
             Effect::SendSnapshot { to, raft_message } => {
                 let _ = self.snapshots_out.send(SnapshotNews::Send { to, raft_message });
             }
-            Effect::DialPeers(peers) => {
-                self.net.set_peers(peers.into_iter().map(|(node_id, address)| PeerAddress { node_id, address }).collect());
-            }
+            Effect::DialPeers(peers) => self.net.set_peers(peer_addresses(peers)),
+            Effect::ProbePeers(probes) => self.net.set_probes(peer_addresses(probes)),
             Effect::RefusePeer { raft_id } => self.net.refuse(raft_id),
             effect => unreachable!("{effect:?} should have been executed by RaftLoop"),
         }
@@ -214,4 +217,8 @@ impl Host {
         let revision = self.shared.revision.load(Relaxed);
         self.work.notices.push(Notice::Proposed { token, end, revision, outcomes });
     }
+}
+
+fn peer_addresses(peers: Vec<(String, String)>) -> Vec<PeerAddress> {
+    peers.into_iter().map(|(node_id, address)| PeerAddress { node_id, address }).collect()
 }

@@ -40,6 +40,7 @@ pub mod log_matching;
 pub mod losses;
 pub mod once;
 pub mod one_change;
+pub mod progress;
 pub mod reads;
 pub mod replay;
 pub mod retention;
@@ -115,6 +116,7 @@ pub struct Invariants {
     pub lease: lease::Lease,
     pub liveness: liveness::Liveness,
     pub catching_up: catching_up::CatchingUp,
+    pub progress: progress::Progress,
     pub locks: locks::Locks,
     pub losses: losses::Losses,
     pub acknowledged: acknowledged::Acknowledged,
@@ -246,6 +248,7 @@ impl Invariants {
                 self.dedup.command(command)?;
                 attempts::command(command, entry.term, &self.tasks)?;
                 self.lease.command(command, agents, now)?;
+                self.progress.command(command, now)?;
                 self.starts.command(command, self.replay.machine().cluster_us(), &self.tasks)?;
                 self.claims.command(command)?;
                 self.conversations.command(command)?;
