@@ -3,6 +3,8 @@
 After a failed write or sync, a node must stop without retrying and log a message that names the file, while the other nodes
 continue. The suite then restarts the node. After a failed sync it also simulates a power loss, to check that the node did not
 rely on the unsynced data. Short writes must be completed, and a slow disk must not stop any node.
+
+Other seeds stall or slow down disks while SDK agents work, with the checks in tests/fault_suites/slow_disks.py.
 """
 
 import random
@@ -11,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from tests.fault_suites import slow_disks
 from tests.fault_suites.cluster import BUSY, SuiteCluster
 from tests.fault_suites.lossy import LossyDisk
 from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
@@ -39,6 +42,8 @@ STOP_S = 20.0
 # A cluster with one slow disk must acknowledge `GO_ON` writes within `GO_ON_S` seconds.
 GO_ON, GO_ON_S = 60, 20.0
 SAYS = ("this node stops", "cannot")
+# Seeds repeat in cycles. A cycle runs each of `SHAPES` once, then each shape with agents, and then `SHAPES` until it ends.
+CYCLE = 5 * len(SHAPES)
 
 
 def inject(disk: LossyDisk, shape: tuple[str, str, bool], path: str, choice: random.Random) -> None:
@@ -106,14 +111,31 @@ def run_one(cluster: SuiteCluster, disks: Mapping[str, LossyDisk], seed: int) ->
     return verify(cluster, load.ledger, run) | counts | {"shape": name}
 
 
+def shape_with_agents(seed: int) -> str | None:
+    """Returns the seed's shape in `slow_disks.SHAPES`, or None if the seed runs one of `SHAPES`."""
+    position = (seed - 1) % CYCLE - len(SHAPES)
+    return slow_disks.SHAPES[position] if 0 <= position < len(slow_disks.SHAPES) else None
+
+
 @contextmanager
 def session(directory: Path) -> Iterator[RunOne]:
-    """Shares one cluster on three lossy disks between all runs."""
+    """Shares one cluster on three lossy disks between all runs without agents."""
     with ExitStack() as stack:
         disks = {name: stack.enter_context(LossyDisk(directory / f"disk-{name}")) for name in NODES}
         data = {name: disk.root / "data" for name, disk in disks.items()}
         cluster = stack.enter_context(SuiteCluster(directory / "cluster", len(NODES), None, data, BUSY))
-        yield lambda seed, _: run_one(cluster, disks, seed)
+
+        def run_seed(seed: int, workdir: Path) -> Counts:
+            shape = shape_with_agents(seed)
+            return run_one(cluster, disks, seed) if shape is None else slow_disks.run_shape(shape, seed, workdir)
+
+        yield run_seed
 
 
-SUITE = Suite(name="disk", title="failing, full and slow disks on a minority", full=400, cut=7, session=session)
+SUITE = Suite(
+    name="disk",
+    title="failing and full disks on a minority; slow and stalled disks while agents work",
+    full=500,
+    cut=len(SHAPES) + len(slow_disks.SHAPES),
+    session=session,
+)
