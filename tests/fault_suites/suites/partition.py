@@ -2,6 +2,9 @@
 
 Each run applies one partition to five nodes, with the checks in tests/fault_suites/partitioned.py. The shape is full, one-way,
 bridge, ring or flap. A flapping partition is cut and healed once a second, and may raise the term by at most one per flap.
+
+SDK agents work during every partition (tests/fault_suites/work.py). Each shape leaves a node that is linked to a quorum, and the
+agents can reach every node, so all of them must keep their leases and go on completing tasks.
 """
 
 import random
@@ -11,15 +14,20 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.fault_suites.links import SHAPES, Partition, partition
-from tests.fault_suites.partitioned import HOLD_S, look_at, run_partition
+from tests.fault_suites.partitioned import ELECTION_TIMEOUT_S, LEADER_S, look_at, run_partition
 from tests.fault_suites.probes import Probes
 from tests.fault_suites.renewed import renewed
-from tests.fault_suites.suite import Counts, RunOne, Suite
+from tests.fault_suites.suite import Counts, RunOne, Suite, Violation
+from tests.fault_suites.work import Work
 from tests.support import netns
 from tests.support.netns import NetnsCluster
 
 NODES = 5
 FLAPS = 3
+# Duration of a partition. An agent that stayed on a cut-off node would lose its lease of 4 s, even if an election came first.
+HOLD_S = 8.0
+# Time limit for every agent to complete a task again. A cut-off node needs two election timeouts to send its agents away.
+GAP_S = LEADER_S + 2 * ELECTION_TIMEOUT_S
 
 
 def _break(cluster: NetnsCluster, probes: Probes, part: Partition) -> tuple[float, float]:
@@ -48,10 +56,30 @@ def _break(cluster: NetnsCluster, probes: Probes, part: Partition) -> tuple[floa
 def run_one(cluster: NetnsCluster, seed: int) -> Counts:
     """Runs one partition, whose shape the seed selects."""
     shape = SHAPES[seed % len(SHAPES)]
-    part = partition(shape, sorted(cluster.nodes), cluster.leader().name, random.Random(seed))
     flaps = FLAPS if shape == "flap" else 0
     mend = lambda: cluster.network.cut(())  # noqa: E731
-    return run_partition(cluster, part, f"partition-{seed}", lambda probes: _break(cluster, probes, part), flaps, mend)
+    run = f"partition-{seed}"
+    part = partition(shape, sorted(cluster.nodes), cluster.leader().name, random.Random(seed))
+    folder = cluster.directory / run
+    folder.mkdir()
+    first = cluster.nodes[min(part.cut_off or part.names)]
+    with Work(cluster, run, folder, client_starts_at=first) as work:
+        moments: list[float] = []
+
+        def break_links(probes: Probes) -> tuple[float, float]:
+            cut_at, mended_at = _break(cluster, probes, part)
+            moments.extend((cut_at, mended_at))
+            # The nodes' states can be compared only when no more tasks arrive.
+            work.stream.stop_submitting()
+            return cut_at, mended_at
+
+        counts = run_partition(cluster, part, run, break_links, flaps, mend)
+        cut_at, mended_at = moments
+        try:
+            work.finish()
+            return counts | work.judge(cut_at, mended_at, GAP_S)
+        except Violation as violation:
+            raise Violation(f"{violation} ({shape}: {part.text()})") from violation
 
 
 @contextmanager
@@ -64,7 +92,7 @@ def session(directory: Path) -> Iterator[RunOne]:
 
 SUITE = Suite(
     name="partition",
-    title="partitions of five hosts (network namespaces)",
+    title="partitions of five hosts (network namespaces) while agents work",
     full=100 * len(SHAPES),
     cut=2 * len(SHAPES),
     session=session,
