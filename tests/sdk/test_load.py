@@ -35,7 +35,7 @@ def test_load_in_a_container_is_relative_to_its_cgroup_limits(tmp_path: Path, mo
         "cpu.stat": "usage_usec 5000000\nuser_usec 1\n",
         "memory.max": str(1 << 30),
         "memory.current": str(768 << 20),
-        "memory.stat": f"anon 5\ninactive_file {256 << 20}\n",
+        "memory.stat": f"anon 5\ninactive_file {56 << 20}\nactive_file {200 << 20}\n",
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
@@ -50,4 +50,38 @@ def test_a_cgroup_without_limits_reports_no_load(tmp_path: Path, monkeypatch: py
     (tmp_path / "memory.max").write_text("max\n")
     monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
     group = machine_load.Cgroup()
+    assert (group.cpu(1.0), group.memory()) == (None, None)
+
+
+def version_1(folder: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, object]) -> machine_load.Cgroup:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(f"{text}\n")
+    (folder / "own").write_text("5:memory:/pod/agent\n4:cpu,cpuacct:/pod/agent\n0::/pod/agent\n")
+    monkeypatch.setattr(machine_load, "CGROUPS", folder)
+    monkeypatch.setattr(machine_load, "OWN_CGROUPS", folder / "own")
+    return machine_load.Cgroup()
+
+
+@pytest.mark.parametrize("limited", ["", "pod/"], ids=["container", "host"])
+def test_load_under_cgroup_version_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limited: str) -> None:
+    """A container sees only its own cgroup, as the root. On a host, the limit can be on a parent of the agent's cgroup."""
+    files = {
+        f"cpu/{limited}cpu.cfs_quota_us": 200_000,
+        f"cpu/{limited}cpu.cfs_period_us": 100_000,
+        f"cpuacct/{limited}cpuacct.usage": 5 * 10**9,
+        f"memory/{limited}memory.limit_in_bytes": 1 << 30,
+        f"memory/{limited}memory.usage_in_bytes": 768 << 20,
+        f"memory/{limited}memory.stat": f"active_file 0\ntotal_inactive_file {56 << 20}\ntotal_active_file {200 << 20}",
+    }
+    if limited:
+        files |= {f"{controller}/pod/agent/cgroup.procs": 1 for controller in ("cpu", "memory")}
+    group = version_1(tmp_path, monkeypatch, files)
+    (tmp_path / f"cpuacct/{limited}cpuacct.usage").write_text(str(7 * 10**9))
+    assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
+
+
+def test_version_1_without_limits_reports_no_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    files = {"cpu/cpu.cfs_quota_us": -1, "cpu/cpu.cfs_period_us": 100_000, "memory/memory.limit_in_bytes": 9223372036854771712}
+    group = version_1(tmp_path, monkeypatch, files)
     assert (group.cpu(1.0), group.memory()) == (None, None)
