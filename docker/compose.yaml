@@ -46,6 +46,7 @@ services:
     <<: *node
     command: [agent, "taskquorum.demo.basic:agent", --slots, "8", --capability, basic=1]
     environment: *clients
+    stop_grace_period: 45s # An agent waits 30 s for its running tasks, and then hands them back.
     healthcheck: {disable: true}
 
   prometheus:

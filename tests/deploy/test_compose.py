@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from taskquorum.agent.config import AgentConfig
 from taskquorum_server.settings.config import load_config
 
 NODES = ("node-1", "node-2", "node-3")
@@ -34,3 +35,8 @@ def test_nothing_can_be_reached_from_other_machines(compose: dict[str, Any]) -> 
     ports = [port for service in compose["services"].values() for port in service.get("ports", [])]
     assert len(ports) == 8
     assert all(port.startswith("${BIND:-127.0.0.1}:") for port in ports)
+
+
+def test_an_agent_is_not_killed_while_it_drains(compose):
+    grace_s = float(compose["services"]["agent"]["stop_grace_period"].removesuffix("s"))
+    assert grace_s >= AgentConfig().drain_grace_s + 5
