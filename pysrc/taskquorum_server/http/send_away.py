@@ -28,11 +28,14 @@ class WaitingRequests:
     def send_away(self) -> None:
         """Ends the repeatable requests with an error that their clients retry on the next node."""
         for request in self.list():
-            is_about_this_node = request.route is None or request.route.process_only
-            if _HEADER in request.headers and not is_about_this_node:
+            if _HEADER in request.headers and not _is_about_this_node(request):
                 problem = _problem(request.method)
                 body, extra = problems.render(problem)
                 request.answer_in_advance(problem.status, body, problems.CONTENT_TYPE, extra)
+
+
+def _is_about_this_node(request: Request) -> bool:
+    return request.route is None or request.route.process_only or "consistency=local" in request.query.split("&")
 
 
 def _problem(method: str) -> ProblemError:

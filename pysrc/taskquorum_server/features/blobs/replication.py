@@ -301,7 +301,7 @@ class Replicator:
     async def _delete_object(self, deletions: BucketDeletions, name: str) -> None:
         try:
             await deletions.delete(name)
-        except OSError as error:
+        except (OSError, NativeError) as error:
             self._scan_later(error)
 
     # ---- all blobs ------------------------------------------------------------------------------
