@@ -55,17 +55,20 @@ def save_program(name: str, folder: Path) -> str:
     return str(path)
 
 
-def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, str] | None = None) -> str:
+def run_page(name: str, cluster: Cluster, folder: Path, instead: Mapping[str, str] | None = None, *, before: str = "") -> str:
     """Runs the shell blocks of a page as one script, and returns its standard output.
 
     `instead` maps placeholders on the page to their replacements. `pip install` lines are skipped. If the page starts a node, the
-    script waits until the node is ready and stops it at the end.
+    script waits until the node is ready and stops it at the end. `before` is a heading at which to stop.
     """
     text = (DOCS / name).read_text()
+    if before:
+        text = text[: text.index(before)]
     commands = "\n".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)).replace("\\\n", " ")
     for old, new in (instead or {}).items():
         assert old in commands, old
         commands = commands.replace(old, new)
+    assert not re.search(r"(--address |://)10\.", commands), "the page's commands would contact another machine"
     commands = re.sub(r"^pip install .*$", "", commands, flags=re.M)
     commands = re.sub(
         r"^(.*\btaskquorum serve [^#\n]*).*$", r"exec 3< <(exec env \1)\nnode=$!\nread -r ready <&3", commands, flags=re.M
@@ -114,6 +117,7 @@ def test_scheduling(shared: Cluster, tmp_path: Path) -> None:
 
 def test_backup(shared: Cluster, tmp_path: Path) -> None:
     instead = {"http://127.0.0.1:8080": shared.follower().url, "/data/node-1": str(tmp_path / "node-1")}
+    instead["http://10.0.0.3:8080"] = shared.follower().url
     run_page("operations/backup.md", shared, tmp_path, instead)
     assert (tmp_path / "node-1").is_dir()
 
@@ -150,7 +154,9 @@ def test_deploy(tmp_path: Path) -> None:
         node.start()
     try:
         port = cluster.nodes["node-1"].http_port
-        printed = run_page("operations/deploy.md", cluster, tmp_path, {"tasks.example.org:8080": f"localhost:{port}"})
+        instead = {"tasks.example.org:8080": f"localhost:{port}"}
+        # tests/cluster/recipes runs the later commands.
+        printed = run_page("operations/deploy.md", cluster, tmp_path, instead, before="## Upgrade")
     finally:
         cluster.stop()
     assert "tokens" in printed and printed.splitlines()[-1].startswith("tq_")
