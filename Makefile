@@ -266,6 +266,7 @@ ORDINARY := -m "not (long or install or compatibility or external)"
 ##: test-python	Run the Python tests
 .PHONY: test-python
 test-python: build linear-check
+	@$(ON_LINUX) $(MAKE) --no-print-directory lossyfs
 	$(WITH_NODE) $(BIN)/python -m pytest $(ORDINARY) $(WORKERS) $(call pytest-options,python) \
 		--ignore tests/failpoints --ignore tests/integrations --ignore tests/manual/test_model_pages.py
 	$(BIN)/python -m tests.integrations $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,integrations)
