@@ -38,6 +38,7 @@ from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.operations import TaskOperations
 from taskquorum_server.features.tasks.planning_context import NodeContext
+from taskquorum_server.http import current_streams
 from taskquorum_server.http.call import CallHooks
 from taskquorum_server.http.caller import Host
 from taskquorum_server.http.disk import Disk
@@ -133,6 +134,7 @@ class Assembly:
         node.on_schedules_changed = schedules.wake
         self.periodic: list[tuple[float, Callable[[], None]]] = [
             (FENCE_CHECK_S, end_if_fenced),
+            (current_streams.CHECK_S, lambda: lifetime.current_streams.check(node.leader, node.has_current_data)),
             (CHECK_S, alerts.check),
             (RENEWAL_CHECK_S, Renewals(node, loop).check),
             (CONNECTED_S, heartbeats.report_connected),

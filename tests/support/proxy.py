@@ -88,3 +88,33 @@ class DelayProxy(LoopbackProxy):
         with contextlib.suppress(OSError, asyncio.CancelledError):
             await emptying
         writer.close()
+
+
+class CutProxy(LoopbackProxy):
+    """Forwards the links between nodes, and silently drops everything that is sent to the nodes in `cut`."""
+
+    def __init__(self):
+        self.cut = set()
+        self._names = {}
+        super().__init__("cut-proxy")
+
+    def address(self, name, port):
+        """Returns the address at which the other nodes reach this node. Pass it to `Cluster` as `raft_address`."""
+        self._names[port] = name
+        return f"127.0.0.1:{self.front(port)}"
+
+    async def _link(self, near, far):
+        name = self._names[far[1].get_extra_info("peername")[1]]
+        await asyncio.gather(self._pipe(name, near[0], far[1]), self._pipe(name, far[0], near[1]))
+
+    async def _pipe(self, name, reader, writer):
+        has_dropped = False
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while chunk := await reader.read(CHUNK_BYTES):
+                if name in self.cut:
+                    has_dropped = True
+                elif has_dropped:
+                    return
+                else:
+                    writer.write(chunk)
+                    await writer.drain()

@@ -18,6 +18,7 @@ import msgspec
 from taskquorum.errors import ProblemError, UnavailableError, problem_error
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.caller import Caller
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.peers import Connection, IdleConnections
 from taskquorum_server.http.stream_writer import SLICE_BYTES
 from taskquorum_server.http.streams import EventStream, Read
@@ -173,7 +174,10 @@ class _RelayedStream(EventStream):
     _last_bytes = b"\n\n"
 
     def __init__(self, call: Call, read: Read, ended: Callable[[], None]) -> None:
-        super().__init__(call, SSE, read, lambda: b"" if self._is_in_message else b":\n\n", ended, lambda _: lambda: None)
+        super().__init__(call, SSE, read, self._keep_alive, ended, lambda _: lambda: None, needs=Needs.SAME_LEADER)
+
+    def _keep_alive(self) -> bytes:
+        return b"" if self._is_in_message else b":\n\n"
 
     @property
     def _is_in_message(self) -> bool:

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
+from taskquorum_server.http.current_streams import CurrentStreams, Endable
 from taskquorum_server.http.shared_bytes import RecentBodies, SharedMessages
 
 T = TypeVar("T")
-
-
-class Endable(Protocol):
-    """An open stream that the node ends when it stops."""
-
-    def end(self) -> None: ...
 
 
 class Lifetime:
@@ -24,6 +19,7 @@ class Lifetime:
         self.loop = loop
         self.is_stopping = False
         self.streams: set[Endable] = set()
+        self.current_streams = CurrentStreams(loop.time)
         self.messages = SharedMessages()
         self.bodies = RecentBodies()
         self._tasks: set[asyncio.Task[Any]] = set()

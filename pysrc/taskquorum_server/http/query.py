@@ -125,6 +125,9 @@ def _moment(value: str) -> int:
 CONSISTENCY: Final = choice(
     "consistency", ("linearizable", "local"), "With `local`, the node responds from its own state, which may be out of date."
 )
+STREAM_CONSISTENCY: Final = choice(
+    "consistency", ("linearizable", "local"), "With `local`, the stream stays open even if the node has no current data."
+)
 WAIT_MS: Final = integer("wait_ms", 0, WAIT_MS_MAX, "Maximum time to wait, in milliseconds.")
 UNTIL: Final = choice("until", STATUSES, "The status to wait for. The wait also ends when the task finishes or is parked.")
 LIMIT: Final = integer("limit", 1, LIST_LIMIT_MAX, "Number of items per page. Defaults to 100.")

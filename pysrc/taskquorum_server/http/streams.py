@@ -9,6 +9,7 @@ from taskquorum.errors import ProblemError
 from taskquorum_server._http import Stream
 from taskquorum_server.http import blob_references
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.stream_writer import StreamWriter
 from taskquorum_server.node.node import guarded
 
@@ -54,6 +55,7 @@ class EventStream:
         ended: Callable[[], None] = lambda: None,
         subscribe: Subscribe | None = None,
         framing: Framing = EVENTS,
+        needs: Needs = Needs.NOTHING,
     ) -> None:
         self._call = call
         self._content_type = content_type
@@ -62,6 +64,7 @@ class EventStream:
         self._ended = ended
         self._subscribe = subscribe or call.node.watch_events
         self._framing = framing
+        self._needs = Needs.NOTHING if call.is_local else needs
         self._stream: Stream | None = None
         self._writer: StreamWriter | None = None
         self._is_ending = False
@@ -87,6 +90,7 @@ class EventStream:
         self._call.request.on_gone = self.end
         self._stream.on_drain = self.pump
         self._call.lifetime.streams.add(self)
+        self._call.lifetime.current_streams.add(self, self._needs, self._call.node.leader)
         self._unsubscribe = self._subscribe(lambda _: self.pump())
         self._write([self._framing.preamble])
         self._schedule_keepalive(self._framing.keepalive_s)
@@ -99,6 +103,7 @@ class EventStream:
         self._cancel()
         self._ended()
         self._call.lifetime.streams.discard(self)
+        self._call.lifetime.current_streams.discard(self)
         if self._stream is None or self._writer is None:
             return
         if self._stream.open and not self._is_ending:

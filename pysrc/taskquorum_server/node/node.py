@@ -474,6 +474,11 @@ class Node:
         return since is not None and self._now() - since >= ELECTION_TIMEOUT_S
 
     @property
+    def has_current_data(self) -> bool:
+        """Whether this node knows a leader and keeps up with its log."""
+        return self.leader is not None and not self._is_slow and not self._is_stalled
+
+    @property
     def is_cut_off(self) -> bool:
         """Whether the leader appears to be unreachable, or this node has stalled. Requests that need a leader are then rejected
         immediately.

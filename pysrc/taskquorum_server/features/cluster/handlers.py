@@ -19,6 +19,7 @@ from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.state.watch import last_event
 from taskquorum_server.http import reads
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.leader_proxy import cluster_status, forward_to_leader
 from taskquorum_server.http.streams import EventStream
@@ -275,4 +276,4 @@ def _follow(call: Call, start: int) -> None:
             next_index += 1
         return pieces, next_index <= commit and bool(rows)
 
-    EventStream(call, SSE, read).begin()
+    EventStream(call, SSE, read, needs=Needs.CURRENT_DATA).begin()

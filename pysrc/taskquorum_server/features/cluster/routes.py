@@ -69,7 +69,7 @@ ROUTES: Final = (
         "list_log_rows", "GET", "/cluster/raft-log", handlers.raft_log, "List entries of the Raft log",
         "cluster", {200: answers.LogRows}, media=EVENTS, headers=RESUMES, query=queries(
             query.integer("from", 0, (1 << 62) - 1), query.integer("limit", 1, handlers.LOG_ROWS_READ_MAX),
-            query.boolean("follow", "Stream committed entries as server-sent events."),
+            query.boolean("follow", "Stream committed entries as server-sent events."), query.STREAM_CONSISTENCY,
         ), permission=all_tenants("read"),
     ),
     route(

@@ -29,6 +29,7 @@ from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import leader_proxy
 from taskquorum_server.http.blob_references import shown
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.streams import EventStream
 from taskquorum_server.process.turns import paced
 
@@ -182,6 +183,7 @@ class _Watcher:
             self._read,
             ended=lambda: self._output.remove_stream(self._stream),
             subscribe=self._subscribe,
+            needs=Needs.SAME_LEADER,
         )
 
     def begin(self) -> None:

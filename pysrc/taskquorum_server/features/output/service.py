@@ -26,7 +26,7 @@ from taskquorum_server.features.output.questions_below import QuestionsBelow
 from taskquorum_server.features.output.schema import OutputWrite, OutputWritten
 from taskquorum_server.features.output.store import AttemptOutput, OutputStore, TaskOutput
 from taskquorum_server.features.output.task_states import HELD_STATUSES, TaskStates
-from taskquorum_server.http.lifetime import Endable
+from taskquorum_server.http.current_streams import Endable
 from taskquorum_server.node.node import Node
 from taskquorum_server.process.client_limits import StreamLimits
 from taskquorum_server.process.timers import RepeatingTimer

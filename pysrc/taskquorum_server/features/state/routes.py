@@ -67,6 +67,7 @@ ROUTES: Final = (
             query.tenant("Limit task and key events to this tenant."),
             query.choices("status", STATUSES, "Send only events after which a task has such a status, up to 0.1 s later."),
             query.text("or_warning", 255, "With `status`, also send the completion of each task that has this warning."),
+            query.STREAM_CONSISTENCY,
         ),
         headers=RESUMES, permission=READS,
     ),

@@ -15,6 +15,7 @@ from taskquorum_server.features.state.event_tail import (
     Row,
 )
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.streams import EventStream
 from taskquorum_server.process.timers import RepeatingTimer
 
@@ -85,9 +86,11 @@ def _watch(call: Call, tail: EventTail, next_revision: int) -> None:
         return b'id: %d\ndata: {"revision":%d,"events":[]}\n\n' % (sent, sent)
 
     if statuses is None:
-        EventStream(call, SSE, read, progress, tail.follow()).begin()
+        stream = EventStream(call, SSE, read, progress, tail.follow(), needs=Needs.CURRENT_DATA)
     else:
-        EventStream(call, SSE, read, progress, subscribe=functools.partial(_wake_regularly, call)).begin()
+        wake = functools.partial(_wake_regularly, call)
+        stream = EventStream(call, SSE, read, progress, subscribe=wake, needs=Needs.CURRENT_DATA)
+    stream.begin()
 
 
 def _wake_regularly(call: Call, wake: Callable[[int], None]) -> Callable[[], None]:

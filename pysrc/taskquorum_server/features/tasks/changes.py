@@ -20,6 +20,7 @@ from taskquorum.errors import GoneError
 from taskquorum_server.features.state.watch import check_reached, first_revision
 from taskquorum_server.features.tasks.rows import ForgottenTask, TaskChanges, TaskRow
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.streams import EventStream
 from taskquorum_server.node.protocol import Native
 
@@ -120,7 +121,7 @@ def changes(call: Call) -> None:
         if call.query.get("consistency") != "local":
             check_reached(call, next_revision)
         changed = ChangedTasks(call.state, next_revision)
-        EventStream(call, SSE, changed.read, changed.progress).begin()
+        EventStream(call, SSE, changed.read, changed.progress, needs=Needs.CURRENT_DATA).begin()
 
     # Let this node catch up with the leader first. Otherwise it could send older rows than the client already received from
     # another node.
