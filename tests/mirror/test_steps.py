@@ -39,8 +39,8 @@ def node() -> Iterator[Cluster]:
 
 
 @asynccontextmanager
-async def mirror(database: Database, cluster: Cluster) -> AsyncIterator[None]:
-    running = asyncio.create_task(loop.keep_current(database.dsn, cluster.servers, Place()))
+async def mirror(database: Database, cluster: Cluster, servers=None, **options) -> AsyncIterator[None]:
+    running = asyncio.create_task(loop.keep_current(database.dsn, servers or cluster.servers, Place(), **options))
     try:
         yield
     finally:

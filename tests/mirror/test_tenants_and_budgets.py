@@ -12,7 +12,10 @@ pytestmark = pytest.mark.cluster
 
 TASKS = "SELECT task_type, tenant, budget FROM tasks ORDER BY task_type"
 LISTINGS = "SELECT tenants_to_list FROM mirror_status"
-UNDO_MIGRATION = "ALTER TABLE tasks DROP COLUMN tenant, DROP COLUMN budget; DELETE FROM mirror_schema WHERE version = 6"
+UNDO_MIGRATION = """
+    ALTER TABLE tasks DROP COLUMN tenant, DROP COLUMN budget;
+    ALTER TABLE mirror_cursor DROP COLUMN checked_at CASCADE;
+    DELETE FROM mirror_schema WHERE version >= 6"""
 
 
 async def test_new_and_existing_rows_get_their_tenant_and_budget(database: Database, node: Cluster) -> None:  # noqa: F811

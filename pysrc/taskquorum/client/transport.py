@@ -179,12 +179,15 @@ class Link:
         timeout_s: float = 30.0,
         credentials: Credentials = Credentials(),
         names_refusals: bool = False,
+        blob_member: str = MEMBER,
     ) -> None:
         """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`.
 
         A call that times out raises ServerUnreachableError. With `names_refusals`, a call that the cluster kept rejecting raises
         StillBusyError or StillUnavailableError instead. Agents turn this off, because they would not retry those two errors.
+        `blob_member` is the name of the field that marks a blob reference in JSON.
         """
+        self._blob_member = blob_member
         self._names_refusals = names_refusals
         urls = parse_servers(servers)
         self.servers = [without_userinfo(url) for url in urls]
@@ -387,7 +390,7 @@ class Link:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
         secure = any(server.startswith("https:") for server in self.servers)
         connector = aiohttp.TCPConnector(limit=connections_max, ssl=self.tls() if secure else True)
-        headers = {**self.credentials.headers, MEMBER_HEADER: MEMBER}
+        headers = {**self.credentials.headers, MEMBER_HEADER: self._blob_member}
         session = aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers)
         # aiohttp would resend a PUT or DELETE after a lost response, but only `call` knows whether that is safe.
         session._retry_connection = False

@@ -29,6 +29,13 @@ def mirror(
         list[str] | None,
         typer.Option(help="Also copy the existing tasks of this tenant, if it has no limits set. Can be repeated."),
     ] = None,
+    standard_tables: Annotated[
+        bool,
+        typer.Option(
+            "--standard-tables",
+            help="Create the standard tables distributed_tasks, raft_log and cluster_state, or adopt empty ones.",
+        ),
+    ] = False,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
@@ -47,7 +54,7 @@ def mirror(
             f"the mirror needs the package {error.name}. Install it with: pip install 'taskquorum[postgres]'"
         ) from error
     place = Place()
-    uvloop.run(_until_stopped(keep_current(dsn, server, place, tenant or [])))
+    uvloop.run(_until_stopped(keep_current(dsn, server, place, tenant or [], standard_tables=standard_tables)))
     if json:
         print_json({"log_index": place.log_index, "revision": place.revision})
 

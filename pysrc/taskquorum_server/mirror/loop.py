@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import deque
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Final
@@ -19,7 +20,7 @@ import asyncpg
 from taskquorum.client.transport import Link
 from taskquorum.errors import GoneError
 from taskquorum_server.mirror.session import POOLER_ADVICE, MirrorError
-from taskquorum_server.mirror.source import Source
+from taskquorum_server.mirror.source import ClusterView, Source
 from taskquorum_server.mirror.steps import DueTask, StepPage
 from taskquorum_server.mirror.writer import Place, Writer
 
@@ -34,6 +35,8 @@ STEPS_INTERVAL_S: Final = 1.0
 """Minimum interval between two reads of a task's steps, because each read is a request to a node."""
 STEPS_TASKS_MAX: Final = 16
 """Number of tasks whose steps are read together and written in one transaction. Each holds up to about 8 MiB in memory."""
+UNREACHED_MAX: Final = 100
+"""Number of views of the cluster that are kept until the mirror has caught up with them."""
 DEFAULT_TENANT: Final = "default"
 
 TRANSIENT_ERRORS: Final = (
@@ -54,16 +57,20 @@ other error stops the mirror.
 """
 
 
-async def keep_current(dsn: str, servers: str | list[str], place: Place, tenants: Sequence[str] = ()) -> None:
+async def keep_current(
+    dsn: str, servers: str | list[str], place: Place, tenants: Sequence[str] = (), *, standard_tables: bool = False
+) -> None:
     """Keeps the database and `place` up to date until cancelled. `tenants` are mirrored in addition to those the cluster lists.
+
+    With `standard_tables`, the standard tables are created or adopted.
 
     Raises MirrorError, ProblemError or ValueError for failures that need an operator.
     """
-    link = Link(servers)
+    link = Link(servers, blob_member="$blob")
     try:
         while True:
             try:
-                writer = await Writer.open(dsn, place)
+                writer = await Writer.open(dsn, place, standard_tables=standard_tables)
                 try:
                     await _write(writer, Source(link), tenants)
                 finally:
@@ -195,6 +202,8 @@ async def _read_steps(source: Source, task: DueTask) -> StepPage | None:
 
 
 async def _write_nodes(writer: Writer, source: Source, cluster_id: str) -> None:
+    """Repeatedly mirrors the nodes, and records the newest moment up to which the tasks and the log are complete."""
+    unreached: deque[ClusterView] = deque()
     while True:
         view = await source.view()
         if view.cluster_id not in (None, cluster_id):
@@ -204,4 +213,19 @@ async def _write_nodes(writer: Writer, source: Source, cluster_id: str) -> None:
             )
         if view.nodes:
             await writer.put_nodes(view.nodes)
+        if view.is_current and len(unreached) < UNREACHED_MAX:
+            unreached.append(view)
+        checked_at = None
+        while unreached and _has_reached(writer, unreached[0]):
+            checked_at = unreached.popleft().observed_at
+        if checked_at is not None:
+            await writer.put_checked_at(checked_at)
         await asyncio.sleep(NODES_INTERVAL_S)
+
+
+def _has_reached(writer: Writer, view: ClusterView) -> bool:
+    """Returns whether the database has everything that the cluster had when the view was taken."""
+    place = writer.place
+    has_tasks = place.revision is not None and place.revision >= view.revision and not writer.unlisted
+    has_log = view.node_role == "observer" or place.log_index >= view.commit_index
+    return has_tasks and has_log

@@ -1,7 +1,7 @@
 """Defines the mirror's database schema as numbered migrations.
 
-A released migration must never change; add a new one instead. The mirrored tables have exactly the documented columns, and the
-mirror keeps its own bookkeeping in separate tables.
+The result of a released migration must never change; add a new one instead. The mirrored tables have exactly the documented
+columns, and the mirror keeps its own bookkeeping in separate tables.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import asyncpg
 
+from taskquorum_server.mirror import distributed_tasks, standard
 from taskquorum_server.mirror.session import MirrorError, transaction
 
 LOG = logging.getLogger("taskquorum.mirror")
@@ -34,7 +35,7 @@ CREATE TABLE tasks (
 CREATE INDEX tasks_created_at ON tasks (created_at);
 CREATE INDEX tasks_parent_task_id ON tasks (parent_task_id) WHERE parent_task_id IS NOT NULL;
 
-CREATE TABLE cluster_state (
+CREATE TABLE IF NOT EXISTS cluster_state (
     node_id        VARCHAR(255) PRIMARY KEY,
     node_role      VARCHAR(20),
     last_heartbeat TIMESTAMP,
@@ -43,7 +44,7 @@ CREATE TABLE cluster_state (
     capabilities   JSONB
 );
 
-CREATE TABLE raft_log (
+CREATE TABLE IF NOT EXISTS raft_log (
     log_index    BIGINT PRIMARY KEY,
     term         BIGINT,
     command_type VARCHAR(50),
@@ -74,7 +75,18 @@ CREATE TABLE mirror_gap (
 );
 """
 
-_VIEWS: Final = """
+_RAFT_COMMANDS: Final = """
+-- One row per command, with batches expanded.
+CREATE VIEW raft_commands AS
+    SELECT log_index, 1::BIGINT AS position, term, "timestamp", command_type, command_data
+    FROM raft_log WHERE command_type <> 'batch'
+    UNION ALL
+    SELECT log_index, position, term, "timestamp", command ->> 'type', command -> 'data'
+    FROM raft_log, jsonb_array_elements(command_data -> 'commands') WITH ORDINALITY AS commands (command, position)
+    WHERE command_type = 'batch';
+"""
+
+_VIEWS: Final = f"""
 CREATE VIEW task_counts AS
     SELECT task_type, status, count(*) AS tasks, min(created_at) AS oldest FROM tasks GROUP BY task_type, status;
 
@@ -91,16 +103,7 @@ CREATE VIEW agent_work AS
            avg(completed_at - started_at) FILTER (WHERE status = 'completed') AS mean_run,
            max(completed_at) AS last_end
     FROM tasks WHERE assigned_agent_id IS NOT NULL GROUP BY assigned_agent_id;
-
--- One row per command, with batches expanded.
-CREATE VIEW raft_commands AS
-    SELECT log_index, 1::BIGINT AS position, term, "timestamp", command_type, command_data
-    FROM raft_log WHERE command_type <> 'batch'
-    UNION ALL
-    SELECT log_index, position, term, "timestamp", command ->> 'type', command -> 'data'
-    FROM raft_log, jsonb_array_elements(command_data -> 'commands') WITH ORDINALITY AS commands (command, position)
-    WHERE command_type = 'batch';
-
+{_RAFT_COMMANDS}
 CREATE VIEW mirror_status AS
     SELECT cluster_id, log_index, revision,
            (SELECT count(*) FROM mirror_tenant WHERE NOT listed) AS tenants_to_list,
@@ -182,30 +185,33 @@ ALTER TABLE tasks ADD COLUMN tenant TEXT, ADD COLUMN budget TEXT;
 UPDATE mirror_tenant SET listed = false, next_page = NULL;
 """
 
-MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS, _TENANTS_AND_BUDGETS)
+_CHECKED_AT: Final = """
+ALTER TABLE mirror_cursor ADD COLUMN checked_at TIMESTAMPTZ;
+
+CREATE OR REPLACE VIEW mirror_status AS
+    SELECT cluster_id, log_index, revision,
+           (SELECT count(*) FROM mirror_tenant WHERE NOT listed) AS tenants_to_list,
+           (SELECT count(*) FROM mirror_gap) AS gaps,
+           (SELECT count(*) FROM mirror_steps_due) AS tasks_with_steps_to_read,
+           checked_at
+    FROM mirror_cursor;
+
+-- List all tasks again, to correct data that a retry has replaced, and the names of blob references.
+UPDATE mirror_tenant SET listed = false, next_page = NULL;
+"""
+
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS, _TENANTS_AND_BUDGETS, _CHECKED_AT)
 """All migrations in order. The schema version is the number of migrations applied."""
 
-_OWN_VIEW_COMMENT: Final = "Created by the taskquorum mirror."
-_DISTRIBUTED_TASKS: Final = f"""
-CREATE VIEW distributed_tasks AS
-    SELECT id, parent_task_id, task_type, task_data, status, assigned_agent_id,
-           created_at AT TIME ZONE 'UTC' AS created_at,
-           started_at AT TIME ZONE 'UTC' AS started_at,
-           completed_at AT TIME ZONE 'UTC' AS completed_at,
-           to_jsonb(dependencies) AS dependencies, priority, retry_count
-    FROM tasks;
-COMMENT ON VIEW distributed_tasks IS '{_OWN_VIEW_COMMENT}';
-"""
-_SELECT_VIEW_COMMENT: Final = (
-    "SELECT obj_description(to_regclass(quote_ident(current_schema()) || '.distributed_tasks'), 'pg_class')"
-)
+_OWN_PLACE: Final = "Give the mirror its own database, or its own schema with ?search_path=NAME in the DSN."
 
 
-async def migrate(connection: Any) -> int:
+async def migrate(connection: Any, *, standard_tables: bool = False) -> int:
     """Upgrades the schema to this release's version and returns the number of migrations applied.
 
-    The caller must hold the mirror's lock. Raises MirrorError if the schema is from a newer release, or if another application
-    already has a table with a name that a migration needs.
+    With `standard_tables`, it also creates or adopts the standard tables. The caller must hold the mirror's lock. Raises
+    MirrorError if the schema is from a newer release, or if another application already has a table with a name that the mirror
+    needs. Nothing is changed in that case.
     """
     await connection.execute(
         "CREATE TABLE IF NOT EXISTS mirror_schema (version INTEGER PRIMARY KEY, applied_at TIMESTAMPTZ NOT NULL DEFAULT now())"
@@ -216,30 +222,38 @@ async def migrate(connection: Any) -> int:
             f"the database has schema version {version} from a newer release, but this mirror only supports version "
             f"{len(MIGRATIONS)}. Upgrade the mirror."
         )
-    for number, statements in enumerate(MIGRATIONS[version:], version + 1):
-        try:
-            async with transaction(connection):
+    is_first_start = version == 0
+    if is_first_start:
+        await _check_existing_tables(connection)
+    try:
+        async with transaction(connection):
+            if standard_tables:
+                await _create_standard_tables(connection, is_first_start=is_first_start)
+            for number, statements in enumerate(MIGRATIONS[version:], version + 1):
                 await connection.execute(statements)
                 await connection.execute("INSERT INTO mirror_schema (version) VALUES ($1)", number)
-        except asyncpg.DuplicateTableError as error:
-            advice = "Give the mirror its own database, or its own schema with ?search_path=NAME in the DSN."
-            raise MirrorError(f"{error} and does not belong to the mirror. {advice}") from error
-    await _ensure_distributed_tasks(connection)
+            await distributed_tasks.set_up(connection, may_adopt=is_first_start, needs_table=standard_tables)
+    except asyncpg.DuplicateTableError as error:
+        raise MirrorError(f"{error} and does not belong to the mirror. {_OWN_PLACE}") from error
     return len(MIGRATIONS) - version
 
 
-async def _ensure_distributed_tasks(connection: Any) -> None:
-    """Creates the view `distributed_tasks`, unless it exists or a user's object has its name.
+async def _check_existing_tables(connection: Any) -> None:
+    """Raises MirrorError if the first migration would take over a table that the mirror may not adopt."""
+    for table in (standard.RAFT_LOG, standard.CLUSTER_STATE):
+        if await table.is_name_taken(connection) and (obstacle := await table.obstacle(connection)):
+            raise MirrorError(f'relation "{table.name}" already exists and cannot be adopted, because {obstacle}. {_OWN_PLACE}')
 
-    This is not a migration, because a migration runs only once and the name may become free later.
-    """
-    if await connection.fetchval(_SELECT_VIEW_COMMENT) == _OWN_VIEW_COMMENT:
+
+async def _create_standard_tables(connection: Any, *, is_first_start: bool) -> None:
+    """Creates `raft_log` and `cluster_state` in their standard form, if their names are free."""
+    for table in (standard.RAFT_LOG, standard.CLUSTER_STATE):
+        if not await table.is_name_taken(connection):
+            await table.create(connection)
+        elif not await table.exists(connection):
+            LOG.warning("%s keeps its types. To get the standard table, rename it and restart the mirror.", table.name)
+    if is_first_start or not await standard.RAFT_LOG.exists(connection):
         return
-    try:
-        async with transaction(connection):
-            await connection.execute(_DISTRIBUTED_TASKS)
-    except (asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError) as error:
-        LOG.warning(
-            "the view distributed_tasks was not created: %s. To get the view, rename that object and restart the mirror.",
-            error.message,
-        )
+    reads_renamed_log = (await standard.column_types(connection, "raft_commands")).get("timestamp") == "timestamp"
+    if reads_renamed_log:
+        await connection.execute(f"DROP VIEW raft_commands; {_RAFT_COMMANDS}")

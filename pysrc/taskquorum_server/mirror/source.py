@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
+from datetime import datetime
 from typing import Final, TypeVar
 
 import aiohttp
@@ -60,6 +61,16 @@ class ClusterView(Struct):
 
     cluster_id: str | None
     nodes: list[NodeRow]
+    leader: str | None = None
+    lagging: str | None = None
+    node_role: str = ""
+    revision: int = 0
+    commit_index: int = 0
+    observed_at: datetime | None = None
+
+    @property
+    def is_current(self) -> bool:
+        return self.leader is not None and self.lagging is None
 
 
 def _decoder(kind: type[T]) -> Callable[[bytes | str], T]:
@@ -148,8 +159,13 @@ class Source:
             cursor = {"cursor": answer["next_cursor"]}
 
     async def view(self) -> ClusterView:
-        """Returns the cluster status as seen by one of the nodes."""
-        return _view(await self._get("/cluster/status", {}))
+        """Returns the cluster status as seen by a node that has current data or, if there is none, by any node."""
+        for _ in self._link.servers:
+            view = _view(await self._get("/cluster/status", {}))
+            if view.is_current:
+                break
+            self._link.next_server(self._link.server)
+        return view
 
     async def _get(self, path: str, params: dict[str, str]) -> bytes:
         while True:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from operator import attrgetter
 from typing import Any, Final, Self
 from uuid import UUID
@@ -17,7 +18,7 @@ from uuid import UUID
 import msgspec
 
 from taskquorum_server.features.tasks.rows import ForgottenTask, LogRow, TaskRow
-from taskquorum_server.mirror import steps
+from taskquorum_server.mirror import standard, steps
 from taskquorum_server.mirror.schema import migrate
 from taskquorum_server.mirror.session import MirrorError, Session
 from taskquorum_server.mirror.statements import ADD_GAP, Documents, Rows, Statement, commit, document
@@ -27,14 +28,17 @@ LOG = logging.getLogger("taskquorum.mirror")
 # Pass each column as an array, so that PostgreSQL parses each JSON value once. Whole rows as JSON would be parsed three times.
 _ADD_ENTRIES: Final = """
 INSERT INTO raft_log (log_index, term, command_type, command_data, committed, "timestamp")
-    SELECT log_index, term, command_type, command_data, committed, at::timestamp
+    SELECT log_index, term, command_type, {data}, committed, {at}
     FROM unnest($1::bigint[], $2::bigint[], $3::text[], $4::jsonb[], $5::boolean[], $6::text[])
         AS entry (log_index, term, command_type, command_data, committed, at)
 ON CONFLICT (log_index) DO NOTHING"""
+_ADD_OWN_ENTRIES: Final = _ADD_ENTRIES.format(data="command_data", at="at::timestamp")
+_ADD_STANDARD_ENTRIES: Final = _ADD_ENTRIES.format(data="coalesce(command_data, 'null')", at="at::timestamptz")
 
-# Task columns that can change. The others only change together with `created_at`, when a deleted task's id is reused.
-_CHANGING: Final = ("status", "assigned_agent_id", "started_at", "completed_at", "priority", "retry_count", "created_at")
-_PUT: Final = (*_CHANGING, "parent_task_id", "task_type", "dependencies", "session", "tenant")
+_PUT: Final = (
+    "status", "assigned_agent_id", "started_at", "completed_at", "priority", "retry_count", "created_at", "parent_task_id",
+    "task_type", "dependencies", "session", "tenant",
+)  # fmt: skip
 
 
 def _columns(table: str, names: tuple[str, ...]) -> str:
@@ -54,9 +58,10 @@ ON CONFLICT (id) DO UPDATE SET
     ({", ".join(_PUT)}) = ROW ({_columns("excluded", _PUT)}),
     -- A node of an earlier release leaves the budget out of its stream of changes.
     budget = coalesce(excluded.budget, CASE WHEN tasks.created_at = excluded.created_at THEN tasks.budget END),
-    task_data = CASE WHEN tasks.created_at = excluded.created_at THEN tasks.task_data ELSE excluded.task_data END
-WHERE ({_columns("tasks", _CHANGING)}) IS DISTINCT FROM ({_columns("excluded", _CHANGING)})
-    OR tasks.tenant IS NULL
+    -- Keep the stored value if it is equal, so that large data is not written again.
+    task_data = CASE WHEN tasks.task_data = excluded.task_data THEN tasks.task_data ELSE excluded.task_data END
+WHERE ({_columns("tasks", _PUT)}) IS DISTINCT FROM ({_columns("excluded", _PUT)})
+    OR tasks.task_data IS DISTINCT FROM excluded.task_data
     OR (tasks.budget IS NULL AND excluded.budget IS NOT NULL)"""
 
 _PUT_FORGOTTEN: Final = """
@@ -68,8 +73,9 @@ ON CONFLICT (id) DO UPDATE SET status = excluded.status, assigned_agent_id = exc
     completed_at = coalesce(tasks.completed_at, excluded.completed_at)"""
 
 _PUT_NODES: Final = """
-INSERT INTO cluster_state
-    SELECT columns.* FROM unnest($1::json[]) AS node, json_populate_record(NULL::cluster_state, node) AS columns
+INSERT INTO cluster_state (node_id, node_role, last_heartbeat, status, load_factor, capabilities)
+    SELECT node_id, node_role, last_heartbeat, status, load_factor, capabilities
+    FROM unnest($1::json[]) AS node, json_populate_record(NULL::cluster_state, node) AS columns
 ON CONFLICT (node_id) DO UPDATE SET node_role = excluded.node_role, last_heartbeat = excluded.last_heartbeat,
     status = excluded.status, load_factor = excluded.load_factor, capabilities = excluded.capabilities"""
 _DROP_NODES: Final = "DELETE FROM cluster_state WHERE node_id <> ALL ($1::text[])"
@@ -77,6 +83,7 @@ _DROP_NODES: Final = "DELETE FROM cluster_state WHERE node_id <> ALL ($1::text[]
 _ADD_TENANTS: Final = "INSERT INTO mirror_tenant (tenant) SELECT unnest($1::text[]) ON CONFLICT DO NOTHING"
 _SET_REVISION: Final = "UPDATE mirror_cursor SET revision = $1"
 _SET_INDEX: Final = "UPDATE mirror_cursor SET log_index = $1"
+_SET_CHECKED_AT: Final = "UPDATE mirror_cursor SET checked_at = $1"
 
 
 @dataclass(slots=True)
@@ -91,8 +98,9 @@ class Place:
 class Writer:
     """Writes to the mirror's tables through the session that holds the lock."""
 
-    def __init__(self, session: Session, place: Place) -> None:
+    def __init__(self, session: Session, place: Place, *, has_standard_log: bool = False) -> None:
         self._session = session
+        self._add_entries = _ADD_STANDARD_ENTRIES if has_standard_log else _ADD_OWN_ENTRIES
         self._connection = session.connection
         self._transaction_lock = asyncio.Lock()
         self.place = place
@@ -105,19 +113,20 @@ class Writer:
         """
 
     @classmethod
-    async def open(cls, dsn: str, place: Place) -> Self:
+    async def open(cls, dsn: str, place: Place, *, standard_tables: bool = False) -> Self:
         """Connects, waits for the lock and migrates the schema. `place` is updated from the database by `resume`.
 
         Raises MirrorError, OSError, TimeoutError or asyncpg's errors.
         """
         session = await Session.open(dsn)
         try:
-            if await migrate(session.connection):
+            if await migrate(session.connection, standard_tables=standard_tables):
                 LOG.info("database schema migrated")
+            has_standard_log = await standard.RAFT_LOG.exists(session.connection)
         except BaseException:
             session.close()
             raise
-        return cls(session, place)
+        return cls(session, place, has_standard_log=has_standard_log)
 
     def close(self) -> None:
         """Closes the session, which releases the lock and rolls back uncommitted work."""
@@ -145,8 +154,9 @@ class Writer:
     async def add_entries(self, rows: Sequence[LogRow]) -> None:
         """Appends the next log entries to `raft_log`."""
         last = rows[-1].log_index
+        entries = Rows("raft_log", self._add_entries, _arrays(rows, LogRow.__struct_fields__))
         marks = steps.mark_commands(rows)
-        await self._commit(Rows("raft_log", _ADD_ENTRIES, _arrays(rows, LogRow.__struct_fields__)), *marks, (_SET_INDEX, last))
+        await self._commit(entries, *marks, (_SET_INDEX, last))
         if marks:
             self.steps_due.set()
         self.place.log_index = last
@@ -242,6 +252,10 @@ class Writer:
         """Writes the nodes, and deletes those that have left the cluster."""
         rows = Rows("cluster_state", _PUT_NODES, [Documents(msgspec.json.encode(node).decode() for node in nodes)])
         await self._commit(rows, (_DROP_NODES, [msgspec.json.decode(node.node_id) for node in nodes]))
+
+    async def put_checked_at(self, at: datetime) -> None:
+        """Records that the database has all changes that the cluster made before `at`."""
+        await self._commit((_SET_CHECKED_AT, at))
 
     # ---- Transactions ----
 
