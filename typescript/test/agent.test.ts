@@ -498,3 +498,12 @@ test("an answer is parsed by its Zod schema, and asked for again if only Zod rej
   await answer(id, { email: "a@example.com", amount: 5 });
   assert.deepEqual(outcome(await client.wait(id)), { email: "a@example.com", amount: 5, tags: {} });
 });
+
+test("an agent that a pool started on Kubernetes belongs to no node", async (t) => {
+  process.env.KUBERNETES_SERVICE_HOST = "127.0.0.1";
+  t.after(() => delete process.env.KUBERNETES_SERVICE_HOST);
+  const labels = { "taskquorum.pool": "gpu", "taskquorum.journal": "typescript" };
+  await serve(t, () => null, { id: "in-a-pod", labels, servers: servers.split(",")[0] }).run();
+  const shown = await client.request<{ node_id: string }>("GET", "/agents/in-a-pod");
+  assert.match(shown.node_id, /^host:/);
+});

@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import Isolation
 from taskquorum.agent.worker.environment import apply_environment, parse_pairs
+from taskquorum.cli.init_process import leave_process_1
 from taskquorum.cli.option_table import Option
 from taskquorum.cli.plain_output import print_json
 from taskquorum.common import logs
@@ -123,6 +124,7 @@ class AgentOptions(SharedOptions):
 
 def run_agent(options: AgentOptions) -> None:
     """Run an agent that executes tasks with your Python functions."""
+    leave_process_1()
     set_up_logs(options)
     if "" not in sys.path:
         sys.path.insert(0, "")

@@ -13,6 +13,7 @@ from taskquorum.agent.agent import Agent
 from taskquorum.cli import agent_runner
 from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, set_up_logs
 from taskquorum.cli.exec_check import check_program
+from taskquorum.cli.init_process import leave_process_1
 from taskquorum.cli.option_table import Option
 from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS, STOP_LABEL, STOP_MS
@@ -68,6 +69,7 @@ def run_exec(options: ExecOptions) -> None:
         raise ValueError("`exec` needs process groups, which Windows lacks. Run it in WSL or in a container")
     from taskquorum.cli.exec_program import Program
 
+    leave_process_1()
     set_up_logs(options)
     if not 0 <= options.kill_after < math.inf:
         raise ValueError(f"--kill-after must be a non-negative number of seconds, got {options.kill_after:g}")

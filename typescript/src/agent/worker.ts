@@ -93,13 +93,15 @@ export class Worker {
 
   async #register(stop: AbortSignal): Promise<[wire.Registered, ReturnType<typeof clocks>] | undefined> {
     const { id, slots, maxTasks, maxIdleMs, labels, capabilities, resources, version } = this.#settings;
+    // Such an agent has one address, that of a Service, which leads to any of the nodes.
+    const isPodOfPool = "taskquorum.pool" in labels && "KUBERNETES_SERVICE_HOST" in process.env;
     const body = {
       ...{ id, labels, capabilities, version, process: this.#process, request: randomId() },
       resources: { slots: Math.min(slots, maxTasks), ...resources },
       task_types: [...this.#handlers.keys()],
       defaults: Object.fromEntries([...this.#handlers].map(([type, { defaults }]) => [type, defaults])),
       // With several servers, name the agent's host. Otherwise, a node assumes that the agent runs on the node's machine.
-      node_id: this.#link.servers.length > 1 ? `host:${hostname().slice(0, 64)}` : undefined,
+      node_id: this.#link.servers.length > 1 || isPodOfPool ? `host:${hostname().slice(0, 64)}` : undefined,
     };
     const deadline = performance.now() + Math.max(maxIdleMs, UNREACHABLE_MS);
     for (let shown = ""; !stop.aborted; await sleep(REGISTER_PAUSE_MS, stop).catch(() => {})) {

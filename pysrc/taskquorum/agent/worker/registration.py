@@ -94,7 +94,7 @@ class Registration:
             self._body["version"] = config.version
         if config.node_id is not None:
             self._body["node_id"] = config.node_id
-        elif len(set(link.servers)) > 1:
+        elif len(set(link.servers)) > 1 or _is_pod_of_a_pool(config):
             # The server would assume that the agent runs on its machine. No node can have this id, because it has a colon.
             self._body["node_id"] = f"host:{printable(socket.gethostname(), 64)}"
         self._short_lived = 0
@@ -183,3 +183,8 @@ def _is_unknown_field(problem: ProblemError) -> bool:
     return problem.status in (400, 422) and (
         problem.code == "unknown_field" or (problem.field or "").strip("/") in ("process", "request")
     )
+
+
+def _is_pod_of_a_pool(config: AgentConfig) -> bool:
+    """Such an agent has one address, that of a Service, which leads to any of the nodes."""
+    return "taskquorum.pool" in config.labels and "KUBERNETES_SERVICE_HOST" in os.environ
