@@ -95,6 +95,8 @@ pub struct Agent {
     pub serial: u64,
     /// Epoch of the agent's registration, or 0 if it is not registered.
     pub epoch: u64,
+    /// The registration of the process before the last restart, until the new process sends its first heartbeat.
+    former_epoch: u64,
     /// True if the process has died and is never started again.
     pub is_gone: bool,
     registering: bool,
@@ -124,6 +126,7 @@ impl Agent {
             node,
             serial: 0,
             epoch: 0,
+            former_epoch: 0,
             is_gone: false,
             registering: false,
             held: BTreeMap::new(),
@@ -149,7 +152,7 @@ impl Agent {
     /// Simulates a restart. The new process has none of the old process's tasks.
     pub fn restart(&mut self) {
         self.serial += 1;
-        self.epoch = 0;
+        self.former_epoch = std::mem::take(&mut self.epoch);
         self.registering = false;
         self.drop_all();
         self.expansions.clear();
@@ -320,21 +323,29 @@ impl World {
             this.drop_all();
             this.node = other;
         }
-        let beat_of =
-            |token, agent: &Agent| Beat { token, agent_id: agent.id.clone(), agent_epoch: epoch, load_bp: vec![100, 200, 300] };
+        let former_epoch = std::mem::take(&mut this.former_epoch);
+        if self.budget.crashes && former_epoch != 0 {
+            // The last heartbeat of the process before the restart arrives late.
+            self.send_beat(agent, node, former_epoch);
+        }
+        self.send_beat(agent, node, epoch);
+        self.start_listed(agent, node);
+        self.send_report(agent);
+        if now <= self.agents[agent].fence_at() {
+            self.connect(agent);
+        }
+    }
+
+    fn send_beat(&mut self, agent: usize, node: usize, epoch: u64) {
+        let now = self.now;
         let token = self.token();
-        let beat = beat_of(token, &self.agents[agent]);
+        let beat = Beat { token, agent_id: self.agents[agent].id.clone(), agent_epoch: epoch, load_bp: vec![100, 200, 300] };
         let deadline_us = self.hosts[node].clock.mono_us(now) + 1_000_000;
         self.invariants.lease.beat_sent(token, &self.agents[agent].id, epoch);
         if let Some(process) = &mut self.hosts[node].process {
             process.waiters.insert(token, Waiter::Beat { agent, registration: epoch, sent: now });
         }
         self.notify(node, Event::Beats { beats: vec![beat], deadline_us });
-        self.start_listed(agent, node);
-        self.send_report(agent);
-        if now <= self.agents[agent].fence_at() {
-            self.connect(agent);
-        }
     }
 
     /// Simulates a node's handling of a heartbeat. The node proposes a `Start` command for each attempt that the agent reports

@@ -48,7 +48,8 @@ impl World {
             }
             _ => {
                 let sync_us = dice.range(700_000, 1_400_000);
-                self.hosts.iter_mut().for_each(|host| host.slow_disk = (sync_us, until));
+                // The disks are alike but not equal. None is slow enough to lose its leadership.
+                self.hosts.iter_mut().for_each(|host| host.slow_disk = (dice.range(sync_us * 2 / 3, sync_us), until));
                 demands.gap_us += 6 * sync_us;
                 if kind == Kind::SlowLogsKillLeader {
                     self.crash(leader, Crash::Kill, lasts);
