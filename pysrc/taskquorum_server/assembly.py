@@ -78,7 +78,7 @@ class Assembly:
         router = Router(skip_time.allowed(ROUTES) if allow_skip_time else ROUTES)
         self.policy = policy = PolicyQueries(node)
         self.blobs = blobs = NodeBlobs()
-        self.waiting_requests = waiting_requests = WaitingRequests()
+        self.waiting_requests = waiting_requests = WaitingRequests(lifetime)
 
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))
         planning = NodeContext(state, estimates)

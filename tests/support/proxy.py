@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import threading
 
 CHUNK_BYTES = 1 << 18
@@ -91,7 +92,7 @@ class DelayProxy(LoopbackProxy):
 
 
 class CutProxy(LoopbackProxy):
-    """Forwards the links between nodes, and silently drops everything that is sent to the nodes in `cut`."""
+    """Forwards the links between nodes, and silently drops everything to and from the nodes in `cut`."""
 
     def __init__(self):
         self.cut = set()
@@ -104,14 +105,17 @@ class CutProxy(LoopbackProxy):
         return f"127.0.0.1:{self.front(port)}"
 
     async def _link(self, near, far):
-        name = self._names[far[1].get_extra_info("peername")[1]]
-        await asyncio.gather(self._pipe(name, near[0], far[1]), self._pipe(name, far[0], near[1]))
+        ends = {self._names[far[1].get_extra_info("peername")[1]]}
+        await asyncio.gather(self._pipe(ends, near[0], far[1]), self._pipe(ends, far[0], near[1]))
 
-    async def _pipe(self, name, reader, writer):
+    async def _pipe(self, ends, reader, writer):
         has_dropped = False
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while chunk := await reader.read(CHUNK_BYTES):
-                if name in self.cut:
+                # A connection starts with a greeting, whose first name is that of the node that connects.
+                if len(ends) == 1 and (name := re.search(rb"node-\d", chunk)):
+                    ends.add(name[0].decode())
+                if ends & self.cut:
                     has_dropped = True
                 elif has_dropped:
                     return

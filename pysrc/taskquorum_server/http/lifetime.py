@@ -20,6 +20,8 @@ class Lifetime:
         self.is_stopping = False
         self.streams: set[Endable] = set()
         self.current_streams = CurrentStreams(loop.time)
+        self.applied_requests: set[object] = set()
+        """The requests whose command has been applied, and that only wait for their turn."""
         self.messages = SharedMessages()
         self.bodies = RecentBodies()
         self._tasks: set[asyncio.Task[Any]] = set()

@@ -62,6 +62,9 @@ class _PendingAcquire:
         ended = call_once(self._ended)
         node = self._call.node
         self._cleanup.append(node.watch_lock(self._request_id, ended))
+        applied_requests = self._call.lifetime.applied_requests
+        applied_requests.add(self._call.request)
+        self._cleanup.append(lambda: applied_requests.discard(self._call.request))
         # The wait may have ended before the watch was registered.
         turn = node.native.lock_turn(self._tenant, self._name, self._request_id)
         if turn != 0:
