@@ -27,7 +27,18 @@ RUST: Final = ROOT / "rust"
 FLAGS_ONLY: Final = ("config", "check")
 TABLES: Final = ("node", "alerts")
 SET_OUTSIDE_NODE_TABLE: Final = frozenset(
-    ("node_id", "data_dir", "role", "raft_listen", "raft_advertise", "http_address", "cluster", "tls", "snapshot_rate_mib")
+    (
+        "node_id",
+        "data_dir",
+        "role",
+        "raft_listen",
+        "raft_advertise",
+        "http_address",
+        "cluster",
+        "tls",
+        "snapshot_rate_mib",
+        "has_bucket",
+    )
 )
 """Fields of the Rust configuration that are filled from top-level settings instead of from `[node]`."""
 BENCHMARK_ONLY: Final = frozenset(("apply_trace",))

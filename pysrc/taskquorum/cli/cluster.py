@@ -194,7 +194,8 @@ def confirm_move(server: ServerOption = SERVER, json: JsonOption = False) -> Non
     copy would then delete the original's objects from the bucket.
     """
     with Client(server) as client:
-        moved = [node for node in client.nodes() if node.get("new_address")]
+        nodes = client.nodes()
+        moved = [node for node in nodes if node.get("new_address")]
         for node in moved:
             if node["state"] == "replacing":
                 client.replace_member(node["node_id"], node["new_address"], wait_ms=0)
@@ -206,6 +207,11 @@ def confirm_move(server: ServerOption = SERVER, json: JsonOption = False) -> Non
         print_rows(("node_id", "old_address", "address"), [[one["node_id"], one["address"], one["new_address"]] for one in moved])
     else:
         print_line("No node is running at a new address.")
+    if absent := [node["node_id"] for node in nodes if node["status"] in ("lagging", "suspect", "down")]:
+        say(
+            f"warning: {', '.join(absent)} may not know the new addresses. If such a node is running and does not become ready, "
+            "correct its --cluster and restart it."
+        )
 
 
 def _finish(ask: Callable[[int], Mapping[str, Any]], wait_s: int, json: bool) -> None:

@@ -19,7 +19,7 @@ OPTIONS: Final = (
     Option("--role", str, "The node's role: voter, or observer to follow the cluster without voting."),
     Option("--http", str, "HOST:PORT on which to serve the HTTP API."),
     Option("--raft", str, "HOST:PORT on which to listen for the other nodes."),
-    Option("--cluster", str, "All nodes of the cluster as NODE=HOST:PORT, separated by commas. Used at the first start."),
+    Option("--cluster", str, "All nodes of the cluster as NODE=HOST:PORT, separated by commas."),
     Option("--snapshot-rate-mib", int, "Rate limit for sending snapshots, in MiB per second. Default: 32."),
     Option("--streams-max", int, "Maximum number of open output streams. Default: 20000."),
     Option("--tenant-streams-max", int, "Maximum number of open output streams of one tenant. Default: 10000."),

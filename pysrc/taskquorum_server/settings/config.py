@@ -158,6 +158,7 @@ class Config:
                 "raft_listen": str(self.raft),
                 "raft_advertise": self.raft_advertise,
                 "http_address": http,
+                "has_bucket": bool(self.blob_bucket),
                 "cluster": [{"node_id": name, "address": address} for name, address in self.cluster.items()],
                 **self._nodes_tls(),
             }

@@ -10,7 +10,7 @@ import pytest
 
 from taskquorum import Client
 from tests.support.blobs import skip_hours
-from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
+from tests.support.cluster import LONG_TIMERS, QUICK_ELECTIONS, Cluster, Node
 from tests.support.mock_bucket import MockBucket
 from tests.support.process import stop_all
 from tests.support.waiting import until
@@ -57,16 +57,16 @@ def readdress(cluster, *moved):
         set_option(node, "--cluster", ",".join(f"{name}={cluster.raft[name]}" for name in voters))
 
 
-def confirm_move(cluster):
-    command = [sys.executable, "-m", "taskquorum", "cluster", "confirm-move", "--server", cluster.servers]
+def confirm_move(cluster, server=None):
+    command = [sys.executable, "-m", "taskquorum", "cluster", "confirm-move", "--server", server or cluster.servers]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
-    return done.stdout
+    return done.stdout + done.stderr
 
 
-def copy_of(original):
+def copy_of(original, timers=QUICK_ELECTIONS):
     """Returns a cluster at other addresses that has copies of the stopped original's data."""
-    copy = Cluster(len(original.nodes), timers=QUICK_ELECTIONS)
+    copy = Cluster(len(original.nodes), timers=timers)
     for name in original.nodes:
         shutil.copytree(original.data[name], copy.data[name])
     return copy
@@ -89,6 +89,19 @@ def test_a_cluster_forms_at_new_addresses_and_stores_them_when_confirmed(cluster
         until(lambda node=node: "cluster_moved" not in alerts(node), "the alert ends")
     assert {one["node_id"]: one["address"] for one in status(cluster.leader())["nodes"]} == cluster.raft
     assert "No node is running at a new address" in confirm_move(cluster)
+
+
+def test_confirming_names_a_node_that_was_left_with_the_old_list(cluster: Cluster) -> None:
+    left, *moved = cluster.nodes.values()
+    old_command = list(left.command)
+    cluster.kill_all()
+    readdress(cluster, *moved)
+    left.command = old_command
+    for node in cluster.nodes.values():
+        node.start()
+    cluster.wait_ready(*moved)
+    until(lambda: status(moved[0])["nodes"][0]["status"] != "healthy", "the node is missed")
+    assert f"warning: {left.name} may not know" in confirm_move(cluster, moved[0].url)
 
 
 def test_nodes_can_swap_their_addresses(cluster: Cluster) -> None:
@@ -172,8 +185,25 @@ def test_a_copy_that_has_formed_gives_way_when_the_original_returns(cluster: Clu
     assert [node.name for node in nodes if "fenced" in node.log.read_text()] == []
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_nothing_is_deleted_from_the_bucket_until_the_move_is_confirmed(count: int) -> None:
+def test_a_copy_stays_unconfirmed_while_the_original_returns() -> None:
+    """The long election timeout keeps the copy's leader in office after it has noticed the original."""
+    with Cluster(3) as original:
+        stop_all(original.alive)
+        with copy_of(original, LONG_TIMERS) as copy:
+            leader = copy.leader()
+            until(lambda: "cluster_moved" in alerts(leader), "the copy has noticed its new addresses")
+            original.nodes[copy.follower().name].start()
+
+            def has_stepped_down():
+                shown = status(leader)
+                assert any(one["new_address"] for one in shown["nodes"])
+                return not shown["leader_is_self"]
+
+            until(has_stepped_down, "the copy has no leader")
+
+
+@pytest.mark.parametrize(("count", "has_list"), [(1, False), (1, True), (3, True)])
+def test_nothing_is_deleted_from_the_bucket_until_the_move_is_confirmed(count: int, has_list: bool) -> None:
     bucket = MockBucket()
     cluster = Cluster(count, timers=QUICK_ELECTIONS)
     with bucket.serving() as environment:
@@ -183,6 +213,10 @@ def test_nothing_is_deleted_from_the_bucket_until_the_move_is_confirmed(count: i
             unused = client.upload_blob(os.urandom(1_000))
             stop_all(cluster.alive)
             readdress(cluster, *cluster.nodes.values())
+            if not has_list:
+                command = cluster.nodes["node-1"].command
+                at = command.index("--cluster")
+                del command[at : at + 2]
             cluster.start()
             skip_hours(cluster.leader(), 25)
             until(lambda: cluster.leader().call("GET", f"/blobs/{unused.sha256}").status == 404, "the blob expires")

@@ -136,10 +136,11 @@ impl Moves {
     }
 
     /// Some networks do not let a node reach its own public address, so silence alone does not show that this node has moved.
-    /// The only voter leads from its start, and has no time to wait for a probe.
+    /// The only voter leads from its start, and has no time to wait for a probe. A node that has used the settings stays moved when
+    /// an original returns, because it may lead for a while longer.
     fn has_moved_itself(&self, own: &Addresses, standing: &Standing) -> bool {
-        let is_out_of_reach = (self.uses_settings || standing.is_lost) && self.has_left(own);
-        self.is_away && (standing.is_only_voter || is_out_of_reach)
+        let is_out_of_reach = standing.is_lost && self.has_left(own);
+        self.is_away && (standing.is_only_voter || self.has_used_settings || is_out_of_reach)
     }
 
     fn process_at(&self, endpoint: &Endpoint) -> Option<(u64, u64)> {

@@ -73,6 +73,8 @@ pub struct Config {
     pub raft_advertise: String,
     /// The HTTP address that this node advertises to the other nodes, which pass it on to clients.
     pub http_address: String,
+    /// Whether blobs are stored in a bucket. A copy of this node would share it, so even a single node must notice a move.
+    pub has_bucket: bool,
     /// The nodes of a new cluster, including this node. Every node needs the same list. An empty list creates a single-node
     /// cluster.
     pub cluster: Vec<ClusterNode>,
@@ -160,6 +162,7 @@ impl Default for Config {
             raft_listen: "127.0.0.1:0".to_owned(),
             raft_advertise: String::new(),
             http_address: String::new(),
+            has_bucket: false,
             cluster: Vec::new(),
             tls: None,
             apply_trace: PathBuf::new(),
@@ -287,7 +290,7 @@ impl Config {
         };
         config.observer = self.role == NodeRole::Observer;
         config.address = address;
-        config.is_address_configured = !self.cluster.is_empty();
+        config.is_address_configured = !self.cluster.is_empty() || self.has_bucket;
         config.seed = self.seed.clone();
         config.http_address = self.http_address.clone();
         config.consensus.election_ticks_min = self.election_ticks_min;
