@@ -252,3 +252,17 @@ fn an_observer_that_has_not_reached_its_seeds_names_no_leader() {
     c.add_observer(101);
     assert_eq!(c.hosts[&101].driver.view().leader, None);
 }
+
+#[test]
+fn an_observer_lags_after_a_stall_but_not_after_a_long_command() {
+    let mut c = cluster(3, 1);
+    let leader = c.elect();
+    c.applying_slowly.insert(101);
+    write(&mut c, leader, 2, "large");
+    let is_lagging = |c: &Cluster| !c.hosts[&101].driver.view().lagging.is_empty();
+    for _ in 0..500 {
+        c.tick();
+        assert!(!is_lagging(&c));
+    }
+    c.until(10, "the observer lags", is_lagging);
+}

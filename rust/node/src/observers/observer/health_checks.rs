@@ -7,6 +7,9 @@ use crate::health::{Pace, Position};
 
 /// An idle observer skips ticks. A longer gap than this means that the process was paused.
 const PASSED_US_MAX: Micros = 500_000;
+/// An observer receives no reports. It assumes that the voters need this long for some entries, so that load alone cannot make it
+/// lag. With the default timers, it then counts as stalled after ten seconds.
+const VOTERS_APPLY_US: Micros = 3_000_000;
 
 impl ObserverDriver {
     pub(super) fn check_health(&mut self, passed_us: Micros) {
@@ -20,8 +23,7 @@ impl ObserverDriver {
             commit_index,
             applied_index: self.position.index,
             current_index: (has_state && self.follow.has_contact(self.now_us)).then_some(commit_index),
-            // An observer receives no reports, so it assumes that the voters apply committed entries at once.
-            others: vec![Pace { applied_index: commit_index, ..Pace::default() }],
+            others: vec![Pace { applied_index: commit_index, slowest_apply_us: VOTERS_APPLY_US, ..Pace::default() }],
         };
         let (lag, service) = (self.health.lag(), self.health.service());
         self.health.advance(passed_us.min(PASSED_US_MAX), &position);
