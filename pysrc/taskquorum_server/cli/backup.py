@@ -45,6 +45,8 @@ def backup(
             "the cluster has acknowledged may be missing. If other nodes have survived, rescue each of them, and restore the "
             "backup with the highest revision."
         )
+    if rescue and manifest.get("lost_blobs"):
+        say("warning: another node may have the lost blobs. An observer stores none, so rescue a voter if one is running.")
     if complete and manifest.get("lost_blobs"):
         raise typer.Exit(1)
 

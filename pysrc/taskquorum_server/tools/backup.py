@@ -56,6 +56,8 @@ async def save_backup(servers: str | list[str] | tuple[str, ...], path: Path, *,
         raise BackupFailedError(f"{path} exists, and a backup is never overwritten. Choose another file name")
     draft = path.with_name(f".{path.name}.part-{os.getpid()}")
     link = Link(servers)
+    if rescue and len(link.servers) > 1:
+        raise BackupFailedError("a rescue saves what one node has, and the nodes may differ. Name one of them with --server")
     try:
         await _fetch(link, draft, rescue)
         manifest: Mapping[str, Any] = orjson.loads(_verify(draft, path))

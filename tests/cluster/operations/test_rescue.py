@@ -56,7 +56,9 @@ def test_a_survivor_is_rescued_without_the_blobs_that_it_lacks(tmp_path: Path, i
         assert ordinary.returncode != 0 and "--rescue" in ordinary.stderr
         without_rights = run("backup", file, "--rescue", "--server", survivor.url, token=operator)
         assert without_rights.returncode != 0 and "admin" in without_rights.stderr and not file.exists()
-        rescued = run("backup", file, "--rescue", "--json", "--server", cluster.servers)
+        of_any_node = run("backup", file, "--rescue", "--server", cluster.servers)
+        assert of_any_node.returncode != 0 and "--server" in of_any_node.stderr
+        rescued = run("backup", file, "--rescue", "--json", "--server", survivor.url)
 
     assert rescued.returncode == 0, rescued.stderr
     manifest = json.loads(rescued.stdout)

@@ -37,7 +37,7 @@ def backup(call: Call, blobs: NodeBlobs) -> None:
             call.fail(problem)
             return
         caller = call.principal.id or "a caller without a token"
-        LOG.warning("%s is rescuing this node's data. The audit log has no record of it, because there is no leader", caller)
+        LOG.warning("%s is rescuing this node's data. The audit log has no record of it: %s", caller, problem)
         guarded(send, call.fail)
 
     call.node.await_read_index(lambda: call.audit(send), send_without_leader)
