@@ -72,6 +72,8 @@ export class Link {
   /** For the URL of each probe, the time until which reads need no new probe. */
   readonly #trustedUntil = new Map<string, number>();
   readonly #liveness: readonly Liveness[];
+  /** The open requests that may be sent again. Each is the function that ends it, with the index of its server. */
+  readonly #repeatable = new Map<() => void, number>();
   #current = 0;
   #refusalsQuietUntil = 0;
   #hasReachedNode = false;
@@ -97,6 +99,20 @@ export class Link {
   get blobField(): string {
     this.headers["Taskquorum-Blob-Member"] ??= `$blob-${crypto.randomUUID()}`;
     return this.headers["Taskquorum-Blob-Member"];
+  }
+
+  /** The index of the server that gets the next request. */
+  get current(): number {
+    return this.#current;
+  }
+
+  /** Moves the requests that may be sent again away from a server that has stopped responding, if there is another one. */
+  leave(server: number): void {
+    if (this.servers.length === 1) return;
+    if (this.#current === server) this.#current = (server + 1) % this.servers.length;
+    for (const [end, used] of this.#repeatable) {
+      if (used === server) end();
+    }
   }
 
   /** Returns the body of the response. */
@@ -231,6 +247,7 @@ export class Link {
       }
     };
     signal?.addEventListener("abort", abort);
+    if (isRepeatable) this.#repeatable.set(onFrozen, this.#current);
     let isComplete = false;
     try {
       // Set `cache: "no-store"`, because some frameworks replace `fetch` with a version that caches responses.
@@ -254,6 +271,7 @@ export class Link {
       isComplete = true;
     } finally {
       signal?.removeEventListener("abort", abort);
+      this.#repeatable.delete(onFrozen);
       if (!isComplete) abort();
     }
   }

@@ -14,21 +14,24 @@ const USABLE_SHARE = 0.75;
  * source of a function.
  */
 const PROGRAM = `
-  const { parentPort, workerData: { urls, headers, agent_epoch, heartbeat_ms } } = process.getBuiltinModule("node:worker_threads");
-  let [held, server, intervalMs] = [[], 0, heartbeat_ms];
-  parentPort.on("message", (list) => (held = list));
+  const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
+  const { urls, headers, agent_epoch, heartbeat_ms } = workerData;
+  let [held, server, intervalMs] = [[], workerData.server, heartbeat_ms];
+  parentPort.on("message", (message) => ({ held = held, server = server } = message));
   async function beat() {
+    const used = server;
     const [sent, sentAt] = [held, [Date.now(), performance.timeOrigin + performance.now()]];
     let pauseMs = 50;
     try {
       const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent }) };
-      const response = await fetch(urls[server], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
+      const response = await fetch(urls[used], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
       const body = await response.json();
       if (response.status >= 500 || response.status === 429 || !(response.ok || body.code)) throw new Error();
       parentPort.postMessage(response.ok ? { sent, sentAt, answer: body } : { problem: body });
       pauseMs = intervalMs = body.heartbeat_ms ?? intervalMs;
-    } catch {
-      server = (server + 1) % urls.length;
+    } catch (error) {
+      if (error.name === "TimeoutError") parentPort.postMessage({ silentServer: used });
+      server = (used + 1) % urls.length;
     }
     setTimeout(beat, pauseMs);
   }
@@ -37,7 +40,10 @@ const PROGRAM = `
 
 export type Held = { task_id: string; epoch: number };
 type Clocks = [wallMs: number, steadyMs: number];
-type Message = { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer } | { problem: wire.Problem };
+type Message =
+  | { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer }
+  | { problem: wire.Problem }
+  | { silentServer: number };
 
 /**
  * Returns the times of the wall clock and the monotonic clock. The lease must be valid on both, because the monotonic clock can
@@ -60,11 +66,15 @@ export class Lease {
   constructor(link: Link, path: string, registered: wire.Registered, sentAt: Clocks, events: LeaseEvents) {
     this.#extend(sentAt, registered.lease_ms);
     const urls = link.servers.map((server) => `${server}${path}/heartbeat`);
-    const workerData = { ...registered, urls, headers: { ...link.headers, "Content-Type": "application/json" } };
+    const headers = { ...link.headers, "Content-Type": "application/json" };
+    const workerData = { ...registered, urls, headers, server: link.current };
     // The thread needs none of the loaders and hooks with which the process was started.
     this.#thread = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {} });
     this.#thread.on("error", events.failed).on("message", (message: Message) => {
       if ("problem" in message) return events.rejected(message.problem);
+      if ("silentServer" in message) return link.leave(message.silentServer);
+      // Heartbeats follow the other requests, so that they notice when the node of those requests freezes.
+      this.#thread.postMessage({ server: link.current });
       // `renewed` stops any revoked attempts. Call it before extending the lease, which would let them continue.
       events.renewed(message.sent, message.answer);
       this.#extend(message.sentAt, message.answer.lease_ms);
@@ -78,7 +88,7 @@ export class Lease {
 
   /** Sets the attempts that the next heartbeats list. */
   hold(held: Held[]): void {
-    this.#thread.postMessage(held);
+    this.#thread.postMessage({ held });
   }
 
   async close(): Promise<void> {
