@@ -1,6 +1,7 @@
 """Tests that this release serves the data directories and backups of earlier releases (tests/golden) and accepts new work."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -161,3 +162,14 @@ def _shared_is_there(node: Node, expected: dict[str, Any]) -> None:
         if path not in ("/locks/door", "/state/leased"):
             now = node.call("GET", path).body
             assert {name: now[name] for name in was} == was, path
+
+
+def test_inspect_needs_no_temporary_folder(tmp_path):
+    unpack(RELEASES[-1] / "clean.tar.gz", tmp_path)
+    data = tmp_path / "node-1"
+    files = sorted(data.rglob("*"))
+    command = [sys.executable, "-m", "taskquorum", "inspect", data]
+    done = subprocess.run(command, env=os.environ | {"TMPDIR": "/dev/null/tmp"}, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stderr
+    assert "log.last_index" in done.stdout
+    assert sorted(data.rglob("*")) == files

@@ -29,10 +29,17 @@ pub struct Inspection {
 struct Notes(PathBuf);
 
 impl Notes {
-    fn make() -> Result<Self, StoreError> {
-        let path = std::env::temp_dir().join(format!("taskquorum-inspect-{}", std::process::id()));
-        std::fs::create_dir_all(&path).map_err(|e| StoreError::failed(format!("cannot create {}", path.display()), e))?;
-        Ok(Self(path))
+    /// Falls back to the data directory, which is the only writable place in a container with a read-only root.
+    fn make(data_directory: &Path) -> Result<Self, StoreError> {
+        let name = format!("taskquorum-inspect-{}", std::process::id());
+        let temporary = std::env::temp_dir().join(&name);
+        if std::fs::create_dir_all(&temporary).is_ok() {
+            return Ok(Self(temporary));
+        }
+        let fallback = data_directory.join(&name);
+        let what = format!("cannot create {} or {} (set TMPDIR to a writable folder)", temporary.display(), fallback.display());
+        std::fs::create_dir_all(&fallback).map_err(|e| StoreError::failed(what, e))?;
+        Ok(Self(fallback))
     }
 }
 
@@ -56,7 +63,7 @@ pub fn inspect(directory: &Path, options: &RocksOptions, entries: usize) -> Resu
         )));
     }
     refuse_while_in_use(directory)?;
-    let notes = Notes::make()?;
+    let notes = Notes::make(directory)?;
     let (cache, mut database) = (options.cache(), options.log_database(false));
     database.set_db_log_dir(&notes.0);
     let db = DB::open_cf_descriptors_read_only(&database, &path, options.log_families(&cache), false);
