@@ -13,7 +13,10 @@ COMMANDS = dict(walk(typer.main.get_command(app)))
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FENCED = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 OPTION = re.compile(r"--[a-z][a-z0-9-]*")
-OTHER_PROGRAMS = {"--config-settings", "--foreground", "--no-healthcheck", "--profile", "--reuse-values", "--set", "--volumes"}
+OTHER_PROGRAMS = {
+    "--config-settings", "--foreground", "--init", "--no-healthcheck", "--profile", "--reuse-values", "--set", "--stop-timeout",
+    "--volumes",
+}  # fmt: skip
 """Options that the manual names on their own, and that belong to other programs."""
 
 
