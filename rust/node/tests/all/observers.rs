@@ -259,10 +259,9 @@ fn an_observer_lags_after_a_stall_but_not_after_a_long_command() {
     let leader = c.elect();
     c.applying_slowly.insert(101);
     write(&mut c, leader, 2, "large");
-    let is_lagging = |c: &Cluster| !c.hosts[&101].driver.view().lagging.is_empty();
-    for _ in 0..500 {
+    for tick in 0..500 {
         c.tick();
-        assert!(!is_lagging(&c));
+        assert_eq!(c.hosts[&101].driver.view().lagging, "", "at tick {tick}");
     }
-    c.until(10, "the observer lags", is_lagging);
+    c.until(10, "the observer lags", |c| !c.hosts[&101].driver.view().lagging.is_empty());
 }

@@ -222,7 +222,7 @@ impl ObserverDriver {
 
     fn tick(&mut self, now_us: Micros, wall_us: u64) {
         self.observe_time(now_us, wall_us);
-        self.check_health(now_us.saturating_sub(self.next_tick_us) + TICK_US);
+        self.check_health((now_us + TICK_US).saturating_sub(self.next_tick_us));
         self.next_tick_us = now_us + TICK_US;
         self.expire_callers();
         if self.stopping {
