@@ -8,8 +8,6 @@ import aiohttp
 import pytest
 
 from taskquorum import AsyncClient, Task
-from tests.support.cluster import QUICK_ELECTIONS, Cluster
-from tests.support.proxy import CutProxy
 from tests.support.waiting import TIMEOUT_S
 
 pytestmark = pytest.mark.cluster
@@ -17,18 +15,6 @@ pytestmark = pytest.mark.cluster
 CURRENT = ["/watch", "/watch?status=failed", "/tasks/changes", "/cluster/raft-log?follow=true"]
 LOCAL = ["/watch?consistency=local", "/tasks/changes?consistency=local", "/cluster/raft-log?follow=true&consistency=local"]
 DASHBOARD = "/ui/stream"
-
-
-@pytest.fixture
-def links():
-    with contextlib.closing(CutProxy()) as proxy:
-        yield proxy
-
-
-@pytest.fixture
-def nodes(links):
-    with Cluster(3, raft_address=links.address, timers=QUICK_ELECTIONS) as cluster:
-        yield cluster
 
 
 @contextlib.asynccontextmanager

@@ -10,26 +10,12 @@ import pytest
 from taskquorum import Client, Task
 from taskquorum_server.assembly import ROUTES
 from taskquorum_server.http.send_away import HARMLESS_WHEN_LATE
-from tests.support.cluster import QUICK_ELECTIONS, Cluster
-from tests.support.proxy import CutProxy
 from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
 
 # Longer than a node needs to send its requests away, and shorter than the life of a proposal.
 CUT_S = 5.0
-
-
-@pytest.fixture
-def links():
-    with contextlib.closing(CutProxy()) as proxy:
-        yield proxy
-
-
-@pytest.fixture
-def nodes(links):
-    with Cluster(3, raft_address=links.address, timers=QUICK_ELECTIONS) as cluster:
-        yield cluster
 
 
 @contextlib.contextmanager
