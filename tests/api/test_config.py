@@ -29,6 +29,7 @@ def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
         "raft_listen": "127.0.0.1:5000",
         "raft_advertise": "",
         "http_address": "127.0.0.1:8080",
+        "has_bucket": False,
         "cluster": [],
         "snapshot_rate_mib": 32,
     }
