@@ -291,7 +291,8 @@ def test_the_cursor_of_a_task_page_leads_to_the_next_page(node: Running) -> None
 
 def test_status_and_counters_are_json(node: Running) -> None:
     register(node)
-    status = until_status(node, lambda status: status["live_agents"] == 1)
+    # A node that has just started becomes healthy at the first tick after it has caught up, which can follow its first write.
+    status = until_status(node, lambda status: status["live_agents"] == 1 and status["quorum"]["healthy"] > 0)
     assert status["leader"] == "n1" and status["quorum"] == {"voters": 1, "healthy": 1, "has_quorum": True}
     assert [(member["node_id"], member["node_role"]) for member in status["nodes"]] == [("n1", "leader")]
     assert json.loads(node.native.counters())["fsync_us"]["count"] > 0

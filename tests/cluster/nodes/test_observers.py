@@ -78,8 +78,8 @@ def test_an_observer_finds_a_new_parent_and_resumes_after_a_restart(cluster: Clu
         parent = until(lambda: seen(cluster, "observer-1"), "the leader lists the observer")["parent"]
         cluster.nodes[parent].kill()
         until(lambda: submit(observer), "the observer accepts a write without its parent")
-        other = until(lambda: (n := seen(cluster, "observer-1")) and n["parent"] != parent and n, "another parent")
-        assert other["status"] == "healthy"
+        until(lambda: (n := seen(cluster, "observer-1")) and n["parent"] != parent, "another parent")
+        until(lambda: (n := seen(cluster, "observer-1")) and n["status"] == "healthy", "the observer has caught up")
         observer.kill()
         task = until(lambda: submit(cluster.leader()), "a write succeeds while the observer is down")
         observer.start()
