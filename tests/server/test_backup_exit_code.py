@@ -13,7 +13,7 @@ LOST = [{"sha256": "0" * 64, "tenant": "default", "bytes": 1}]
     ("lost", "flags", "code"), [(LOST, [], 0), (LOST, ["--require-complete"], 1), ([], ["--require-complete"], 0)]
 )
 def test_only_the_flag_makes_it_a_failure(monkeypatch, lost, flags, code):
-    async def save(*_):
+    async def save(servers, path, *, rescue):
         return {"lost_blobs": lost}
 
     monkeypatch.setattr("taskquorum_server.tools.backup.save_backup", save)
