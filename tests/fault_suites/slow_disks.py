@@ -188,7 +188,7 @@ def _sicken_one(cluster: SuiteCluster, disks: Disks, sickness: Sickness, choice:
         except Violation as violation:
             raise Violation(f"with {fault}, {violation}") from violation
     if missing := [sign for sign, is_shown in shown.items() if not is_shown]:
-        raise Violation(f"during {sickness.duration_s:g} s with {fault}, these signs were expected, but not seen: {'; '.join(missing)}")
+        raise Violation(f"during {sickness.duration_s:g} s with {fault}, these signs were missing: {'; '.join(missing)}")
     return counts | {"ready_s_max": round(ready_at - ended_at, 3)}
 
 
