@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from taskquorum import responses
 from taskquorum.client.base import ClientBase, page
@@ -12,6 +14,11 @@ from taskquorum.client.task import Dag, Page
 from taskquorum.client.transport import ATTEMPT_S
 from taskquorum.common.protocol import DEFAULT_TENANT
 from taskquorum.common.urls import segment
+from taskquorum.errors import ConflictError
+
+_DEATH_NOTICED_S: Final = 3.0
+"""Twice the time for which the cluster counts a silent node as running."""
+_REPLACE_PAUSE_S: Final = 0.5
 
 
 class OperatorCalls(ClientBase):
@@ -213,8 +220,18 @@ class OperatorCalls(ClientBase):
     async def replace_member(
         self, node_id: str, address: str | None = None, *, wait_ms: int | None = None
     ) -> responses.MemberChange:
-        """Replaces a permanently lost node with a new one that has the same id and an empty data directory."""
-        return await self._member({"node_id": node_id, "replace": node_id}, address, wait_ms)
+        """Replaces a permanently lost node with a new one that has the same id and an empty data directory.
+
+        If the old node has only just stopped, this waits up to 3 seconds for the cluster to notice.
+        """
+        deadline = time.monotonic() + _DEATH_NOTICED_S
+        while True:
+            try:
+                return await self._member({"node_id": node_id, "replace": node_id}, address, wait_ms)
+            except ConflictError as error:
+                if error.code != "member_alive" or time.monotonic() >= deadline:
+                    raise
+            await asyncio.sleep(_REPLACE_PAUSE_S)
 
     async def _member(self, body: dict[str, Any], address: str | None, wait_ms: int | None) -> responses.MemberChange:
         body |= {} if address is None else {"address": address}

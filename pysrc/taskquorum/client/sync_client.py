@@ -738,7 +738,10 @@ class Client(SyncBase):
         return self._run(self.aio.add_member(node_id, address, role, wait_ms=wait_ms))
 
     def replace_member(self, node_id: str, address: str | None = None, *, wait_ms: int | None = None) -> responses.MemberChange:
-        """Replaces a permanently lost node with a new one that has the same id and an empty data directory."""
+        """Replaces a permanently lost node with a new one that has the same id and an empty data directory.
+
+        If the old node has only just stopped, this waits up to 3 seconds for the cluster to notice.
+        """
         return self._run(self.aio.replace_member(node_id, address, wait_ms=wait_ms))
 
     def remove_member(self, node_id: str, *, wait_ms: int | None = None) -> responses.MemberChange:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from taskquorum import Client
 from taskquorum.common.process import child_environment
 from tests.fault_suites.verify import Load, verify
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
@@ -77,6 +78,24 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(grown: Cluster)
     counts = verify(grown, load.ledger, "grow")
     print(counts)
     assert counts["acknowledged"] > 60
+
+
+def test_a_node_can_be_replaced_right_after_it_has_died(grown: Cluster) -> None:
+    lost = grown.follower()
+    with Client(grown.leader().url) as client:
+        lost.kill()
+        grown.wipe(lost)
+        lost.start()
+        assert client.replace_member(lost.name, wait_ms=30_000)["done"] is True
+    grown.wait_ready(lost)
+    assert voters(grown) == {"node-1", "node-2", "node-3"}
+
+
+def test_a_running_node_is_not_replaced(grown: Cluster) -> None:
+    running = grown.follower()
+    assert "still running" in command(grown, "replace", running.name, code=1)["error"]
+    assert running.ready()
+    assert voters(grown) == {"node-1", "node-2", "node-3"}
 
 
 @pytest.mark.timeout(300)
