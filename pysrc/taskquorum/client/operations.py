@@ -222,14 +222,17 @@ class OperatorCalls(ClientBase):
     ) -> responses.MemberChange:
         """Replaces a permanently lost node with a new one that has the same id and an empty data directory.
 
-        If the old node has only just stopped, this waits up to 3 seconds for the cluster to notice.
+        The cluster counts a node as running for 1.5 seconds after it has stopped, and refuses to replace it. If you pass
+        `wait_ms`, up to 3 seconds of it are used to wait until the cluster notices.
         """
-        deadline = time.monotonic() + _DEATH_NOTICED_S
+        allowed_s = (wait_ms or 0) / 1000
+        deadline = time.monotonic() + min(allowed_s, _DEATH_NOTICED_S)
         while True:
             try:
                 return await self._member({"node_id": node_id, "replace": node_id}, address, wait_ms)
             except ConflictError as error:
-                if error.code != "member_alive" or time.monotonic() >= deadline:
+                has_time_left = time.monotonic() + _REPLACE_PAUSE_S <= deadline
+                if error.code != "member_alive" or not has_time_left:
                     raise
             await asyncio.sleep(_REPLACE_PAUSE_S)
 

@@ -740,7 +740,8 @@ class Client(SyncBase):
     def replace_member(self, node_id: str, address: str | None = None, *, wait_ms: int | None = None) -> responses.MemberChange:
         """Replaces a permanently lost node with a new one that has the same id and an empty data directory.
 
-        If the old node has only just stopped, this waits up to 3 seconds for the cluster to notice.
+        The cluster counts a node as running for 1.5 seconds after it has stopped, and refuses to replace it. If you pass
+        `wait_ms`, up to 3 seconds of it are used to wait until the cluster notices.
         """
         return self._run(self.aio.replace_member(node_id, address, wait_ms=wait_ms))
 

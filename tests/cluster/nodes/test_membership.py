@@ -8,11 +8,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 
 from taskquorum import Client
 from taskquorum.common.process import child_environment
+from taskquorum.errors import ConflictError
 from tests.fault_suites.verify import Load, verify
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.waiting import until
@@ -96,6 +98,15 @@ def test_a_running_node_is_not_replaced(grown: Cluster) -> None:
     assert "still running" in command(grown, "replace", running.name, code=1)["error"]
     assert running.ready()
     assert voters(grown) == {"node-1", "node-2", "node-3"}
+
+
+def test_a_caller_that_does_not_ask_to_wait_is_refused_after_one_request(grown: Cluster) -> None:
+    leader, running = grown.leader(), grown.follower()
+    with Client(leader.url) as client, mock.patch.object(client.aio.link, "call", wraps=client.aio.link.call) as requests:
+        for wait_ms in (None, 0):
+            with pytest.raises(ConflictError, match="still running"):
+                client.replace_member(running.name, wait_ms=wait_ms)
+    assert requests.call_count == 2
 
 
 @pytest.mark.timeout(300)
