@@ -188,7 +188,8 @@ def _sicken_one(cluster: SuiteCluster, disks: Disks, sickness: Sickness, choice:
         except Violation as violation:
             raise Violation(f"with {fault}, {violation}") from violation
     if missing := [sign for sign, is_shown in shown.items() if not is_shown]:
-        raise Violation(f"during {sickness.duration_s:g} s with {fault}, these signs were missing: {'; '.join(missing)}")
+        expected = "; ".join(missing)
+        raise Violation(f"the cluster did not report {sickness.duration_s:g} s of {fault}. Expected, but never seen: {expected}")
     return counts | {"ready_s_max": round(ready_at - ended_at, 3)}
 
 

@@ -84,7 +84,7 @@ async def work(ctx, data):
 
 
 async def run_workload(fleet, choice):
-    """Runs twenty tasks of all kinds to their end."""
+    """Completes twenty random tasks, some with retries, children or dependencies, and cancels one more."""
     client = fleet.client
     done = []
     for _ in range(20):

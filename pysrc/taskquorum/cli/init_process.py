@@ -8,7 +8,10 @@ import sys
 from typing import Final, NoReturn
 
 _SI_KERNEL: Final = 0x80
-"""Marks a signal from the kernel, such as a terminal's Ctrl-C. The agent gets its own copy, and a second would end its drain."""
+"""The `si_code` of a signal that the kernel sent, such as Ctrl-C in a terminal.
+
+The agent receives such a signal directly, so it is not forwarded. A second one would make the agent exit without draining.
+"""
 
 
 def leave_process_1() -> None:

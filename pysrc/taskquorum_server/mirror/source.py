@@ -159,7 +159,7 @@ class Source:
             cursor = {"cursor": answer["next_cursor"]}
 
     async def view(self) -> ClusterView:
-        """Returns the cluster status as seen by a node that has current data or, if there is none, by any node."""
+        """Returns the cluster status from the first node that has current data. If none has, returns the last node's status."""
         for _ in self._link.servers:
             view = _view(await self._get("/cluster/status", {}))
             if view.is_current:

@@ -73,7 +73,7 @@ pub struct Driver {
     next_tick_us: Micros,
     next_report_us: Micros,
     slow_syncs: SlowSyncs,
-    /// The earliest time at which this node asks the others for their reports again.
+    /// The earliest time at which this node may next request status reports from other nodes, to compare its speed with theirs.
     next_ask_us: Micros,
     revision: u64,
     live_tasks: u64,

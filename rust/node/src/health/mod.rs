@@ -6,7 +6,7 @@
 //!   time that the other node needs, so a cluster that is equally slow everywhere has no lagging node.
 //! * It has started, or has lagged for one of those reasons, and has not caught up yet.
 //!
-//! A busy node that keeps applying entries does not lag, unless it falls ten election timeouts behind.
+//! A busy node that keeps applying entries lags only if it needs more than ten election timeouts to reach the leader's position.
 //!
 //! [`Health`] has a clock of its own that leaves out pauses of the whole process, so that a pause does not look like a slow disk.
 

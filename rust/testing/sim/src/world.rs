@@ -95,7 +95,7 @@ pub enum SimEvent {
         at: usize,
         number: u64,
     },
-    /// The next task of the steady workload is due.
+    /// Submits the next of the tasks that arrive at a constant rate.
     Steady,
     /// Checks whether the current phase of the run can end.
     Phase,

@@ -18,7 +18,8 @@ struct Choice {
 }
 
 impl Addresses {
-    /// Returns whether to connect to the address in the settings. The stored address is tried first.
+    /// Returns true if the observer should now dial the node's address from `--cluster`, and false for the stored address.
+    /// It starts with the stored one, and switches after every `TURN_US` without a connection.
     pub(super) fn uses_settings(&mut self, node_id: &str, is_connected: bool, now_us: Micros) -> bool {
         let choice = self.0.entry(node_id.to_owned()).or_default();
         if is_connected {

@@ -1,5 +1,5 @@
 //! Checks that work gets done while disks are slow or stalled (invariants.md: work-outlasts-a-sick-node). Tasks keep completing,
-//! agents keep their leases, and leadership does not circle. Only `Profile::Sick` makes these demands.
+//! agents keep their leases, and the leader does not change again and again. Only `Profile::Sick` is checked for this.
 
 use codec::row::EventKind;
 
