@@ -7,7 +7,6 @@ import pytest
 
 from taskquorum_server.scheduling import placement_latency
 from taskquorum_server.scheduling.columns import (
-    DIRECT,
     OP_FREED,
     OP_GONE,
     OP_TAKEN,
@@ -18,12 +17,12 @@ from taskquorum_server.scheduling.placement_latency import PlacementLatency
 FIRST, SECOND = (np.array([7, number], np.uint64).tobytes() for number in (1, 2))
 
 
-def news(*deltas: tuple[int, bytes], flags: int = 0, reset: bool = False) -> ArrayBatch:
+def news(*deltas: tuple[int, bytes], direct_us: tuple[int, ...] = (), reset: bool = False) -> ArrayBatch:
     batch = ArrayBatch()
     batch.reset = reset
     batch.op = np.array([kind for kind, _ in deltas], np.uint8)
     batch.task = np.frombuffer(b"".join(task for _, task in deltas), np.uint64)
-    batch.flags = np.full(len(deltas), flags, np.uint8)
+    batch.direct_us = np.array(direct_us, np.uint64)
     return batch
 
 
@@ -84,11 +83,8 @@ def test_rejected_assignments_are_counted_separately(monkeypatch: pytest.MonkeyP
     assert (shown["placements_refused"], shown["placement_oldest_seconds"], policy.took()) == (1, 0.0, (0, 0))
 
 
-def test_direct_assignments_have_zero_latency(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Direct assignments in a new leader's initial batch are ignored, because the previous leader already counted them."""
+def test_a_direct_assignment_takes_as_long_as_its_commit(monkeypatch: pytest.MonkeyPatch) -> None:
     policy = Policy(monkeypatch)
-    policy.on_batch(1_000, news((OP_TAKEN, FIRST), flags=DIRECT, reset=True))
-    assert policy.took() == (0, 0)
-    policy.on_batch(2_000, news((OP_TAKEN, FIRST), (OP_TAKEN, SECOND), flags=DIRECT))
-    assert policy.took() == (2, 0)
-    assert policy.seen.counters()["placement_us"]["buckets"][0] == (200, 2)
+    policy.on_batch(2_000, news((OP_TAKEN, FIRST), (OP_TAKEN, SECOND), direct_us=(150, 700_000)))
+    assert policy.took() == (2, 700_150)
+    assert policy.seen.counters()["placement_us"]["buckets"][0] == (200, 1)

@@ -56,8 +56,6 @@ CHECKPOINTED: Final = 2
 IDEMPOTENT: Final = 4
 AHEAD: Final = 8
 """An agent has prefetched the task."""
-DIRECT: Final = 16
-"""Set with `OP_TAKEN` when the state machine assigned the task directly, without a decision by the policy."""
 LATE: Final = 64
 """The log has recorded that the task is expected to miss its deadline. Only the policy sets this flag."""
 URGENT: Final = 128

@@ -2,7 +2,8 @@
 
 An assignment is possible once the task is ready and a suitable agent has a free slot. The policy always places every task it can,
 so the slots that it uses now must have become free since it was last idle. Time spent electing a leader is not counted, because
-the clock restarts with the new leader's first batch. Direct assignments by the state machine count as zero latency.
+the clock restarts with the new leader's first batch. A direct assignment by the state machine takes as long as its
+log entry takes to be committed and applied.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from taskquorum_server.scheduling.columns import DIRECT, OP_TAKEN
+from taskquorum_server.scheduling.columns import OP_TAKEN
 from taskquorum_server.scheduling.feed import Batch, column
 
 BOUNDS_US: Final = (
@@ -59,7 +60,7 @@ class PlacementLatency:
             self._possible.clear()
             self._possible_at = now
         else:
-            self._counts[0] += np.count_nonzero(column(batch, "flags") & DIRECT)
+            self._record(column(batch, "direct_us").tolist())
         if self._possible and len(batch):
             self._record_answers(column(batch, "op"), column(batch, "task")[1::2], now)
 
@@ -70,14 +71,17 @@ class PlacementLatency:
         """
         possible = self._possible
         durations_us = [now - since for task in ids[op == OP_TAKEN].tolist() if (since := possible.pop(task, None)) is not None]
-        if durations_us:
-            self._counts += np.bincount(_BOUNDS_US.searchsorted(durations_us), minlength=self._counts.size)
-            self._sum_us += sum(durations_us)
-            self._max_us = max(self._max_us, *durations_us)
+        self._record(durations_us)
         if possible:
             for task in possible.keys() & ids[op != OP_TAKEN].tolist():
                 del possible[task]
                 self._refused += 1
+
+    def _record(self, durations_us: list[int]) -> None:
+        if durations_us:
+            self._counts += np.bincount(_BOUNDS_US.searchsorted(durations_us), minlength=self._counts.size)
+            self._sum_us += sum(durations_us)
+            self._max_us = max(self._max_us, *durations_us)
 
     def on_proposed(self, task_ids: bytes, ready_us: NDArray[np.int64], cluster_us: int) -> None:
         """Records assignments proposed at cluster time `cluster_us`, for tasks that became ready at `ready_us`."""

@@ -70,6 +70,8 @@ pub enum Effect {
         node_id: Option<String>,
         term: u64,
         is_self: bool,
+        /// How long the previous leader had been silent. It is 0 if there was none, or if it was this node.
+        silent_us: Micros,
     },
     /// Announces that requests should move to another node, or that they no longer need to.
     ServiceChanged(Service),

@@ -10,7 +10,7 @@ use super::Driver;
 use crate::compaction::holds::Holds;
 use crate::driver::leader::Leader;
 use crate::effect::Effect;
-use crate::event::ApplyInput;
+use crate::event::{ApplyInput, Micros};
 
 impl Driver {
     /// Returns all pending effects, in the order in which they must be executed.
@@ -85,6 +85,8 @@ impl Driver {
         if self.known_leader == (leader, term) {
             return;
         }
+        let heard_us = self.node.peers.heard_at_us(self.known_leader.0).filter(|_| leader != self.known_leader.0);
+        let silent_us = heard_us.map_or(0, |at| self.node.now_us.saturating_sub(at));
         self.known_leader = (leader, term);
         if leader != 0 {
             self.leader_changes += 1;
@@ -101,21 +103,22 @@ impl Driver {
         // Report `leader: false` even on a newly elected leader. Its scheduling policy starts only once the first entry of the
         // new term has been applied.
         self.node.effects.push(Effect::Apply(ApplyInput::Role { leader: false, term }));
-        self.announce_leader();
+        self.announce_leader(silent_us);
     }
 
-    fn announce_leader(&mut self) {
+    fn announce_leader(&mut self, silent_us: Micros) {
         let (leader, term) = self.known_leader;
         let node_id = self.node.peers.node_id(leader).map(str::to_owned);
         self.leader_name_known = leader == 0 || node_id.is_some();
-        self.node.effects.push(Effect::LeaderChanged { leader, node_id, term, is_self: leader == self.node.identity.raft_id });
+        let is_self = leader == self.node.identity.raft_id;
+        self.node.effects.push(Effect::LeaderChanged { leader, node_id, term, is_self, silent_us });
     }
 
     /// Announces the leader again once its name is known. A node can receive messages from a leader before it has applied the
     /// entry that admitted that leader.
     fn announce_leader_name(&mut self) {
         if !self.leader_name_known && self.node.peers.node_id(self.known_leader.0).is_some() {
-            self.announce_leader();
+            self.announce_leader(0);
         }
     }
 

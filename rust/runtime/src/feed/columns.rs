@@ -33,9 +33,6 @@ pub const CHECKPOINTED: u8 = 2;
 pub const IDEMPOTENT: u8 = 4;
 /// The task has been sent in advance to the agent in the `agent` column, which starts it when it has a free slot.
 pub const AHEAD: u8 = 8;
-/// Used with [`Op::Taken`]: the state machine assigned the task directly, without a decision by the policy.
-pub const DIRECT: u8 = 16;
-
 /// Used with [`Op::Ready`]: the task resumes after a wait, and the `agent` column holds the agent that ran it last.
 pub const RESUMES: u8 = 32;
 
@@ -61,9 +58,11 @@ pub struct Columns {
     pub success: Vec<u8>,
     pub limit: Vec<u8>,
     pub gang: Vec<u8>,
-    /// Bit set of [`PREEMPTIBLE`], [`CHECKPOINTED`], [`IDEMPOTENT`], [`AHEAD`], [`DIRECT`] and [`RESUMES`].
+    /// Bit set of [`PREEMPTIBLE`], [`CHECKPOINTED`], [`IDEMPOTENT`], [`AHEAD`] and [`RESUMES`].
     pub flags: Vec<u8>,
     pub quality_bp: Vec<u8>,
+    /// For each assignment that the state machine made directly, the time from its log entry's creation until it was applied.
+    pub direct_us: Vec<u8>,
     pub load_agent: Vec<u8>,
     pub load_bp: Vec<u8>,
     /// Age of each load report. Filled in when the policy takes the batch.
@@ -139,6 +138,7 @@ impl Columns {
             "gang" => ("<u4", &self.gang),
             "flags" => ("<u1", &self.flags),
             "quality_bp" => ("<i2", &self.quality_bp),
+            "direct_us" => ("<u8", &self.direct_us),
             "load_agent" => ("<u4", &self.load_agent),
             "load_bp" => ("<u2", &self.load_bp),
             "load_age_ms" => ("<u4", &self.load_age_ms),
@@ -204,11 +204,7 @@ impl Columns {
             && task.quota.is_empty();
         let kept = flag(task.has_checkpoint, CHECKPOINTED) | flag(may_be_doubled, IDEMPOTENT);
         let ahead = flag(!task.ahead_agent_id.is_empty(), AHEAD);
-        // An assignment without score components was made directly by the state machine, because the scheduling policy always
-        // records them.
-        let direct =
-            flag(op == Op::Taken && task.epoch != codec::row::StoppingRow::OCCUPANT_EPOCH && task.score_terms.is_empty(), DIRECT);
-        self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | direct | flag(row.resumes, RESUMES));
+        self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | flag(row.resumes, RESUMES));
         let quality_bp = row.quality_bp.map_or(-1, |bp| bp.min(10_000) as i16);
         self.quality_bp.extend_from_slice(&quality_bp.to_le_bytes());
         if op == Op::Ready && !task.excluded_agents.is_empty() {

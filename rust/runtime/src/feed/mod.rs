@@ -16,7 +16,7 @@ mod start;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use codec::row::{AgentStatus, Status, TaskRow};
 use codec::{Message, TaskId};
@@ -353,7 +353,10 @@ impl Inside {
                 self.may_start = true;
             }
             Signal::Taken { task, agent, .. } => match live.task(*task) {
-                Some(row) => self.taken(*task, &row, agent, live),
+                Some(row) => {
+                    self.taken(*task, &row, agent, live);
+                    self.time_if_direct(&row);
+                }
                 // The task finished in the same batch, so the policy only needs to know that it left the queue.
                 None => self.columns.push(Op::Gone, *task, &Row::default()),
             },
@@ -433,6 +436,16 @@ impl Inside {
         // Count the assignments that the state machine made directly. They have no score components, which only the scheduling
         // policy records.
         self.handed_over += u64::from(task.score_terms.is_empty());
+    }
+
+    /// Measures how long the log entry took in which the state machine has just assigned a task. The policy times its own
+    /// assignments.
+    fn time_if_direct(&mut self, task: &TaskRow) {
+        if task.score_terms.is_empty() {
+            let assigned_wall_us = self.wall_us.saturating_sub(self.cluster_us.saturating_sub(task.assigned_cluster_us));
+            let took = SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_micros(assigned_wall_us)).unwrap_or_default();
+            self.columns.direct_us.extend_from_slice(&(took.as_micros() as u64).to_le_bytes());
+        }
     }
 
     /// Shows a stopping attempt to the policy as a task of its own, which occupies the same resources and concurrency key.

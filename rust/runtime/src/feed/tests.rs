@@ -167,7 +167,7 @@ fn changes_are_sent_in_log_order() {
     assert!(!batch.reset);
     assert_eq!(ops(&batch), [(3, 1), (4, 2), (1, 4)], "a finished task must not be sent as ready");
     assert_eq!(batch.columns.run_us.chunks(8).map(|c| c[0]).collect::<Vec<_>>(), [0, 70, 0]);
-    assert_eq!(batch.columns.flags, [columns::DIRECT, 0, 0], "an assignment without score terms is direct");
+    assert_eq!(batch.columns.direct_us.len(), 8, "an assignment without score terms is direct, and is timed");
     assert_eq!((&batch.columns.success[..], &batch.columns.size_hint[8..16]), (&[0, 1, 0][..], &[8, 0, 0, 0, 0, 0, 0, 0][..]));
     assert_eq!(
         batch.columns.quality_bp.as_chunks::<2>().0.iter().map(|c| i16::from_le_bytes(*c)).collect::<Vec<_>>(),

@@ -174,7 +174,7 @@ pub(super) struct Work {
     leads: bool,
     /// The cluster has removed this node.
     removed: bool,
-    /// When this node last lost its leader, or `None` if a leader is known.
+    /// When this node last heard from the leader that it has lost, or `None` if a leader is known.
     leaderless: Option<Instant>,
     /// On a new leader that has not yet applied an entry of its own term: when the previous leader was lost.
     taking_over: Option<Instant>,

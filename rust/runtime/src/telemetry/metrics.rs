@@ -6,10 +6,34 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use codec::row::Status;
 use serde::Serialize;
 
-/// Upper bounds of the histogram buckets. For durations the unit is µs, so the last bound is 10 s.
-const BOUNDS: [u64; 20] = [
-    1, 5, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 2_000_000,
-    5_000_000, 10_000_000,
+/// Upper bounds of the histogram buckets. For durations the unit is µs, so the last bound is 1,000 s.
+const BOUNDS: [u64; 26] = [
+    1,
+    5,
+    20,
+    50,
+    100,
+    200,
+    500,
+    1_000,
+    2_000,
+    5_000,
+    10_000,
+    20_000,
+    50_000,
+    100_000,
+    200_000,
+    500_000,
+    1_000_000,
+    2_000_000,
+    5_000_000,
+    10_000_000,
+    20_000_000,
+    50_000_000,
+    100_000_000,
+    200_000_000,
+    500_000_000,
+    1_000_000_000,
 ];
 
 /// A histogram with fixed buckets that any thread can update.

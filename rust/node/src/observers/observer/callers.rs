@@ -42,7 +42,7 @@ impl ObserverDriver {
             self.proposers.resend_all();
         }
         let known = self.name_of(leader).map(|(node_id, _)| node_id);
-        self.effects.push(Effect::LeaderChanged { leader, node_id: known, term, is_self: false });
+        self.effects.push(Effect::LeaderChanged { leader, node_id: known, term, is_self: false, silent_us: 0 });
     }
 
     pub(super) fn proposer_effect(&mut self) {

@@ -1,7 +1,7 @@
 //! Dispatches each effect of the driver to the thread, stream or caller that handles it.
 
 use std::sync::atomic::Ordering::{Relaxed, Release};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use codec::log::{HardState, Identity, LogBase, LogEntry};
 use codec::peer::{Lane, PeerBody};
@@ -133,11 +133,12 @@ impl RaftHost for Host {
                 self.work.view_due = true;
                 self.work.notices.push(Notice::Done { token, done, detail });
             }
-            Effect::LeaderChanged { leader, node_id, term, is_self } => {
+            Effect::LeaderChanged { leader, node_id, term, is_self, silent_us } => {
                 failpoint::point!("runtime::raft_thread::leader_changed");
                 (self.work.leads, self.work.view_due) = (is_self, true);
                 if leader == 0 {
-                    self.work.leaderless.get_or_insert_with(Instant::now);
+                    let now = Instant::now();
+                    self.work.leaderless.get_or_insert(now.checked_sub(Duration::from_micros(silent_us)).unwrap_or(now));
                 } else if let Some(since) = self.work.leaderless.take() {
                     self.metrics.recovery_us.record(since.elapsed().as_micros() as u64);
                     self.work.taking_over = is_self.then_some(since);
