@@ -49,7 +49,8 @@ storage:
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   # Be generous with CPU. A throttled leader misses heartbeats, which causes an election.
-  limits: {cpu: "2", memory: 2Gi}
+  # A node refuses new tasks before it reaches the memory limit.
+  limits: {cpu: "2", memory: 4Gi}
 
 # Runs each pod on a machine of its own. Turn this off only to try the chart on a single machine.
 separateMachines: true

@@ -178,7 +178,7 @@ class StillUnavailableError(UnavailableError, ServerUnreachableError):
 
 
 class StorageFullError(ProblemError):
-    """A node's disk is nearly full, so new data is rejected (status 507). Running tasks can still complete."""
+    """A node's disk or memory is nearly full, so new work is rejected (status 507). Running tasks can still complete."""
 
     status = 507
     code = "disk_full"

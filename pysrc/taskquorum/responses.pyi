@@ -283,6 +283,7 @@ class ClusterStatus(TypedDict):
     leader_is_self: bool
     waiting: str | Any
     lagging: str | Any
+    unreached_by: list[str]
     removed: bool
     revision: int
     last_index: int

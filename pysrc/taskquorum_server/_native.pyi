@@ -546,6 +546,14 @@ class Node(StateReader):
         """Starts the threads and listens on the Raft port. Raises NativeError."""
     def report_disk_space(self, is_low: bool) -> bool:
         """Reports whether disk space is too low to keep a long log for lagging members. Returns whether the node got it."""
+    def report_capacity(self, backlog_bytes: int) -> None:
+        """Tells the other nodes the largest backlog for which this node has memory."""
+    def backlog(self) -> tuple[int, int, int | None]:
+        """Returns the number of unfinished tasks, their estimated memory, and the lowest capacity among the other voters."""
+    def cluster_us(self) -> int:
+        """Returns this node's estimate of the cluster time."""
+    def release_free_memory(self) -> None:
+        """Gives the allocators' free memory back to the operating system. This can take milliseconds."""
     def close(self) -> None:
         """Notifies the node that the process is shutting down and refuses new requests.
 
@@ -719,11 +727,12 @@ class PolicyBatch:
         * ready_us: cluster time at which the task became ready.
         * limit: number of the task's concurrency or rate limit (see `limits`), or 0.
         * gang: number of the task's gang (see `gangs`), or 0.
-        * flags: 1 preemptible, 2 has a checkpoint, 4 idempotent and not cloned, 8 prefetched by `agent`, 16 assigned directly.
+        * flags: 1 preemptible, 2 has a checkpoint, 4 idempotent and not cloned, 8 prefetched by `agent`.
         * quality_bp: quality reported for a finished attempt, or −1.
 
         Other columns:
 
+        * direct_us: for each direct assignment by the state machine, the time that its log entry took to be applied.
         * load_agent, load_bp and load_age_ms: load reports (CPU, memory and network) and their ages.
         * progress_task, progress_bp and progress_flags: progress reports. Flag 2 means that a checkpoint was saved.
         * weights: weights of the score terms in basis points. Empty if unchanged.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from taskquorum_server.alerts.monitor import CHECK_S, AlertMonitor
@@ -15,6 +16,8 @@ from taskquorum_server.alerts.rules import Limits
 from taskquorum_server.app import App
 from taskquorum_server.auth.authenticator import FRESH_S, AccessControl
 from taskquorum_server.auth.tenancy import Tenancy
+from taskquorum_server.backlog import capacity as backlog_capacity
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.heartbeats import CONNECTED_S, Heartbeats
 from taskquorum_server.features.agents.polls import Polls
 from taskquorum_server.features.agents.registration import RegistrationRate
@@ -23,6 +26,7 @@ from taskquorum_server.features.blobs.operations import BlobOperations
 from taskquorum_server.features.blobs.service import NodeBlobs
 from taskquorum_server.features.budgets.renewals import RENEWAL_CHECK_S, Renewals
 from taskquorum_server.features.cluster import skip_time
+from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.features.cluster.leadership import transfer_if_drained
 from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.dashboard.feed import DashboardFeed
@@ -49,6 +53,7 @@ from taskquorum_server.http.send_away import WaitingRequests
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import ANY_AGENT, Node
+from taskquorum_server.process import memory
 from taskquorum_server.process.client_limits import StreamLimits
 from taskquorum_server.routes import ROUTES
 from taskquorum_server.scheduling.policy_queries import PolicyQueries
@@ -71,6 +76,7 @@ class Assembly:
         alert_limits: Limits | None = None,
         allow_skip_time: bool = False,
         stream_limits: StreamLimits | None = None,
+        memory_bytes: int | None = None,
     ) -> None:
         state = node.native
         lifetime = Lifetime(loop)
@@ -80,9 +86,14 @@ class Assembly:
         self.blobs = blobs = NodeBlobs()
         self.waiting_requests = waiting_requests = WaitingRequests(lifetime)
 
+        limit_bytes = memory_bytes or memory.default_limit_bytes()
+        self.capacity = capacity = backlog_capacity.Capacity(node, limit_bytes, loop.time, partial(loop.run_in_executor, None))
+        room = Room(state, disk, capacity, loop.time)
+
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))
         planning = NodeContext(state, estimates)
         schedules = ScheduleRunner(node, loop, context=planning)
+        schedules.has_room = room.has_reserve
         quota_waits = QuotaWaits(node)
         output = OutputService(node, loop, stream_limits or StreamLimits())
         metrics.output = output.counters
@@ -98,14 +109,15 @@ class Assembly:
         self.alerts = alerts = AlertMonitor(
             node, lifetime, metrics, policy, disk, lambda: blobs.totals().missing, schedules.failures, alert_limits
         )
+        alerts.memory = lambda: (capacity.read(), room.has_just_refused)
         status = ClusterStatus(state, alerts, access.mode, blobs)
         dashboard = DashboardFeed(node, loop, status.text)
 
         components = (
-            TaskOperations(planning, disk, tracing, policy, pool_reports), QuestionOperations(), BlobOperations(blobs),
+            TaskOperations(planning, room, tracing, policy, pool_reports), QuestionOperations(), BlobOperations(blobs),
             estimates, planning, quota_waits, demand, pool_reports, RegistrationRate(loop.time), heartbeats, polls, agent_streams,
             EventTail(node), output, blobs, status, alerts, dashboard, metrics, access, access.browsers, disk,
-            tracing, policy, router, SignInGate(access.sign_in),
+            tracing, policy, router, SignInGate(access.sign_in), room, FirstReadiness(loop.time),
         )  # fmt: skip
         host = Host(node, Tenancy(state), lifetime, peers)
         self.app = App(router, host, CallHooks(planning.currency, metrics.record_response), access, components)
@@ -136,6 +148,7 @@ class Assembly:
             (FENCE_CHECK_S, end_if_fenced),
             (current_streams.CHECK_S, lambda: lifetime.current_streams.check(node.leader, node.has_current_data)),
             (CHECK_S, alerts.check),
+            (backlog_capacity.CHECK_S, capacity.check),
             (RENEWAL_CHECK_S, Renewals(node, loop).check),
             (CONNECTED_S, heartbeats.report_connected),
         ]

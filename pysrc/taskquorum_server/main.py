@@ -239,6 +239,7 @@ class _Process:
             config.alerts,
             config.allow_skip_time,
             self._stream_limits,
+            config.memory_bytes,
         )
         app = parts.app
         alerts = parts.alerts
@@ -250,6 +251,10 @@ class _Process:
             "election_failures": node.elections.failed,
             "disk_free_bytes": shutil.disk_usage(self._config.data_dir).free,
             "disk_size_bytes": shutil.disk_usage(self._config.data_dir).total,
+            "memory_used_bytes": parts.capacity.read().used,
+            "memory_limit_bytes": parts.capacity.read().limit,
+            "backlog_bytes": parts.capacity.read().backlog,
+            "backlog_capacity_bytes": parts.capacity.read().own_capacity,
             "open_files": file_limits.open_files(),
             "open_files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "http_connections_max": self._limits.connections_max,

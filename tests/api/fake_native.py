@@ -266,6 +266,21 @@ class FakeNative:
     def report_disk_space(self, is_low: bool) -> bool:
         return True
 
+    waiting: tuple[int, int, int | None] = (0, 0, None)
+    capacity_bytes = 0
+
+    def report_capacity(self, backlog_bytes: int) -> None:
+        self.capacity_bytes = backlog_bytes
+
+    def backlog(self) -> tuple[int, int, int | None]:
+        return self.waiting
+
+    def cluster_us(self) -> int:
+        return 1_000_000
+
+    def release_free_memory(self) -> None:
+        pass
+
     def asking_budgets(self, tenant: str, start: str, limit: int) -> list[str]:
         return []
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from taskquorum.agent.worker import machine_load
+from taskquorum.common.cgroups import Cgroup
 
 
 def test_network_load_is_the_load_of_the_busiest_direction(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,7 +28,7 @@ def test_network_load_is_the_load_of_the_busiest_direction(monkeypatch: pytest.M
     assert 0 < read["memory"] <= 1 and 0 <= read["cpu"] <= 1
 
 
-def test_load_in_a_container_is_relative_to_its_cgroup_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_load_in_a_container_is_relative_to_its_cgroup_limits(tmp_path: Path) -> None:
     """The container uses half of its two CPUs and half of its 1 GiB. Reclaimable file cache does not count as used."""
     files = {
         "cgroup.procs": "1",
@@ -39,32 +40,28 @@ def test_load_in_a_container_is_relative_to_its_cgroup_limits(tmp_path: Path, mo
     }
     for name, text in files.items():
         (tmp_path / name).write_text(text)
-    monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
-    group = machine_load.Cgroup()
+    group = Cgroup(tmp_path, tmp_path / "own")
     (tmp_path / "cpu.stat").write_text("usage_usec 7000000\n")
     assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
 
 
-def test_a_cgroup_without_limits_reports_no_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cgroup_without_limits_reports_no_load(tmp_path: Path) -> None:
     (tmp_path / "cpu.max").write_text("max 100000\n")
     (tmp_path / "memory.max").write_text("max\n")
-    monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
-    group = machine_load.Cgroup()
+    group = Cgroup(tmp_path, tmp_path / "own")
     assert (group.cpu(1.0), group.memory()) == (None, None)
 
 
-def version_1(folder: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, object]) -> machine_load.Cgroup:
+def version_1(folder: Path, files: dict[str, object]) -> Cgroup:
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(f"{text}\n")
     (folder / "own").write_text("5:memory:/pod/agent\n4:cpu,cpuacct:/pod/agent\n0::/pod/agent\n")
-    monkeypatch.setattr(machine_load, "CGROUPS", folder)
-    monkeypatch.setattr(machine_load, "OWN_CGROUPS", folder / "own")
-    return machine_load.Cgroup()
+    return Cgroup(folder, folder / "own")
 
 
 @pytest.mark.parametrize("limited", ["", "pod/"], ids=["container", "host"])
-def test_load_under_cgroup_version_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limited: str) -> None:
+def test_load_under_cgroup_version_1(tmp_path: Path, limited: str) -> None:
     """A container sees only its own cgroup, as the root. On a host, the limit can be on a parent of the agent's cgroup."""
     files = {
         f"cpu/{limited}cpu.cfs_quota_us": 200_000,
@@ -76,12 +73,12 @@ def test_load_under_cgroup_version_1(tmp_path: Path, monkeypatch: pytest.MonkeyP
     }
     if limited:
         files |= {f"{controller}/pod/agent/cgroup.procs": 1 for controller in ("cpu", "memory")}
-    group = version_1(tmp_path, monkeypatch, files)
+    group = version_1(tmp_path, files)
     (tmp_path / f"cpuacct/{limited}cpuacct.usage").write_text(str(7 * 10**9))
     assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
 
 
-def test_version_1_without_limits_reports_no_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_version_1_without_limits_reports_no_load(tmp_path: Path) -> None:
     files = {"cpu/cpu.cfs_quota_us": -1, "cpu/cpu.cfs_period_us": 100_000, "memory/memory.limit_in_bytes": 9223372036854771712}
-    group = version_1(tmp_path, monkeypatch, files)
+    group = version_1(tmp_path, files)
     assert (group.cpu(1.0), group.memory()) == (None, None)

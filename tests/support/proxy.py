@@ -92,10 +92,14 @@ class DelayProxy(LoopbackProxy):
 
 
 class CutProxy(LoopbackProxy):
-    """Forwards the links between nodes, and silently drops everything to and from the nodes in `cut`."""
+    """Forwards the links between nodes, and silently drops everything to and from the nodes in `cut`.
+
+    For each pair of names in `misdirected`, the first node cannot connect to the second, as with an outdated DNS entry.
+    """
 
     def __init__(self):
         self.cut = set()
+        self.misdirected = set()
         self._names = {}
         super().__init__("cut-proxy")
 
@@ -114,6 +118,8 @@ class CutProxy(LoopbackProxy):
             while chunk := await reader.read(CHUNK_BYTES):
                 # A connection starts with a greeting, whose first name is that of the node that connects.
                 if len(ends) == 1 and (name := re.search(rb"node-\d", chunk)):
+                    if (name[0].decode(), *ends) in self.misdirected:
+                        return
                     ends.add(name[0].decode())
                 if ends & self.cut:
                     has_dropped = True

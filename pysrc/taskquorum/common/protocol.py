@@ -31,6 +31,9 @@ END_STATUSES: Final = frozenset({"completed", "failed", "skipped", "cancelled"})
 SETTLED_STATUSES: Final = END_STATUSES | {"parked"}
 """The statuses that end a wait. A task leaves them only if someone retries it."""
 
+MEMORY_FULL: Final = "memory_full"
+"""The error code with which a node refuses tasks that do not fit into memory."""
+
 AGENT_STATUSES: Final = ("up", "cordoned", "draining", "lost", "left")
 
 TENANT_LABEL: Final = "taskquorum.tenant"

@@ -1,7 +1,8 @@
 """Evaluates the alerts once a second from this node's view, exports them as metrics, and notifies the webhook.
 
 Every node evaluates and logs all alerts, and sends notifications for the alerts about itself. Only one node sends those for
-cluster-wide alerts. That is the leader or, if there is none, the alphabetically first node that is not down.
+cluster-wide alerts. That is the leader or, if there is none, the alphabetically first node that is not down. A node
+that is cut off therefore sends them too, and the rules word them as that node's own view.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from taskquorum_server.alerts.rules import (
     Sample,
 )
 from taskquorum_server.alerts.unplaceable_tasks import Unplaceable, unplaceable
+from taskquorum_server.backlog.reading import Reading
 from taskquorum_server.http.disk import FREE_SHARE_MIN, Disk
 from taskquorum_server.http.lifetime import Lifetime
 from taskquorum_server.http.routing import Route
@@ -49,9 +51,10 @@ CHECK_S: Final = 1.0
 START_S: Final = 10.0
 UNPLACEABLE_QUERY_S: Final = 5.0
 """Interval at which the leader's policy is queried for tasks that no agent can run."""
+SUSPECT: Final = "suspect"
 DOWN: Final = "down"
 DAMAGED: Final = "damaged"
-STATUSES: Final = ("healthy", "lagging", "suspect", DOWN, "draining", "drained", DAMAGED)
+STATUSES: Final = ("healthy", "lagging", SUSPECT, DOWN, "draining", "drained", DAMAGED)
 
 
 class _Member(msgspec.Struct):
@@ -107,6 +110,8 @@ class AlertMonitor:
         """Returns the number of open files and their limit. Called on a worker thread, because counting can take milliseconds."""
         self.connections: Callable[[], tuple[int, int]] = lambda: (0, 1)
         """Returns the number of client connections and their limit."""
+        self.memory: Callable[[], tuple[Reading, bool]] = lambda: (Reading(), False)
+        """Returns the node's memory, and whether the node has just refused tasks for lack of it."""
         self.reload_failures: Callable[[], Sequence[str]] = lambda: ()
         """Returns the options whose files cannot be reloaded."""
         self.certificates = Ends({})
@@ -134,6 +139,7 @@ class AlertMonitor:
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
         self._members: _Membership | None = None
+        self._is_voter: bool | None = None
         self._logged: dict[str, Alert] = {}
         self._unplaceable = Unplaceable()
         self._queried_at = float("-inf")
@@ -188,6 +194,7 @@ class AlertMonitor:
         """Evaluates all alerts for the node's status and the counters of this process."""
         self._statuses = Counter(member.status for member in view.nodes)
         self._tasks = view.tasks
+        self._is_voter = self._node.node_id in view.membership.voters
         self._log_members(view.membership)
         self._query_unplaceable()
         self._report_disk_space()
@@ -247,6 +254,14 @@ class AlertMonitor:
             return {}
         return {member.node_id: member.lagging for member in view.nodes if member.lagging and member.state != "joining"}
 
+    def _is_isolated(self, view: _View) -> bool:
+        """Returns whether this node has no leader and is in contact with no majority of the voters."""
+        voters = view.membership.voters
+        if self._node.leader is not None or not voters:
+            return False
+        reachable = {member.node_id for member in view.nodes if member.status not in (SUSPECT, DOWN)}
+        return 2 * len(reachable.intersection(voters)) <= len(voters)
+
     def _sample(self, view: _View) -> Sample:
         metrics = self._metrics
         node = self._node
@@ -255,8 +270,10 @@ class AlertMonitor:
         unknown = self._unknown(view)
         certificate, ends_at = self.certificates.first()
         (files, files_max), (connections, connections_max) = self._files, self.connections()
+        memory, has_refused_tasks = self.memory()
         return Sample(
             election_failures=node.elections.failed,
+            is_isolated=self._is_isolated(view),
             placements=policy.get("placement_us", {}).get("buckets", ()),
             # Report the age of pending assignments only on the leader. A former leader may still have an outdated value.
             placing_us=int(policy.get("placement_oldest_seconds", 0) * 1e6) if node.is_leader else 0,
@@ -268,6 +285,8 @@ class AlertMonitor:
             errors=errors,
             disk_free=self._disk.free_share(),
             disk_free_min=FREE_SHARE_MIN,
+            memory=memory,
+            has_refused_tasks=has_refused_tasks,
             files=files,
             files_max=files_max,
             connections=connections,
@@ -316,6 +335,7 @@ class AlertMonitor:
         metrics = self._metrics
         metrics.alerts = self.gauges
         metrics.nodes = self.nodes
+        metrics.standing = self.standing
         metrics.tasks, metrics.unplaceable = lambda: self._tasks, lambda: self._unplaceable.tasks
         metrics.certificates = lambda: self.certificates.at
         metrics.declare_responses(
@@ -325,6 +345,13 @@ class AlertMonitor:
     def gauges(self) -> dict[str, bool]:
         """Returns whether each alert is firing, by name."""
         return {name: name in self._logged for name in (*NAMES, *NATIVE_NAMES)}
+
+    def standing(self) -> dict[str, bool]:
+        """Returns whether this node has a leader and, once the first check has read the membership, whether it is a voter."""
+        standing = {"has_leader": self._node.leader is not None}
+        if self._is_voter is not None:
+            standing["is_voter"] = self._is_voter
+        return standing
 
     def nodes(self) -> dict[str, int]:
         """Returns the number of nodes with each status at the last check."""

@@ -20,6 +20,7 @@ import msgspec
 
 from taskquorum.errors import ConfigError
 from taskquorum_server.alerts.troubles import ClosedQuotas, Troubles
+from taskquorum_server.backlog.reading import CRITICAL_SHARE, Reading
 
 ELECTION_FAILURES: Final = "election_failures"
 ASSIGNMENT_LATENCY: Final = "assignment_latency"
@@ -27,6 +28,7 @@ NODE_FAILURES: Final = "node_failures"
 STATE_INCONSISTENT: Final = "state_inconsistent"
 AVAILABILITY: Final = "availability"
 DISK_FULL: Final = "disk_full"
+MEMORY_FULL: Final = "memory_full"
 OPEN_FILES: Final = "open_files"
 CERTIFICATE_END: Final = "certificate_end"
 UNKNOWN_MEMBERS: Final = "unknown_members"
@@ -47,11 +49,11 @@ CLUSTER_MOVED: Final = "cluster_moved"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
-    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING, RELOAD_FAILING,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING, RELOAD_FAILING, MEMORY_FULL,
 )  # fmt: skip
 PER_NODE: Final = frozenset({
     AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
-    WEBHOOK_FAILING, RELOAD_FAILING, LOG_RELEASED,
+    WEBHOOK_FAILING, RELOAD_FAILING, LOG_RELEASED, MEMORY_FULL,
 })  # fmt: skip
 """Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
 WARNINGS: Final = frozenset({
@@ -97,6 +99,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     disk_free: float = 0.15
     """The disk alert fires when less than this fraction is free. It is critical below `disk.FREE_SHARE_MIN`, where submits fail.
     """
+    backlog: float = 0.7
+    """Fraction of the node's memory for unfinished tasks above which the alert fires. It is critical when submits fail."""
     open_files: float = 0.8
     """Fraction of the open-file limit, or of the client connection limit, above which the alert fires."""
     certificate_days: float = 30
@@ -161,6 +165,8 @@ class Sample(NamedTuple):
     """The inputs of the alert rules at one moment. Counters never decrease."""
 
     election_failures: int = 0
+    is_isolated: bool = False
+    """Whether this node reaches neither a leader nor a majority. It cannot know whether the other nodes still have a leader."""
     placements: Buckets = ()
     """Histogram of the time from when an assignment became possible until it was committed."""
     placing_us: int = 0
@@ -179,6 +185,9 @@ class Sample(NamedTuple):
     """Fraction of this node's disk that is free."""
     disk_free_min: float = 0.0
     """Free fraction of the disk below which the node rejects submits."""
+    memory: Reading = Reading()
+    has_refused_tasks: bool = False
+    """Whether this node has just refused a request for lack of memory."""
     files: int = 0
     files_max: int = 1
     """Limit on this process's open files, including connections. `files` is the current number."""
@@ -263,6 +272,9 @@ class Alerts:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._elections = _Window(limits.election_window_s)
+        self._election_failures = 0
+        self._isolated_failures = 0
+        self._was_isolated = False
         self._placements = _Window(limits.assignment_window_s)
         self._answers = _Window(limits.availability_window_s)
         self._errors = 0
@@ -299,12 +311,7 @@ class Alerts:
 
     def _judge(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         limits = self._limits
-        (failures,) = self._elections.growth(now_s, (sample.election_failures,))
-        text = (
-            f"{failures} leader elections failed in {limits.election_window_s:g} s. Check that a majority of the nodes can "
-            "reach each other."
-        )
-        yield ELECTION_FAILURES, _Finding(failures > limits.election_failures, failures, limits.election_failures, text)
+        yield ELECTION_FAILURES, self._judge_elections(sample, now_s)
 
         counts = self._placements.growth(now_s, tuple(count for _, count in sample.placements))
         p99_us = quantile(0.99, [(bound, count) for (bound, _), count in zip(sample.placements, counts, strict=True)])
@@ -331,12 +338,37 @@ class Alerts:
             ),
         )
 
+    def _judge_elections(self, sample: Sample, now_s: float) -> _Finding:
+        """Failures during isolation say nothing about the cluster, so they cause only a warning, which ends with it."""
+        if sample.is_isolated or self._was_isolated:
+            self._isolated_failures += sample.election_failures - self._election_failures
+        self._election_failures = sample.election_failures
+        self._was_isolated = sample.is_isolated
+        failures, isolated = self._elections.growth(now_s, (sample.election_failures, self._isolated_failures))
+        limit = self._limits.election_failures
+        shared = failures - isolated
+        if sample.is_isolated and shared <= limit:
+            text = (
+                "this node has no leader and cannot reach a majority of the voters. Either it is cut off, or the majority is "
+                "down. Run `taskquorum cluster status` on another node."
+            )
+            return _Finding(failures > limit, failures, limit, text, "warning")
+        text = (
+            f"{shared} leader elections failed in {self._limits.election_window_s:g} s. Check that a majority of the nodes can "
+            "reach each other."
+        )
+        return _Finding(shared > limit, shared, limit, text)
+
     def _judge_members(self, sample: Sample, now_s: float) -> _Finding:
         self._lagging_since_s = {node_id: self._lagging_since_s.get(node_id, now_s) for node_id in sample.lagging}
         lagging = [node_id for node_id, since_s in self._lagging_since_s.items() if now_s - since_s >= LAGGING_S]
         sentences = [f"{node_id} lags, because {sample.lagging[node_id]}." for node_id in lagging[:NAMED_MAX]]
         if sample.down:
-            down = f"{len(sample.down)} of {sample.members} nodes down: {', '.join(sample.down[:10])}. Restart or replace them."
+            count = f"{len(sample.down)} of {sample.members} nodes"
+            names = ", ".join(sample.down[:10])
+            down = f"{count} down: {names}. Restart or replace them."
+            if sample.is_isolated:
+                down = f"this node cannot reach {count}: {names}. Either it is cut off, or they are down."
             sentences.insert(0, down)
         rate = (len(sample.down) + len(lagging)) / sample.members if sample.members else 0.0
         limit = self._limits.node_failure_rate
@@ -360,6 +392,8 @@ class Alerts:
         text += ". Free some space or enlarge the disk."
         severity, threshold = ("critical", sample.disk_free_min) if full else ("warning", limits.disk_free)
         yield DISK_FULL, _Finding(full or sample.disk_free < limits.disk_free, sample.disk_free, threshold, text, severity)
+
+        yield MEMORY_FULL, _judge_memory(sample.memory, sample.has_refused_tasks, limits.backlog)
 
         files = sample.files / sample.files_max
         connections = sample.connections / sample.connections_max
@@ -446,6 +480,18 @@ class Alerts:
         closed = [quota for quota, lasted_s in closed_s.items() if lasted_s > limits.quota_closed_s]
         text = f"quotas have been closed for more than {limits.quota_closed_s:g} s: {_some(closed)}"
         yield QUOTA_CLOSED, _Finding(bool(closed), max(closed_s.values(), default=0), limits.quota_closed_s, text)
+
+
+def _judge_memory(memory: Reading, has_refused: bool, threshold: float) -> _Finding:
+    share = memory.backlog / memory.own_capacity
+    is_full = share >= 1 or (has_refused and memory.own_capacity == memory.capacity)
+    is_nearly_exhausted = memory.used > CRITICAL_SHARE * memory.limit
+    text = (
+        f"this node uses {memory.used >> 20} of {memory.limit >> 20} MiB of memory, and unfinished tasks take {share:.0%} of "
+        f"the room for them{', so submits are rejected' if is_full else ''}. Start more agents, or give the nodes more memory."
+    )
+    is_met = is_full or is_nearly_exhausted or share > threshold
+    return _Finding(is_met, share, threshold, text, "critical" if is_full else "warning")
 
 
 def _some(items: Sequence[object]) -> str:

@@ -23,6 +23,7 @@ OPTIONS: Final = (
     Option("--snapshot-rate-mib", int, "Rate limit for sending snapshots, in MiB per second. Default: 32."),
     Option("--streams-max", int, "Maximum number of open output streams. Default: 20000."),
     Option("--tenant-streams-max", int, "Maximum number of open output streams of one tenant. Default: 10000."),
+    Option("--memory-bytes", int, "Memory that the node may use. Default: the container's limit, or the machine's memory."),
     Option("--log-format", str, "Log format: text, or json for one object per line."),
     Option("--alert-webhook", str, "URL that receives alerts when they start and stop firing."),
     Option("--alert-secret", str, "Key for signing the alert webhook's requests. Prefer setting it in the environment."),

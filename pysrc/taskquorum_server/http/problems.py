@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.common.json_errors import explain
-from taskquorum.common.protocol import STATUSES
+from taskquorum.common.protocol import MEMORY_FULL, STATUSES
 from taskquorum.errors import (
     BusyError,
     ConflictError,
@@ -65,7 +65,7 @@ def document(error: ProblemError) -> dict[str, Any]:
     """Returns the problem document as a dict."""
     body: dict[str, Any] = {
         "type": "about:blank",
-        "title": _TITLES.get(error.status, "Error"),
+        "title": "Memory nearly full" if error.code == MEMORY_FULL else _TITLES.get(error.status, "Error"),
         "status": error.status,
         "detail": error.detail,
         "code": error.code,

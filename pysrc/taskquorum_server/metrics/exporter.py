@@ -130,6 +130,8 @@ class Metrics(Collector):
         """Returns whether each alert is firing, keyed by name."""
         self.nodes: Callable[[], Mapping[str, int]] = dict
         """Returns the number of nodes with each status."""
+        self.standing: Callable[[], Mapping[str, bool]] = dict
+        """Returns whether this node has a leader and whether it is a voter, keyed by metric name."""
         self.tasks: Callable[[], Mapping[str, int]] = dict
         """Returns the number of tasks with each status."""
         self.unplaceable: Callable[[], int] = int
@@ -269,7 +271,7 @@ class Metrics(Collector):
                 yield _renamed(metric, PREFIX + RENAMED[name])
 
     def _families(self) -> Iterator[Metric]:
-        for name, value in self._counters().items():
+        for name, value in {**self._counters(), **self.standing()}.items():
             metric = _family(name, value)
             if metric is not None:
                 yield metric

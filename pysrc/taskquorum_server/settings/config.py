@@ -41,7 +41,7 @@ SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
     "admin_token", "admin_token_file", "jwt_key", "jwt_issuer", "tls_cert", "tls_key", "tls_ca", "allowed_hosts",
     "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time", "blob_bucket",
-    "streams_max", "tenant_streams_max", *sign_in_settings.SETTINGS,
+    "streams_max", "tenant_streams_max", "memory_bytes", *sign_in_settings.SETTINGS,
 )  # fmt: skip
 _TABLES: Final = ("node", "alerts")
 """Settings that can only be given in the configuration file."""
@@ -49,7 +49,9 @@ VARIABLES: Final = tuple(name for name in SETTINGS if name not in (*_TABLES, "js
 """Settings that can be given as environment variables."""
 _CONTAINERS: Final = {"cluster": dict, "oidc_roles": dict, "allowed_hosts": list, "jwt_issuer": list, "oidc_scopes": list}
 """The settings that the file may give as a table or an array instead of a string."""
-_NUMBERS: Final = ("snapshot_rate_mib", "streams_max", "tenant_streams_max")
+_NUMBERS: Final = ("snapshot_rate_mib", "streams_max", "tenant_streams_max", "memory_bytes")
+MEMORY_BYTES_MIN: Final = 128 << 20
+MEMORY_BYTES_MAX: Final = 1 << 50
 LOG_FORMATS: Final = ("text", "json")
 LOG_LEVELS: Final = ("DEBUG", "INFO", "WARNING", "WARN", "ERROR", "CRITICAL", "FATAL", "NOTSET")
 _ROLES: Final = ("voter", "observer")
@@ -120,6 +122,8 @@ class Config:
     """Maximum number of open output streams. On the leader, this includes the streams that other nodes relay."""
     tenant_streams_max: int = TENANT_STREAMS_MAX
     """Maximum number of open output streams of one tenant."""
+    memory_bytes: int | None = None
+    """Memory that the process may use. None stands for the container's limit, or else the machine's memory."""
     log_format: str = "text"
     """`text` or `json`. With `json`, every line that the process writes is a JSON object."""
     alert_webhook: str = field(default="", repr=False)
@@ -328,6 +332,7 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         tenant_streams_max=_number(
             settings.get("tenant_streams_max", TENANT_STREAMS_MAX), "--tenant-streams-max", 1, STREAMS_SETTING_MAX
         ),
+        memory_bytes=_memory_bytes(settings.get("memory_bytes", "")),
         log_format=str(settings.get("log_format") or "text"),
         alert_webhook=str(settings.get("alert_webhook") or ""),
         alert_secret=str(settings.get("alert_secret") or ""),
@@ -468,6 +473,10 @@ def _number(value: Any, option: str, low: int, high: int) -> int:
     if not (text.isascii() and text.isdigit()) or not low <= int(text) <= high:
         raise ConfigError(f"{option}: must be a whole number from {low} to {high}, got {text!r}")
     return int(text)
+
+
+def _memory_bytes(value: Any) -> int | None:
+    return None if value == "" else _number(value, "--memory-bytes", MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)
 
 
 def _port(text: str, option: str) -> int:

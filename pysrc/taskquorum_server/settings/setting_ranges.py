@@ -29,6 +29,7 @@ RANGES: Final = {
         "availability": SHARE,
         "node_failure_rate": SHARE,
         "disk_free": SHARE,
+        "backlog": SHARE,
         "open_files": SHARE,
         "certificate_days": Range(0, 3_650),
     },

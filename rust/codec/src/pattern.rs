@@ -1,17 +1,20 @@
 //! Glob patterns over resource names. `*` matches any sequence of characters, and there is no way to match a literal `*`.
 
+use std::sync::Arc;
+
 /// A pattern, split into its literal prefix and the rest from the first `*` onwards. The rest is empty for a plain name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pattern {
-    pub literal: Vec<u8>,
-    pub rest: Vec<u8>,
+    /// Shared, because several indexes refer to the same pattern of a waiting task.
+    pub literal: Arc<[u8]>,
+    pub rest: Box<[u8]>,
 }
 
 impl Pattern {
     /// Parses a pattern. `scope` is prepended to the literal prefix, so patterns in different scopes never overlap.
     pub fn new(scope: &[u8], text: &str) -> Self {
         let (literal, rest) = text.split_at(text.find('*').unwrap_or(text.len()));
-        Self { literal: [scope, literal.as_bytes()].concat(), rest: rest.as_bytes().to_vec() }
+        Self { literal: [scope, literal.as_bytes()].concat().into(), rest: rest.as_bytes().into() }
     }
 
     pub fn is_name(&self) -> bool {
@@ -21,7 +24,7 @@ impl Pattern {
     /// Returns whether some name matches both this pattern and the given one.
     pub fn meets(&self, literal: &[u8], rest: &[u8]) -> bool {
         match (self.rest.is_empty(), rest.is_empty()) {
-            (true, true) => self.literal == literal,
+            (true, true) => *self.literal == *literal,
             (true, false) => covers(literal, rest, &self.literal),
             (false, true) => covers(&self.literal, &self.rest, literal),
             // Both patterns contain `*`, which can match whatever the other pattern has in the middle. They therefore overlap if

@@ -306,6 +306,9 @@ pub struct NodeReport {
     /// The addresses from the sender's settings that it uses in place of the stored ones.
     #[prost(message, repeated, tag = "17")]
     pub moved: Vec<NewAddress>,
+    /// The largest backlog for which the sender has memory. 0 if that is not known, and in releases up to 0.7.0.
+    #[prost(uint64, tag = "18")]
+    pub capacity_bytes: u64,
     /// The reason that the sender has fenced itself. Empty if it is not fenced.
     #[prost(string, tag = "40")]
     pub fenced: String,

@@ -148,6 +148,9 @@ pub struct Placement {
     /// The cluster's voters and learners. They are listed here because a new observer does not have the stored member list yet.
     #[prost(message, repeated, tag = "6")]
     pub voters: Vec<PlacedVoter>,
+    /// The largest backlog for which every reachable voter has memory. 0 if that is not known, and in releases up to 0.7.0.
+    #[prost(uint64, tag = "7")]
+    pub capacity_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

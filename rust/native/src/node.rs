@@ -71,6 +71,22 @@ impl Node {
         released(py, || self.handle.get().is_some_and(|handle| handle.report_disk_space(is_low)))
     }
 
+    fn report_capacity(&self, py: Python<'_>, backlog_bytes: u64) {
+        released(py, || self.handle.get().map(|handle| handle.report_capacity(backlog_bytes)));
+    }
+
+    fn backlog(&self) -> (u64, u64, Option<u64>) {
+        self.handle.get().map(|handle| handle.backlog()).unwrap_or_default()
+    }
+
+    fn cluster_us(&self) -> u64 {
+        self.handle.get().map_or(0, |handle| handle.cluster_us())
+    }
+
+    fn release_free_memory(&self, py: Python<'_>) {
+        released(py, crate::release_free_memory);
+    }
+
     fn close(&self, py: Python<'_>) {
         released(py, || self.handle.get().map(|handle| handle.close()));
     }

@@ -253,6 +253,7 @@ impl ApplyDriver {
             next_due_cluster_us,
             next_due_wall_us,
             live_tasks: self.machine.live_tasks() as u64,
+            backlog_bytes: self.machine.backlog_bytes(),
             machine_version: self.machine.meta().machine_version,
             ..AppliedReport::default()
         }

@@ -77,6 +77,7 @@ pub struct Driver {
     next_ask_us: Micros,
     revision: u64,
     live_tasks: u64,
+    backlog_bytes: u64,
     /// Commands that the leader still has to pack into entries, in arrival order.
     incoming_commands: Vec<Command>,
     heartbeats: LocalHeartbeats,
@@ -113,6 +114,7 @@ impl Driver {
             next_ask_us: 0,
             revision: 0,
             live_tasks: 0,
+            backlog_bytes: 0,
             incoming_commands: Vec::new(),
             heartbeats: LocalHeartbeats::default(),
             transfers: Transfers::default(),
@@ -135,6 +137,7 @@ impl Driver {
                 hash: [0; 16],
                 machine_version: 0,
                 load_bp: None,
+                capacity_bytes: 0,
                 alerts: BTreeSet::new(),
                 is_report_due: false,
                 effects: Vec::new(),

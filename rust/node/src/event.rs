@@ -133,6 +133,10 @@ pub enum Event {
     DiskSpace {
         is_low: bool,
     },
+    /// The largest backlog for which this node has memory. It is passed on to the other nodes.
+    Capacity {
+        backlog_bytes: u64,
+    },
     /// The process has begun to shut down, and refuses new requests. Because heartbeats and renewals are refused too, the node
     /// stops expiring leases and locks. A leader also transfers leadership.
     Close,
@@ -173,6 +177,8 @@ pub struct AppliedReport {
     /// All stored members, if any of them changed.
     pub members: Option<Vec<Member>>,
     pub live_tasks: u64,
+    /// The estimated memory of the live tasks.
+    pub backlog_bytes: u64,
     pub machine_version: u32,
     /// True if this report responds to `ApplyInput::LookForDue`, even if nothing was found.
     pub looked: bool,

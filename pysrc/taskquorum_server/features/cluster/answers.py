@@ -154,6 +154,8 @@ class ClusterStatus(Struct):
     """The condition that the node is waiting for before it can take part in the cluster."""
     lagging: str | None
     """The reason why the node does not follow the current log. Null if it does."""
+    unreached_by: list[str]
+    """The voters that are running, but whose messages do not reach this node."""
     removed: bool
     revision: int
     last_index: int

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from taskquorum.errors import UnavailableError
+from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.disk import FREE_SHARE_MIN, Disk
 from taskquorum_server.http.leader_proxy import cluster_status
@@ -18,7 +19,7 @@ def healthz(call: Call) -> None:
     call.object({"status": "ok"})
 
 
-def readyz(call: Call, policy: PolicyQueries, disk: Disk) -> None:
+def readyz(call: Call, policy: PolicyQueries, disk: Disk, first_readiness: FirstReadiness) -> None:
     """The readiness probe. Succeeds if the node follows the current log and, if it leads, has loaded its placement policy."""
     if call.lifetime.is_stopping:
         raise UnavailableError("the node is stopping. Use another node", code="stopping")
@@ -41,6 +42,7 @@ def readyz(call: Call, policy: PolicyQueries, disk: Disk) -> None:
         )
     if reason := status.get("lagging"):
         raise UnavailableError(f"this node is not ready, because {reason}. Use another node meanwhile", code="lagging")
+    first_readiness.check(status.get("unreached_by", ()))
     free = disk.free_share()
     # A node with a full disk still serves reads and accepts results, so it stays ready and only reports the problem.
     full = (

@@ -13,6 +13,7 @@ from msgspec import UNSET, Struct, UnsetType
 from taskquorum.common.ids import new_task_id
 from taskquorum.errors import BusyError, InvalidError, NotFoundError
 from taskquorum_server._native import Refusal
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.state.keys import show
@@ -23,7 +24,6 @@ from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.submitting import submitted
 from taskquorum_server.http import problems
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.field_types import Moment, Uuid
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
@@ -73,13 +73,13 @@ def _set_paused(call: Call, paused: bool) -> None:
     _change(call, command_for, lambda _: show(call, *_stored(call), 200))
 
 
-def run(call: Call, planning: NodeContext, disk: Disk) -> None:
+def run(call: Call, planning: NodeContext, room: Room) -> None:
     """Submits an extra run, even if the schedule is paused.
 
     If the schedule's `overlap` is `skip`, the extra run is not skipped, but waits for the unfinished runs.
     """
     body = call.decode(_extra_run)
-    disk.check()
+    room.check_submit(call.request.body)
     task_id = _run_id(call) if body.id is UNSET else body.id
     due_us = time.time_ns() // 1000 if body.due_at is UNSET else wall_us(body.due_at)
     if due_us <= 1:

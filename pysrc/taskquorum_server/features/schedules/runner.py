@@ -70,6 +70,8 @@ class ScheduleRunner:
     def __init__(
         self, node: Node, loop: AbstractEventLoop, clock: Callable[[], int] | None = None, context: PlanningContext | None = None
     ) -> None:
+        self.has_room: Callable[[], bool] = lambda: True
+        """Returns whether the nodes have memory for more tasks. Until they do, the schedules stay due, as during an outage."""
         self._node = node
         self._context = context
         self._loop = loop
@@ -112,7 +114,9 @@ class ScheduleRunner:
         now_us = self._now_us()
         self._check_clock(now_us)
         text, next_us = self._node.native.due_schedules(now_us, SCHEDULES_FIRED_MAX)
-        if text != b"[]":
+        if text != b"[]" and not self.has_room():
+            self._timer.run_in(RETRY_S)
+        elif text != b"[]":
             due = read_listed(self._node.native, text)
             self._timer.stop()
             self._fire_in_turns((item, _fire(item, now_us, True, self._context)) for item in due)

@@ -7,7 +7,7 @@ Each operation is validated and encoded like the equivalent single request, and 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec import UNSET, Raw, UnsetType
 from taskquorum.common.protocol import CONSTRAINTS_VERSION, FLEET_VERSION, SETTLE_HEADER, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import complete_command
 from taskquorum_server.features.locks.commands import acquire_command, grant_answer, lock_owner
 from taskquorum_server.features.state.keys import check_key, check_value, written
@@ -40,7 +41,6 @@ from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.features.tasks.submitting import body_field, submitted
 from taskquorum_server.http import json_pieces, problems
 from taskquorum_server.http.call import Call, checked_task_id
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
@@ -91,8 +91,10 @@ def _get(call: Call, body: GetStep, tenant: str, pointer: str) -> Step:
     return _step(cmd.GetKey(tenant, key), pointer, show)
 
 
-def _submit(call: Call, body: Raw, tenant: str, pointer: str, planning: NodeContext, disk: Disk, allowance: Allowance) -> Step:
-    disk.check()
+def _submit(
+    call: Call, body: Raw, tenant: str, pointer: str, planning: NodeContext, check_room: Callable[[], None], allowance: Allowance
+) -> Step:
+    check_room()
     item = normalize.item(_with_tenant(bytes(body), tenant), pointer, planning, call.tenant, allowance)
     if item.tenant != tenant:
         raise InvalidError(
@@ -213,14 +215,17 @@ def _condition(condition: Condition, pointer: str, hidden: Collection[str]) -> c
     return cmd.TxnCondition(cmd.TxnSubject(**subjects), condition.field, condition.op, condition.value)
 
 
-async def transact(call: Call, router: Router, planning: NodeContext, disk: Disk) -> None:
+async def transact(call: Call, router: Router, planning: NodeContext, room: Room) -> None:
     """Runs one branch of a transaction atomically."""
     text = call.request.body
     body = call.decode(_transaction)
     if normalize.may_decompose(text):
         await call.catch_up()
     tasks = [condition.task for condition in body.conditions if condition.task is not UNSET]
-    submit = partial(_submit, planning=planning, disk=disk, allowance=Allowance(TRANSACTION_TASKS_MAX))
+    completes_task = any(operation.complete is not UNSET for operation in (*body.then, *body.otherwise))
+    is_from_task = completes_task or WRITER_HEADER.lower() in call.request.headers
+    check_room = cache(partial(room.check_follow_up if is_from_task else room.check_submit, text))
+    submit = partial(_submit, planning=planning, check_room=check_room, allowance=Allowance(TRANSACTION_TASKS_MAX))
     tenancy.find_hidden_tasks(call, tasks, lambda hidden: _transact(call, text, body, hidden, router, submit))
 
 

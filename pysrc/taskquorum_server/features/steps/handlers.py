@@ -13,6 +13,7 @@ from taskquorum.common.ids import new_task_id, uuid_bytes
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, DOUBTS_VERSION
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps import records
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
@@ -36,7 +37,6 @@ from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import problems, reads
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome, StepOutcome
@@ -191,10 +191,10 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
     call.propose(command, on_applied)
 
 
-def call_tasks(call: Call, planning: NodeContext, disk: Disk) -> None:
+def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     task_id = call.task_id()
     body = call.decode(_call)
-    disk.check()
+    room.check_children(task_id, call.request.body, is_replayed=True)
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     tasks = estimator.with_estimates([one.task for one in body.calls])
     Allowance().charge_requirements("/calls", tasks)

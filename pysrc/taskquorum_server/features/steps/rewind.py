@@ -12,6 +12,8 @@ from taskquorum.common.ids import new_task_id, uuid_bytes, uuid_text
 from taskquorum.common.protocol import CONSTRAINTS_VERSION, STATUSES
 from taskquorum.common.rewind import GENERATIONS_PER_REWIND, REPLACEMENT_BYTES_MAX, REPLACEMENT_SIGNAL
 from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server._native import TaskStatus
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps.preview import Recorded, read_recorded
 from taskquorum_server.features.steps.schema import ForkBody
@@ -23,7 +25,6 @@ from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import problems
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
@@ -33,10 +34,13 @@ _retry: Final = msgspec.json.Decoder(RetryBody)
 _fork: Final = msgspec.json.Decoder(ForkBody)
 
 
-def retry(call: Call, router: Router) -> None:
+def retry(call: Call, router: Router, room: Room) -> None:
     """Requeues a parked or failed task, or the unfinished tasks of a graph that has ended."""
     task_id = call.task_id()
     body = call.decode(_retry)
+    is_in_backlog = call.state.task_status(uuid_bytes(task_id))[1] == TaskStatus.PARKED
+    if not is_in_backlog:
+        room.check_reserve()
     if body.budget:
         router.permissions["put_budget"].check(call.principal)
         call.is_audited = True
@@ -87,13 +91,13 @@ def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, 
     when_supported(call, True, lambda: _with_replacement(call, command, body.result, propose))
 
 
-def fork(call: Call, disk: Disk) -> None:
+def fork(call: Call, room: Room) -> None:
     """Creates a task that continues from one of this task's steps."""
     task_id = call.task_id()
     text = call.request.body
     body = call.decode(_fork)
     key = idempotency.idempotency_key(call)
-    disk.check()
+    room.check_submit(text)
     context = b"fork %b " % task_id.encode()
     command = cmd.Fork(
         task_id,

@@ -13,6 +13,7 @@ from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUS
 from taskquorum.errors import InvalidError
 from taskquorum_server._native import Refusal
 from taskquorum_server.auth.permissions import READS
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.tasks import normalize, search
 from taskquorum_server.features.tasks.schema import CancelBody
 from taskquorum_server.features.tasks.search import TaskFilter
@@ -83,7 +84,7 @@ _body: Final = msgspec.json.Decoder(BulkBody)
 _decode_tasks: Final = msgspec.json.Decoder(list[dict[str, Any]]).decode
 
 
-async def bulk(call: Call, router: Router) -> None:
+async def bulk(call: Call, router: Router, room: Room) -> None:
     """Cancels, retries or reschedules the tasks that match."""
     body = call.decode(_body)
     permission = router.permissions[f"{body.action}_task"]
@@ -96,6 +97,8 @@ async def bulk(call: Call, router: Router) -> None:
     await call.catch_up()
     shown = await (_count if body.count else _find)(call, body, filters)
     if shown.items and not body.dry_run:
+        if body.action == "retry" and any(item["status"] == "failed" for item in shown.items):
+            room.check_reserve()
         # Parents go first, because a graph would fail if its children were cancelled before it.
         parents = [item["id"] for item in reversed(shown.items) if item["status"] == "waiting"]
         ids = parents + [item["id"] for item in shown.items if item["status"] != "waiting"]

@@ -10,6 +10,7 @@ from msgspec import UNSET
 from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.tasks import client_warnings, idempotency, normalize, preview, search
 from taskquorum_server.features.tasks.arrays import ArraySubmit
@@ -22,7 +23,6 @@ from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import lists, reads
 from taskquorum_server.http.bodies import strip_bom
 from taskquorum_server.http.call import NDJSON, Call
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
@@ -39,14 +39,14 @@ _expand: Final = msgspec.json.Decoder(ExpandBody)
 # ---- submit --------------------------------------------------------------------------------------
 
 
-async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, disk: Disk, tracing: Tracing) -> None:
+async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, room: Room, tracing: Tracing) -> None:
     """Submits one task, one graph, or several of either as a JSON array or NDJSON."""
     body = call.request.body
     key = idempotency_key(call)
     params = call.query
     is_lines = call.request.headers.get("content-type", "").lower().startswith("application/x-ndjson")
     if is_lines or strip_bom(body).lstrip(_WHITE)[:1] == b"[":
-        disk.check()
+        room.check_submit(body)
         if normalize.may_decompose(body):
             await call.catch_up()
         ArraySubmit(call, planning, tracing, _array_items(call, key, is_lines)).begin()
@@ -85,12 +85,12 @@ def _array_items(call: Call, key: str, is_lines: bool) -> list[bytes]:
     return bodies
 
 
-async def expand(call: Call, planning: NodeContext, disk: Disk) -> None:
+async def expand(call: Call, planning: NodeContext, room: Room) -> None:
     """Adds children to a running task on behalf of its attempt. The response has the same form as for a graph submit."""
     task_id = call.task_id()
     key = idempotency_key(call)
     text = call.request.body
-    disk.check()
+    room.check_children(task_id, text, is_replayed=False)
     if call.query.get("strict"):
         await call.catch_up()
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)

@@ -17,6 +17,7 @@ from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import API_BASE, DEFAULT_TENANT, SETTLED_STATUSES
 from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS, own_tenant
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.demand.pool_reports import PoolReports
 from taskquorum_server.features.human_input.questions import has_open_question
 from taskquorum_server.features.tasks import causes, client_warnings, normalize, preview, search
@@ -30,7 +31,6 @@ from taskquorum_server.features.tasks.wait import reached, unknown_task, wait_fo
 from taskquorum_server.http import leader_proxy, lists, problems, reads
 from taskquorum_server.http.call import checked_task_id
 from taskquorum_server.http.caller import Caller, until
-from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.lists import Page
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.node import commands as cmd
@@ -64,9 +64,9 @@ async def readable_task(caller: Caller, task_id: str, local: bool) -> bytes:
 class TaskOperations:
     """Submits, reads, waits for, lists, cancels and explains tasks."""
 
-    def __init__(self, planning: NodeContext, disk: Disk, tracing: Tracing, policy: PolicyQueries, pools: PoolReports) -> None:
+    def __init__(self, planning: NodeContext, room: Room, tracing: Tracing, policy: PolicyQueries, pools: PoolReports) -> None:
         self._planning = planning
-        self._disk = disk
+        self._room = room
         self._tracing = tracing
         self._policy = policy
         self._pools = pools
@@ -108,7 +108,7 @@ class TaskOperations:
         caller.require(SUBMITS)
         if key:
             checked_key(key, "key")
-        self._disk.check()
+        self._room.check_submit(body)
         return normalize.submit(body, key, self._planning, caller.tenant)
 
     async def get(

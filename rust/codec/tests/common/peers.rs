@@ -60,6 +60,13 @@ fn health_bodies() -> Vec<(&'static str, PeerBody)> {
     vec![("node_report_health", PeerBody::NodeReport(report)), ("placement_health", PeerBody::Placement(placement))]
 }
 
+fn capacity_bodies() -> Vec<(&'static str, PeerBody)> {
+    vec![
+        ("node_report_capacity", PeerBody::NodeReport(NodeReport { capacity_bytes: 18, ..node_report() })),
+        ("placement_capacity", PeerBody::Placement(Placement { capacity_bytes: 7, ..Placement::default() })),
+    ]
+}
+
 fn snapshot_offer() -> SnapshotOffer {
     SnapshotOffer {
         transfer: 1,
@@ -93,6 +100,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     let mut bodies = tail_bodies();
     bodies.extend(integrity_bodies());
     bodies.extend(health_bodies());
+    bodies.extend(capacity_bodies());
     bodies.push(("node_report_able", PeerBody::NodeReport(NodeReport { machine_version_max: 2, ..report.clone() })));
     bodies.push(("node_report_fenced", PeerBody::NodeReport(fenced)));
     bodies.push(("hello_retired", PeerBody::Hello(retired)));
@@ -173,6 +181,7 @@ fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
             http_address: text("host:8080"),
             lagging: String::new(),
         }],
+        ..Placement::default()
     };
     let register = ObserverRegister { raft_id: 1, node_id: text("observer-1"), address: text("host:5000") };
     vec![

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use codec::TaskId;
 use codec::pattern::Pattern;
@@ -101,8 +102,13 @@ pub(super) fn of_lost(id: TaskId, row: &LostClaimsRow) -> Claimant {
 
 /// Returns only the task's `writes`, at a position that orders tasks by age regardless of their priority.
 pub(crate) fn writer(id: TaskId, row: &TaskRow) -> Option<Claimant> {
+    Some(writer_of(id, row, &wanted(id, row, false)?))
+}
+
+/// Works like [`writer`] for a task whose claims are already parsed. The result shares their text.
+pub(crate) fn writer_of(id: TaskId, row: &TaskRow, claims: &Claimant) -> Claimant {
     let place = (false, (Reverse(0), row.submit_revision, row.submit_position, id));
-    Some(Claimant { place, reads: Vec::new(), writes: wanted(id, row, false)?.writes })
+    Claimant { place, reads: Vec::new(), writes: claims.writes.clone() }
 }
 
 /// A callback that receives an index entry's position and pattern, and returns true to stop the search.
@@ -118,8 +124,16 @@ fn count_comparison(effort: &Cell<usize>, pattern: &Pattern, entry_bytes: usize)
 /// first `*`.
 #[derive(Debug, Default, PartialEq)]
 struct Side {
-    names: BTreeSet<(Vec<u8>, ClaimPosition)>,
-    globs: BTreeSet<(Vec<u8>, ClaimPosition, Vec<u8>)>,
+    names: BTreeSet<(Arc<[u8]>, ClaimPosition)>,
+    globs: BTreeSet<Glob>,
+}
+
+/// The text before the first `*`, the claim's position, and the rest of the pattern.
+type Glob = (Arc<[u8]>, ClaimPosition, Box<[u8]>);
+
+/// Returns the lowest entry with this beginning and position.
+fn first_glob(start: &Arc<[u8]>, place: ClaimPosition) -> Glob {
+    (start.clone(), place, Box::default())
 }
 
 impl Side {
@@ -150,8 +164,7 @@ impl Side {
                     return true;
                 }
             }
-            let below =
-                self.globs.range((literal.clone(), LAST, Vec::new())..).take_while(|(start, ..)| start.starts_with(literal));
+            let below = self.globs.range(first_glob(literal, LAST)..).take_while(|(start, ..)| start.starts_with(literal));
             for (start, place, rest) in below {
                 count_comparison(effort, pattern, start.len() + rest.len());
                 if *place < mine && pattern.meets(start, rest) && visit(place, start, rest) {
@@ -167,9 +180,9 @@ impl Side {
     fn globs_above(&self, pattern: &Pattern, mine: ClaimPosition, effort: &Cell<usize>, visit: Visit<'_>) -> bool {
         let mut probe = pattern.literal.clone();
         loop {
-            let Some((start, ..)) = self.globs.range(..(probe.clone(), LAST, Vec::new())).next_back() else { return false };
+            let Some((start, ..)) = self.globs.range(..first_glob(&probe, LAST)).next_back() else { return false };
             if probe.starts_with(start) {
-                let group = self.globs.range((start.clone(), FIRST, Vec::new())..(start.clone(), mine, Vec::new())).rev();
+                let group = self.globs.range(first_glob(start, FIRST)..first_glob(start, mine)).rev();
                 for (start, place, rest) in group {
                     count_comparison(effort, pattern, pattern.literal.len() + rest.len());
                     if pattern.meets(start, rest) && visit(place, start, rest) {
@@ -180,10 +193,10 @@ impl Side {
                 if start.is_empty() {
                     return false;
                 }
-                probe.truncate(shorter);
+                probe = probe[..shorter].into();
             } else {
-                let common = start.iter().zip(&probe).take_while(|(one, other)| one == other).count();
-                probe.truncate(common);
+                let common = start.iter().zip(probe.iter()).take_while(|(one, other)| one == other).count();
+                probe = probe[..common].into();
             }
         }
     }

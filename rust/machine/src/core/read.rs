@@ -108,6 +108,11 @@ impl Machine {
         self.tasks.len()
     }
 
+    /// Returns the estimated memory of all live tasks. It is the same on every node, but no command's result may depend on it.
+    pub fn backlog_bytes(&self) -> u64 {
+        self.backlog_bytes
+    }
+
     pub fn agent(&self, id: &str) -> Option<&AgentState> {
         self.agents.get(id)
     }

@@ -107,23 +107,26 @@ impl Machine {
                 self.count_work_bytes(&row.tenant, (before.step_bytes, before.kept_bytes), (step_bytes(row), kept_bytes(row)));
             }
         }
-        if edit.was_live() == status.ended() {
-            self.link_task(id, row, !status.ended());
-        }
         if !status.ended() {
             let holder = row.assigned_agent_id.as_str();
             let shared = || self.agents.get_key_value(holder).map_or_else(|| holder.into(), |(id, _)| id.clone());
             let mut live = LiveTask::new(id, row, value.into(), hash, status.held().then(shared));
+            if !edit.was_live() {
+                self.link_task(id, row, Some(&live));
+            }
             live.cached = self.decoded.put(id, edit, value.len());
             self.replace_task(id, Some(live));
         } else if edit.was_live() {
+            self.link_task(id, row, None);
             self.replace_task(id, None);
         }
         batch.pending.set_task(id, Some(value.to_vec()));
     }
 
-    /// Adds a task that has become live to the indexes of children and dependents and to its tenant's usage, or removes it.
-    pub(super) fn link_task(&mut self, id: TaskId, row: &TaskRow, live: bool) {
+    /// Adds a task that has become live to the indexes of children and dependents and to its tenant's usage. Without `task`,
+    /// removes it.
+    pub(super) fn link_task(&mut self, id: TaskId, row: &TaskRow, task: Option<&LiveTask>) {
+        let live = task.is_some();
         let link = |pairs: &mut BTreeSet<(TaskId, TaskId)>, other: TaskId| {
             if live { pairs.insert((other, id)) } else { pairs.remove(&(other, id)) }
         };
@@ -133,7 +136,11 @@ impl Machine {
         if let Some(parent) = parent_of(row) {
             link(&mut self.children, parent);
         }
-        if let Some(writer) = claims::writer(id, row) {
+        let writer = match task.and_then(LiveTask::claims) {
+            Some(parsed) => Some(claims::writer_of(id, row, parsed)),
+            None => claims::writer(id, row),
+        };
+        if let Some(writer) = writer {
             self.writers.set(&writer, live);
         }
         Usage::count(&mut self.usage, &row.tenant, row.payload_bytes, label_bytes(&row.labels), live);
@@ -156,6 +163,8 @@ impl Machine {
     pub(super) fn replace_task(&mut self, id: TaskId, task: Option<LiveTask>) {
         let place = self.tasks.entry(id);
         let (old, new) = (if let Entry::Occupied(place) = &place { Some(place.get()) } else { None }, task.as_ref());
+        self.backlog_bytes += new.map_or(0, LiveTask::memory_bytes);
+        self.backlog_bytes -= old.map_or(0, LiveTask::memory_bytes);
         let (waited_since, waits_since) = (old.and_then(LiveTask::waits_since), new.and_then(LiveTask::waits_since));
         if waited_since != waits_since {
             if let Some(since) = waited_since {

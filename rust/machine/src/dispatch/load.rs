@@ -232,8 +232,9 @@ fn insert(machine: &mut Machine, key: &[u8], value: &[u8], row: &TaskRow) -> Res
         };
         state.ahead = Some(id);
     }
-    machine.link_task(id, row, true);
-    machine.replace_task(id, Some(LiveTask::new(id, row, value.into(), row_hash(Cf::Task, key, value), agent)));
+    let task = LiveTask::new(id, row, value.into(), row_hash(Cf::Task, key, value), agent);
+    machine.link_task(id, row, Some(&task));
+    machine.replace_task(id, Some(task));
     Ok(())
 }
 

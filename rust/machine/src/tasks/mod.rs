@@ -12,6 +12,7 @@ pub(crate) mod deletion;
 mod dependents;
 pub(crate) mod direct;
 pub(crate) mod expand;
+mod footprint;
 pub(crate) mod gang;
 pub(crate) mod inheritance;
 mod isolation;

@@ -16,7 +16,7 @@ use crate::admission::queue::{self, QueuePosition};
 use crate::core::decoded::Ticket;
 use crate::core::timers::Timers;
 use crate::questions::signals;
-use crate::tasks::direct;
+use crate::tasks::{direct, footprint};
 
 /// The in-memory state of a task that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +39,7 @@ pub struct LiveTask {
     claims: Option<Box<Claimant>>,
     tenure: Option<Box<Tenure>>,
     asks_person: bool,
+    memory_bytes: u32,
     pub(crate) cached: Ticket,
 }
 
@@ -46,6 +47,7 @@ impl LiveTask {
     /// Builds the in-memory form of a task. `value` is the encoded `row`, and `hash` is its row hash.
     pub(crate) fn new(id: TaskId, row: &TaskRow, value: Box<[u8]>, hash: u128, agent: Option<Arc<str>>) -> Self {
         Self {
+            memory_bytes: footprint::memory_bytes(row, value.len()),
             value,
             hash,
             status: status_of(row),
@@ -123,6 +125,11 @@ impl LiveTask {
 
     pub(crate) fn tenure(&self) -> Option<&Tenure> {
         self.tenure.as_deref()
+    }
+
+    /// Returns the estimated memory of the task and of its entries in all indexes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes.into()
     }
 
     pub(crate) fn hash(&self) -> u128 {

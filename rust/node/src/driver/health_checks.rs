@@ -106,6 +106,7 @@ impl Driver {
             wants_reply,
             has_slow_disk: self.slow_syncs.is_disk_slow(),
             moved: moved.map(|(node_id, address)| NewAddress { node_id, address }).collect(),
+            capacity_bytes: node.capacity_bytes,
             fenced: self.integrity.fenced().unwrap_or_default().to_owned(),
         };
         self.node.send(to, Lane::Control, PeerBody::NodeReport(report));

@@ -102,6 +102,7 @@ impl Driver {
                     self.truncate_log();
                 }
             }
+            Event::Capacity { backlog_bytes } => self.node.capacity_bytes = backlog_bytes,
             Event::Close => {
                 self.is_closing = true;
                 transfer::hand_over(&mut self.node);
@@ -336,6 +337,7 @@ impl Driver {
         self.revision = report.revision;
         self.node.hash = report.hash;
         self.live_tasks = report.live_tasks;
+        self.backlog_bytes = report.backlog_bytes;
         self.node.machine_version = report.machine_version;
         if let Some(consensus) = &mut self.node.consensus {
             consensus.applied(report.index);

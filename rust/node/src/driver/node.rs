@@ -30,6 +30,8 @@ pub(crate) struct Node {
     pub(crate) machine_version: u32,
     /// This node's CPU, memory and network load, in basis points.
     pub(super) load_bp: Option<[u32; 3]>,
+    /// The largest backlog for which this node has memory, or 0 if that is not known yet.
+    pub(crate) capacity_bytes: u64,
     /// Alert messages for operators.
     pub(crate) alerts: BTreeSet<String>,
     /// True if the other members should get this node's status report with the next effects.

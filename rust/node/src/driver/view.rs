@@ -60,6 +60,12 @@ pub struct NodeView {
     pub alerts: Vec<String>,
     pub live_agents: usize,
     pub live_tasks: u64,
+    /// The estimated memory of the live tasks.
+    pub backlog_bytes: u64,
+    /// The largest backlog for which all of the other reachable voters have memory.
+    pub others_capacity_bytes: Option<u64>,
+    /// The voters that are running, but whose messages do not reach this node.
+    pub unreached_by: Vec<String>,
     /// The state machine version that the cluster runs. [`machine::MACHINE_VERSION`] is the highest that this release supports.
     pub machine_version: u32,
     pub proposals_pending: usize,
@@ -156,6 +162,7 @@ impl Driver {
             verify: self.verify_view(),
             live_agents: self.leases.live_agents(),
             live_tasks: self.live_tasks,
+            backlog_bytes: self.backlog_bytes,
             machine_version: self.node.machine_version,
             proposals_pending: self.proposers.count(),
             elections: self.elections,
@@ -188,6 +195,8 @@ impl Driver {
         let outgoing = &consensus.configuration().voters_outgoing;
         let reachable_outgoing = self.node.peers.reachable(outgoing, self.node.identity.raft_id, self.node.now_us);
         view.voters = voters.len() as u32;
+        view.others_capacity_bytes = self.node.peers.least_capacity(voters, self.node.now_us);
+        view.unreached_by = self.node.peers.unheard_but_alive(voters, self.node.identity.raft_id, self.node.now_us);
         view.has_quorum = leader != 0 && reachable > voters.len() / 2;
         // A joint configuration needs a majority of both the old and the new voters.
         view.has_quorum &= outgoing.is_empty() || reachable_outgoing > outgoing.len() / 2;

@@ -137,6 +137,25 @@ impl Peers {
         report.map_or("it has not reported its progress yet", |report| &report.lagging)
     }
 
+    /// Returns the largest backlog for which all of the other voters have memory, or `None` if none of them has reported it.
+    ///
+    /// A node that is short of memory may be slow, so its last report counts until it is down.
+    pub fn least_capacity(&self, voters: &[u64], now_us: Micros) -> Option<u64> {
+        let peers = voters.iter().filter_map(|id| self.peers.get(id));
+        let reports = peers.filter(|peer| now_us < peer.reported_us + DOWN_US).filter_map(|peer| peer.report.as_ref());
+        reports.map(|report| report.capacity_bytes).filter(|bytes| *bytes > 0).min()
+    }
+
+    /// Returns the names of the voters from which this node receives nothing, although another voter does.
+    pub fn unheard_but_alive(&self, voters: &[u64], own: u64, now_us: Micros) -> Vec<String> {
+        let reports = || voters.iter().filter_map(|id| self.recent_report(*id, now_us));
+        // The releases that report no pace do not list their silent peers either.
+        let is_alive = |id: &u64| reports().any(|report| report.pace.is_some() && !report.silent.contains(id));
+        // `fresh` would not do, because a peer also answers the handshake of a connection that this node has opened.
+        let unheard = voters.iter().filter(|id| **id != own && self.recent_report(**id, now_us).is_none());
+        unheard.filter(|id| is_alive(id)).filter_map(|id| self.node_id(*id)).map(str::to_owned).collect()
+    }
+
     /// Returns the unconfirmed addresses that this node (`own`) or another member uses, by node name.
     pub fn moved(&self, own: &[Endpoint], now_us: Micros) -> BTreeMap<String, String> {
         let reports = self.members.iter().filter_map(|member| self.recent_report(member.raft_id, now_us));

@@ -292,7 +292,10 @@ impl ObserversHandler<'_> {
             parent: parents.get(&m.raft_id).copied().unwrap_or(0),
             report: report_of(m.raft_id).cloned(),
         };
+        let others_bytes = self.node.peers.least_capacity(&configuration.voters, self.node.now_us);
+        let own_bytes = Some(self.node.capacity_bytes).filter(|bytes| *bytes > 0);
         let placement = Placement {
+            capacity_bytes: others_bytes.into_iter().chain(own_bytes).min().unwrap_or(0),
             term,
             version: self.observers.version + 1,
             leader: own,

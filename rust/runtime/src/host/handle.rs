@@ -298,6 +298,23 @@ impl Handle {
         is_sent
     }
 
+    /// Reports the largest backlog for which this node has memory. If the inbox is full, the report is dropped.
+    pub fn report_capacity(&self, backlog_bytes: u64) {
+        let _ = self.inside.inbox.try_send(Event::Capacity { backlog_bytes });
+        self.wake();
+    }
+
+    /// Returns the cluster time as this node has last estimated it.
+    pub fn cluster_us(&self) -> u64 {
+        self.inside.shared.view.lock().cluster_us
+    }
+
+    /// Returns the number of live tasks, their estimated memory, and the largest backlog for which the other voters have memory.
+    pub fn backlog(&self) -> (u64, u64, Option<u64>) {
+        let view = self.inside.shared.view.lock();
+        (view.live_tasks, view.backlog_bytes, view.others_capacity_bytes)
+    }
+
     /// Tells the node that the process is shutting down. The node stops expiring leases and locks, and gives up any leadership.
     pub fn close(&self) {
         // The send fails only if the node has already stopped.

@@ -136,6 +136,7 @@ fn own_fields(object: &mut Object<'_>, view: &NodeView) {
     object.boolean("leader_is_self", view.leader_is_self);
     object.text_or_null("waiting", &view.waiting);
     object.text_or_null("lagging", view.lagging);
+    object.texts("unreached_by", view.unreached_by.iter().map(String::as_str));
     object.boolean("removed", view.removed);
     object.number("revision", view.revision);
     object.number("last_index", view.last_index);

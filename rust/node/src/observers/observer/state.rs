@@ -39,6 +39,7 @@ impl ObserverDriver {
         self.position = position_of(&report);
         self.revision = report.revision;
         self.live_tasks = report.live_tasks;
+        self.backlog_bytes = report.backlog_bytes;
         self.machine_version = report.machine_version;
         if report.log_bytes > 0 {
             self.compaction.applied(report.log_bytes, self.now_us);

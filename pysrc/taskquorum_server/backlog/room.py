@@ -1,0 +1,118 @@
+"""Refuses new tasks before they are proposed, if the nodes have no room for them on disk or in memory.
+
+Requests that add no tasks are never refused here, because results, steps, signals, answers and cancellations make the backlog
+shrink.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any, Final
+
+from taskquorum.common.protocol import MEMORY_FULL
+from taskquorum.errors import StorageFullError
+from taskquorum_server.backlog.capacity import Capacity
+from taskquorum_server.backlog.oldest_first import OldestFirst, read_parent
+from taskquorum_server.backlog.reading import Reading
+from taskquorum_server.http.disk import Disk
+from taskquorum_server.http.large_requests import memory_estimate
+from taskquorum_server.node.protocol import Native
+
+RESERVE_SHARE: Final = 0.1
+"""Work that has already been accepted may exceed the capacity by this share."""
+RETRY_AFTER_S: Final = 5
+REFUSING_S: Final = 2.0
+"""The node counts as refusing submits for this long after a refusal."""
+WAIT_S_MIN: Final = 2.0
+WAIT_S_MAX: Final = 3_600.0
+CALM_S: Final = 60.0
+"""The waits of parents start again from `WAIT_S_MIN` if none had to wait for this long."""
+
+
+class Room:
+    """Decides whether there is room for the tasks of a request. `body` is always that request's JSON."""
+
+    def __init__(self, state: Native, disk: Disk, capacity: Capacity, clock: Callable[[], float]) -> None:
+        self._state = state
+        self._disk = disk
+        self._capacity = capacity
+        self._clock = clock
+        self._oldest_first = OldestFirst(state)
+        self._refused_at = float("-inf")
+        self._waiting_since = float("-inf")
+        self._waiting_until = float("-inf")
+
+    @property
+    def has_just_refused(self) -> bool:
+        return self._clock() - self._refused_at < REFUSING_S
+
+    def check_submit(self, body: bytes) -> None:
+        """Raises StorageFullError if there is no room for new work."""
+        self._disk.check()
+        reading = self._capacity.read()
+        if not _fits(reading, body, reading.capacity):
+            raise self._refusal(reading)
+
+    def has_reserve(self, body: bytes = b"") -> bool:
+        """Returns whether there is memory for tasks that continue work which has been accepted."""
+        reading = self._capacity.read()
+        return _fits(reading, body, round(reading.capacity * (1 + RESERVE_SHARE)))
+
+    def check_reserve(self, body: bytes = b"") -> None:
+        """Raises StorageFullError unless `has_reserve` is true."""
+        if not self.has_reserve(body):
+            raise self._refusal(self._capacity.read())
+
+    def check_follow_up(self, body: bytes) -> None:
+        """Raises StorageFullError if there is no room for the tasks that a running task submits."""
+        self._disk.check()
+        self.check_reserve(body)
+
+    def check_children(self, parent_id: str, body: bytes, *, is_replayed: bool) -> None:
+        """Raises StorageFullError if a running task has to wait before it adds children.
+
+        `is_replayed` is true for children that are awaited, because such a parent expects its function to run again.
+        """
+        self._disk.check()
+        if self.has_reserve(body):
+            return
+        parent = read_parent(self._state, parent_id)
+        if parent is None:
+            raise self._refusal(self._capacity.read())
+        # A suspension would cancel the children that the attempt has added, so the parent cannot wait without its slot.
+        has_expanded = parent.join is not None
+        if has_expanded or self._oldest_first.admits(parent):
+            return
+        may_run_again = is_replayed or parent.retry is None or parent.retry.max_attempts != 1
+        if not may_run_again:
+            raise self._refusal(self._capacity.read())
+        resume_us = self._state.cluster_us() + round(self._next_wait_s() * 1e6)
+        raise self._refusal(self._capacity.read(), resume_at_cluster_us=resume_us)
+
+    def _next_wait_s(self) -> float:
+        """Returns how long a parent waits. The waits grow, so that parents that keep asking cannot occupy all agents."""
+        now = self._clock()
+        if now > self._waiting_until + CALM_S:
+            self._waiting_since = now
+        longest_s = min(WAIT_S_MAX, max(WAIT_S_MIN, (now - self._waiting_since) / 2))
+        self._waiting_until = now
+        return random.uniform(longest_s / 2, longest_s)
+
+    def _refusal(self, reading: Reading, **extra: Any) -> StorageFullError:
+        self._refused_at = self._clock()
+        short = "this node" if reading.capacity == reading.own_capacity else "another node of the cluster"
+        advice = "Retry when more tasks have finished, or raise the memory of the nodes (memory_bytes)"
+        if reading.backlog < reading.capacity:
+            advice = f"A request with fewer tasks may still fit. {advice}"
+        return StorageFullError(
+            f"{short} has no memory for more tasks. The unfinished tasks take about {reading.backlog >> 20} of the "
+            f"{reading.capacity >> 20} MiB that it has for them. {advice}",
+            code=MEMORY_FULL,
+            retry_after_s=RETRY_AFTER_S,
+            **extra,
+        )
+
+
+def _fits(reading: Reading, body: bytes, limit_bytes: int) -> bool:
+    return reading.backlog < reading.least or reading.backlog + memory_estimate(body) < limit_bytes

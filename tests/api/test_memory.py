@@ -1,0 +1,105 @@
+"""Tests how a node finds its memory limit, and when the memory that it measures makes it refuse submits."""
+
+import os
+
+import pytest
+
+from taskquorum.errors import ConfigError, UnavailableError
+from taskquorum_server.backlog.capacity import Capacity
+from taskquorum_server.features.cluster.first_readiness import FirstReadiness
+from taskquorum_server.process import memory
+from taskquorum_server.settings.config import load_config
+
+MIB = 1 << 20
+MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"own": "0::/", "memory.max": 512 * MIB}, 512 * MIB),
+        ({"own": "0::/pod/one", "pod/memory.max": 600 * MIB, "pod/one/memory.max": "max", "pod/one/cgroup.procs": 1}, 600 * MIB),
+        ({"own": "0::/", "memory.max": "max"}, MACHINE_BYTES),
+        ({"own": "0::/", "memory.max": 2 * MACHINE_BYTES}, MACHINE_BYTES),
+        ({"own": "4:memory:/docker/1234", "memory/memory.limit_in_bytes": 512 * MIB}, 512 * MIB),
+        ({"own": "4:memory:/", "memory/memory.limit_in_bytes": 9223372036854771712}, MACHINE_BYTES),
+        ({}, MACHINE_BYTES),
+    ],
+)
+def test_the_default_limit_is_that_of_the_container_or_the_machine(tmp_path, files, expected):
+    for name, value in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{value}\n")
+    assert memory.default_limit_bytes(tmp_path, tmp_path / "own") == expected
+
+
+@pytest.mark.parametrize("value", ["512", "2Gi", "-1"])
+def test_a_limit_that_is_no_number_of_bytes_is_refused(value):
+    with pytest.raises(ConfigError, match="--memory-bytes: must be a whole number from 134217728"):
+        load_config({}, {"TASKQUORUM_MEMORY_BYTES": value})
+
+
+class Process:
+    """A node with a limit of 1 GiB, whose memory and backlog a test sets."""
+
+    def __init__(self, api):
+        self.api = api
+        self.now = 0
+        self.capacity = Capacity(api.node, 1024 * MIB, lambda: self.now, lambda function: None)
+
+    def is_full(self, used_mib, backlog_mib, tasks=0):
+        self.now += 1
+        self.api.native.waiting = (tasks, backlog_mib * MIB, None)
+        self.capacity.used_bytes = lambda: used_mib * MIB
+        reading = self.capacity.read()
+        return reading.backlog >= reading.capacity
+
+
+async def test_memory_that_the_process_has_kept_is_used_again(api):
+    process = Process(api)
+    assert not process.is_full(used_mib=600, backlog_mib=400)
+    assert process.is_full(used_mib=720, backlog_mib=520)
+    assert process.is_full(used_mib=720, backlog_mib=500)
+    assert not process.is_full(used_mib=720, backlog_mib=300)
+    assert process.is_full(used_mib=980, backlog_mib=300)
+
+
+async def test_a_node_with_almost_no_tasks_is_never_full(api):
+    assert not Process(api).is_full(used_mib=2_000, backlog_mib=5)
+
+
+async def test_a_follower_leaves_room_for_the_scheduler(api):
+    api.node.is_leader = True
+    assert not Process(api).is_full(used_mib=600, backlog_mib=400, tasks=400_000)
+    api.node.is_leader = False
+    assert Process(api).is_full(used_mib=600, backlog_mib=400, tasks=400_000)
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        ("/tasks/distributed", {"task_type": "t"}),
+        ("/tasks/distributed", [{"task_type": "t"}]),
+        ("/txn", {"then": [{"submit": {"task_type": "t"}}]}),
+        ("/tasks/0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506/fork", {"from_step": 1}),
+        ("/tasks/0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506/retry", {}),
+        ("/schedules/nightly/run", {}),
+    ],
+)
+async def test_a_request_that_adds_tasks_is_refused_before_it_is_proposed(api, path, body):
+    api.native.waiting = (1_000, 200 * MIB, 100 * MIB)
+    refused = await api.call("POST", path, body)
+    assert (refused.status, refused.json["code"]) == (507, "memory_full")
+    assert api.native.proposed == []
+
+
+def test_the_wait_for_another_voter_is_bounded_and_happens_only_once():
+    now = [0]
+    waiting = FirstReadiness(lambda: now[0])
+    with pytest.raises(UnavailableError, match="node-2"):
+        waiting.check(["node-2"])
+    was_ready = FirstReadiness(lambda: now[0])
+    was_ready.check([])
+    was_ready.check(["node-2"])
+    now[0] = 60
+    waiting.check(["node-2"])
