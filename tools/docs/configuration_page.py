@@ -76,6 +76,11 @@ MEANINGS: Final = {
         "1 to 1,000,000",
         "Maximum number of open output streams of one tenant. A tenant never gets more than 90 % of a node's streams.",
     ),
+    "memory_bytes": (
+        "at least 134,217,728 (128 MiB)",
+        "Memory that the node may use. It [refuses new tasks](../operations/capacity.md#memory) before it reaches this. The "
+        "default is the container's limit, or else the machine's memory.",
+    ),
     "admin_token": (
         "at least 32 characters",
         "The administrator's token. Prefer `admin_token_file`, which can be changed while the node is running.",
@@ -205,6 +210,7 @@ ALERT_MEANINGS: Final = {
     "availability": "The alert fires when a smaller fraction of requests than this gets a response other than 5xx.",
     "availability_window_s": "Period over which availability is measured.",
     "disk_free": "The alert fires when less than this fraction of the disk is free.",
+    "backlog": "The alert fires when unfinished tasks take more than this fraction of the memory that the node has for them.",
     "open_files": "The alert fires when more than this fraction of the open-file limit or the connection limit is in use.",
     "certificate_days": "The alert fires this many days before a certificate expires.",
     "untaken_s": "How long ready tasks may have no suitable agent before the alert fires.",

@@ -69,7 +69,7 @@ STATUSES: Final = {
     502: ("Bad gateway", "A service that the node depends on has failed."),
     503: ("Unavailable", "The node cannot serve the request now. It had no effect, unless the code is `outcome_unknown`."),
     505: ("HTTP version not supported", "The API uses HTTP/1.1."),
-    507: ("Disk nearly full", "The node rejects new work, but running tasks can still finish."),
+    507: ("Disk or memory nearly full", "The node rejects new work, but running tasks can still finish."),
 }
 """The heading and the introduction of the section for each HTTP status."""
 MEANINGS: Final = {
@@ -170,6 +170,10 @@ MEANINGS: Final = {
         "The request is not valid HTTP/1.1. Correct it as `detail` describes, and use `http://` unless the port has TLS."
     ),
     "member_alive": "The node cannot be replaced while it is running. Stop it first.",
+    "memory_full": (
+        "The nodes have no [memory](../operations/capacity.md#memory) for more unfinished tasks. Retry when more tasks have "
+        "finished, or raise `memory_bytes`."
+    ),
     "method_not_allowed": "The endpoint does not support this method. Use a method from the `Allow` header.",
     "missing_argument": "A required parameter of the template has no value. Pass an argument for it.",
     "missing_field": "A required field is missing. Add the field that `field` points to.",

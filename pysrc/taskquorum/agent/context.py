@@ -30,6 +30,7 @@ from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.callers import Reply, await_or_block, call_on, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
+from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps import entries, key_reads
@@ -1100,7 +1101,8 @@ class Context:
         """Atomically adds child tasks to this task, without waiting for them (see docs/guides/graphs.md).
 
         The children are cancelled if this attempt fails. If it completes, the task waits until its children have finished. To use
-        a child's result inside the function, use `call` or `gather` instead.
+        a child's result inside the function, use `call` or `gather` instead. If the nodes have no memory for the children, the
+        task is suspended and its function runs again later, unless `max_attempts` is 1.
 
         Args:
             tasks: The child tasks. A dependency can be the name of another task in this list, the id of a child that was added
@@ -1124,7 +1126,14 @@ class Context:
         self._state.has_expanded = True
         if (replay := self._state.replay) is not None:
             call_on(replay.loop, replay.note_expansion)
-        return Expansion(self._state.requests.expand(self._state, body), _same)
+        return Expansion(self._state.requests.expand(self._state, body), _same, on_error=self._wait_for_memory)
+
+    def _wait_for_memory(self, error: Exception) -> None:
+        """Suspends the task if the cluster has no memory for its children yet. Inside a step, the step gets the error."""
+        if (resume_us := resume_time_us(error)) is not None and self._state.step is None:
+            replay = self._state.ensure_replay()
+            call_on(replay.loop, replay.waits.suspend_until, resume_us)
+            raise replay.ledger.interruption() from None
 
     def lock(
         self, name: str, *, timeout_s: float | timedelta | None = None, mode: str = "exclusive", order: str = "fifo"

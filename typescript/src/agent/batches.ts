@@ -11,6 +11,12 @@ export function isTemporary(status: number): boolean {
   return status === 429 || status >= 500;
 }
 
+/** If a node has no memory for a task's children, returns the cluster time until which the task should be suspended. */
+export function resumeTimeUs(error: unknown): number | undefined {
+  const time = error instanceof ProblemError && error.code === "memory_full" ? error.problem.resume_at_cluster_us : undefined;
+  return typeof time === "number" ? time : undefined;
+}
+
 /**
  * Retries a request after temporary failures, such as an outage, a full disk or a faulty proxy, until `signal` aborts. Giving up
  * earlier could lose the result of a call that has already been paid for.
@@ -21,6 +27,7 @@ export async function persist<T>(request: () => Promise<T>, signal: AbortSignal)
       return await request();
     } catch (error) {
       if (!(error instanceof UnreachableError || (error instanceof ProblemError && isTemporary(error.status)))) throw error;
+      if (resumeTimeUs(error) !== undefined) throw error;
       await sleep(PAUSE_MS, signal);
     }
   }

@@ -1,6 +1,7 @@
 // Reads and writes the journal of one task. Requests are sent one at a time and in order.
 
 import type { Attempt } from "../agent/attempt.ts";
+import { resumeTimeUs } from "../agent/batches.ts";
 import { ProblemError } from "../errors.ts";
 import { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
@@ -31,6 +32,8 @@ export class Journal {
   isBusy = false;
   /** True if the tenant has no room for further steps. */
   isFull = false;
+  /** Set if the cluster had no memory for some child tasks. A replay starts them again from this cluster time on. */
+  resumeAtUs: number | undefined;
   #attempt: Attempt;
   #unsent: { record: Write; sent: () => void }[] = [];
   #wantsPage = false;
@@ -44,8 +47,9 @@ export class Journal {
     return this.#attempt.clock.steadyMs() * 1000 + this.#clockOffsetUs;
   }
 
-  /** Attaches the journal to the task's next attempt. Returns false if rows have been deleted since they were read. */
+  /** Attaches the journal to the task's next attempt. Returns false if rows have been deleted or children were refused. */
   async moveTo(attempt: Attempt): Promise<boolean> {
+    if (this.resumeAtUs !== undefined) return false;
     const { generation, submit_revision } = this.page;
     this.#attempt = attempt;
     this.isFull = false;
@@ -162,6 +166,11 @@ export class Journal {
     const [first] = batch;
     if (!(error instanceof ProblemError) || first === undefined || error.code === "stale_epoch") throw error;
     if (first.task !== undefined && error.problem.task_status === "cancelling") return this.#attempt.cancel();
+    const resumeAtUs = resumeTimeUs(error);
+    if (resumeAtUs !== undefined) {
+      this.resumeAtUs = resumeAtUs;
+      return;
+    }
     if (batch.length > 1) {
       for (const record of batch) await this.#send([record]);
       return;

@@ -567,9 +567,11 @@ export class Run {
       if (hasTimedOut && leftMs > POLL_MS && this.#pending.size > this.working + this.#sleeps.size) journal.refresh();
     } else {
       const calls = [...this.#pending.values()];
+      const awaitsChild = calls.some(({ id, entry }) => entry.kind === "child" && journal.rows.has(id));
+      const timesUs = [sleep?.untilUs, journal.resumeAtUs].filter((time) => time !== undefined);
       return {
-        calls_ended: calls.some(({ entry }) => entry.kind === "child") ? journal.page.calls_ended + 1 : 0,
-        until_cluster_us: sleep?.untilUs ?? 0,
+        calls_ended: awaitsChild ? journal.page.calls_ended + 1 : 0,
+        until_cluster_us: timesUs.length > 0 ? Math.min(...timesUs) : 0,
         // Sending `seen_number` also asks the cluster for a last attempt in which to clean up if the task is cancelled. Omit it
         // while the journal is empty, because there is nothing to clean up.
         seen_number: journal.rows.size > 0 ? journal.page.last_number : undefined,

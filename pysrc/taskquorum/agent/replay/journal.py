@@ -26,6 +26,7 @@ from taskquorum.agent.replay.host import Holding, Requests
 from taskquorum.agent.replay.legacy.servers import OlderServer, is_refusal_of_older_server
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runtime.callers import EngineFuture, spawn
+from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
@@ -545,8 +546,8 @@ class Journal:
             return response
 
         # Do not retry if the tenant has too many unfinished tasks. This task counts towards that limit, so it could wait forever
-        # for room for its child.
-        response = await persist(self.hold, once, gives_up_on=_is_count_limit if path == "/call" else None)
+        # for room for its child. If memory is full, the task is suspended instead, because other tasks need its slot to finish.
+        response = await persist(self.hold, once, gives_up_on=_is_lack_of_room if path == "/call" else None)
         self._note_time(response)
         if body is not None:
             self.hold.note_start_confirmed()
@@ -569,7 +570,9 @@ def _encode_record(wire: Mapping[str, Any], result: bytes | None) -> bytes:
     return b'%b,"result":%b}' % (fields[:-1], result)
 
 
-def _is_count_limit(error: Exception) -> bool:
+def _is_lack_of_room(error: Exception) -> bool:
+    if resume_time_us(error) is not None:
+        return True
     refusal = error if isinstance(error, ProblemError) else error.__cause__
     return isinstance(refusal, ProblemError) and refusal.code.startswith("too_many")
 

@@ -23,6 +23,7 @@ from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.semaphores import queueing
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.interpreter import broken_probes
+from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.step_errors import failures
 from taskquorum.common.json_values import encode
@@ -146,6 +147,9 @@ class Waits:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
         if (error := done.exception()) is None or call.stage is Stage.OVER:
             return
+        if (resume_us := resume_time_us(error)) is not None:
+            self.suspend_until(resume_us)
+            return
         if isinstance(error, Cancelled) and not self._state.is_cancelled:
             # The cluster rejected the write because the task is cancelled, and the cancel command has not arrived yet. Interrupt
             # the function now. Otherwise the late command would interrupt its cleanup code.
@@ -160,6 +164,12 @@ class Waits:
             self._engine.deliver_unrecorded(call, call.raised if call.raised and not isinstance(error, LeaseLost) else error)
 
     # ---- suspending -----------------------------------------------------------------------------
+
+    def suspend_until(self, cluster_us: int) -> None:
+        """Suspends the task once its running steps have finished. It resumes at that time, or earlier if a sleep ends."""
+        entries = self._ledger.history.entries
+        ends_us = [entries[call.id].until_cluster_us for call in self._sleeps if call.id in entries]
+        self._engine.end(self.suspension({"until_cluster_us": min([cluster_us, *filter(None, ends_us)])}))
 
     def suspend_if_idle(self, now: float) -> float | None:
         """Called when nothing can be delivered or started. Suspends the task, or returns the seconds until the next check."""
