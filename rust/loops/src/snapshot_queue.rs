@@ -42,6 +42,7 @@ pub struct SnapshotQueue {
     waiting: VecDeque<(u64, Bytes)>,
     /// The peer's Raft id and the transfer number of the current transfer.
     current: Option<(u64, u64)>,
+    is_installed: bool,
 }
 
 impl SnapshotQueue {
@@ -54,6 +55,13 @@ impl SnapshotQueue {
     /// Records the peer and the number of the transfer that is starting.
     pub fn begin(&mut self, to: u64, transfer: u64) {
         self.current = Some((to, transfer));
+        self.is_installed = false;
+    }
+
+    /// Returns whether the receiver has confirmed the current transfer. It can do so while the sender is still pausing after its
+    /// last chunk.
+    pub fn is_installed(&self) -> bool {
+        self.is_installed
     }
 
     /// Returns whether other peers are waiting for a snapshot.
@@ -72,6 +80,7 @@ impl SnapshotQueue {
                 self.waiting.push_back((to, raft_message));
             }
             SnapshotNews::Answer { from, answer } if self.current == Some((from, answer.transfer)) => {
+                self.is_installed = answer.installed;
                 return if answer.installed { Ok(Progress::Installed) } else { Err(answer.reason) };
             }
             SnapshotNews::Resume { from, resume } if self.current == Some((from, resume.transfer)) => {
@@ -120,7 +129,9 @@ mod tests {
         for other in [answer(3, 7, true), answer(2, 6, false), SnapshotNews::Broken { to: 3 }] {
             assert_eq!(queue.on_news(other), Ok(Progress::None));
         }
+        assert!(!queue.is_installed());
         assert_eq!(queue.on_news(answer(2, 7, true)), Ok(Progress::Installed));
+        assert!(queue.is_installed());
         assert_eq!(queue.on_news(answer(2, 7, false)), Err("full".to_owned()));
         assert!(queue.on_news(SnapshotNews::Broken { to: 2 }).is_err());
     }

@@ -277,13 +277,12 @@ impl SnapshotSender {
 
     fn wait_for_answer(&mut self) -> Result<(), String> {
         let until = Instant::now() + INSTALL_TIMEOUT;
-        loop {
+        while !self.queue.is_installed() {
             let news =
                 self.news.recv_deadline(until).map_err(|_| "the peer did not confirm the installation in time".to_owned())?;
-            if self.queue.on_news(news)? == Progress::Installed {
-                return Ok(());
-            }
+            self.queue.on_news(news)?;
         }
+        Ok(())
     }
 }
 
