@@ -120,7 +120,7 @@ tests:
         exp_alerts: &lost
           - exp_labels: {job: taskquorum, severity: critical}
             exp_annotations:
-              summary: "only 0 nodes respond to Prometheus. Without a majority, the cluster cannot accept writes."
+              summary: "only 0 voters respond to Prometheus. Without a majority, the cluster cannot accept writes."
               runbook: docs/operations/troubleshooting.md#a-majority-is-down
       - {eval_time: 9m30s, alertname: no_majority, exp_alerts: *lost}
       - eval_time: 7m
@@ -128,6 +128,133 @@ tests:
         exp_alerts:
           - exp_labels: {job: taskquorum, severity: warning}
             exp_annotations: {summary: "100% of the nodes are down", runbook: docs/operations/alerts.md#node_failures}
+
+  - name: the view of a follower that is cut off is not the cluster's
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="a"}', values: "0x20"}
+      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="c"}', values: "0+5x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="down"}', values: "1x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="healthy"}', values: "2x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="down"}', values: "2x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="healthy"}', values: "1x20"}
+      - {series: 'taskquorum_has_leader{job="taskquorum",instance="a"}', values: "1x20"}
+      - {series: 'taskquorum_has_leader{job="taskquorum",instance="c"}', values: "0x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: election_failures}
+      - eval_time: 1m
+        alertname: node_failures
+        exp_alerts:
+          - exp_labels: {job: taskquorum, severity: warning}
+            exp_annotations:
+              summary: "33.33% of the nodes are down"
+              runbook: docs/operations/alerts.md#node_failures
+
+  - name: neither is the view of such a follower of an earlier release
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="a"}', values: "0x20"}
+      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="c"}', values: "0+5x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="down"}', values: "1x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="healthy"}', values: "2x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="down"}', values: "2x20"}
+      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="healthy"}', values: "1x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: election_failures}
+      - eval_time: 1m
+        alertname: node_failures
+        exp_alerts:
+          - exp_labels: {job: taskquorum, severity: warning}
+            exp_annotations:
+              summary: "33.33% of the nodes are down"
+              runbook: docs/operations/alerts.md#node_failures
+
+  - name: a rolling restart in which each node misses one scrape is no failure
+    interval: 5s
+    input_series:
+      - {series: 'up{job="taskquorum",instance="a"}', values: "1x3 0 1x12"}
+      - {series: 'up{job="taskquorum",instance="b"}', values: "1x4 0 1x11"}
+      - {series: 'up{job="taskquorum",instance="c"}', values: "1x5 0 1x10"}
+    alert_rule_test:
+      - {eval_time: 35s, alertname: node_failures}
+      - {eval_time: 45s, alertname: node_failures}
+
+  - name: observers neither make nor break a majority, even while they are down
+    interval: 5s
+    input_series:
+      - {series: 'up{job="taskquorum",instance="a"}', values: "1x60"}
+      - {series: 'up{job="taskquorum",instance="b"}', values: "1x30 0x29"}
+      - {series: 'up{job="taskquorum",instance="c"}', values: "1 0x59"}
+      - {series: 'up{job="taskquorum",instance="x"}', values: "1 0x29 1x29"}
+      - {series: 'up{job="taskquorum",instance="y"}', values: "1 0x29 1x29"}
+      - {series: 'taskquorum_is_voter{job="taskquorum",instance="a"}', values: "1x60"}
+      - {series: 'taskquorum_is_voter{job="taskquorum",instance="b"}', values: "1x30 stale"}
+      - {series: 'taskquorum_is_voter{job="taskquorum",instance="c"}', values: "1 stale"}
+      - {series: 'taskquorum_is_voter{job="taskquorum",instance="x"}', values: "0 stale _x28 0x29"}
+      - {series: 'taskquorum_is_voter{job="taskquorum",instance="y"}', values: "0 stale _x28 0x29"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: no_majority}
+      - eval_time: 4m
+        alertname: no_majority
+        exp_alerts:
+          - exp_labels: {job: taskquorum, severity: critical}
+            exp_annotations:
+              summary: "only 1 voters respond to Prometheus. Without a majority, the cluster cannot accept writes."
+              runbook: docs/operations/troubleshooting.md#a-majority-is-down
+
+  - name: time without service counts, except before the first start and for one missed scrape
+    interval: 5s
+    input_series:
+      - {series: 'up{job="taskquorum",instance="a"}', values: "0x9 1x9 0 1x78 0x2 1x99"}
+      - {series: 'taskquorum_applied_index{job="taskquorum",instance="a"}', values: "_x10 7x9 stale 7x78 stale _x2 7x99"}
+    alert_rule_test:
+      - {eval_time: 45s, alertname: availability}
+      - {eval_time: 2m, alertname: availability}
+      - eval_time: 9m
+        alertname: availability
+        exp_alerts:
+          - exp_labels: {job: taskquorum, severity: critical, scope: cluster}
+            exp_annotations:
+              summary: "the cluster was able to serve requests for only 95.08% of the last 5 min"
+              runbook: docs/operations/alerts.md#availability
+      - {eval_time: 15m, alertname: availability}
+
+  - name: memory is a warning above 70 % of the backlog's capacity or 90 % of the limit, and critical at full capacity
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_backlog_bytes{job="taskquorum",instance="a"}', values: "70x11 71x11 100x11 0x35"}
+      - {series: 'taskquorum_backlog_capacity_bytes{job="taskquorum",instance="a"}', values: "100x71"}
+      - {series: 'taskquorum_memory_used_bytes{job="taskquorum",instance="a"}', values: "90x47 91x11 50x11"}
+      - {series: 'taskquorum_memory_limit_bytes{job="taskquorum",instance="a"}', values: "100x71"}
+    alert_rule_test:
+      - {eval_time: 50s, alertname: memory_full}
+      - eval_time: 1m30s
+        alertname: memory_full
+        exp_alerts:
+          - exp_labels: {job: taskquorum, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a uses 71% of its memory or of its room for unfinished tasks"
+              runbook: docs/operations/alerts.md#memory_full
+      - eval_time: 2m30s
+        alertname: memory_full
+        exp_alerts:
+          - exp_labels: {job: taskquorum, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a uses 100% of its memory or of its room for unfinished tasks"
+              runbook: docs/operations/alerts.md#memory_full
+          - exp_labels: {job: taskquorum, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has no memory for more unfinished tasks, so submits are rejected"
+              runbook: docs/operations/alerts.md#memory_full
+      - {eval_time: 3m50s, alertname: memory_full}
+      - eval_time: 4m30s
+        alertname: memory_full
+        exp_alerts:
+          - exp_labels: {job: taskquorum, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a uses 91% of its memory or of its room for unfinished tasks"
+              runbook: docs/operations/alerts.md#memory_full
+      - {eval_time: 5m50s, alertname: memory_full}
 
   - name: a disk is judged by its free share, once as a warning and once where submits are refused
     interval: 5s

@@ -5,20 +5,40 @@ groups:
   - name: taskquorum
     interval: 5s
     rules:
+      - record: taskquorum:voter
+        # 1 for each target that votes. A node that is down keeps its last value. A node that has never reported one, such as a
+        # node of an earlier release, counts as a voter.
+        expr: >-
+          taskquorum_is_voter{job="taskquorum"}
+          or last_over_time(taskquorum:voter[1h]) and up{job="taskquorum"}
+          or up{job="taskquorum"} * 0 + 1
+
+      - record: taskquorum:serving
+        # 1 while some node responds and has a leader. A node of an earlier release only has to respond. The series begins with
+        # the cluster's first commit, so that the time before its installation is not an outage.
+        expr: >-
+          max by (job) (taskquorum_has_leader{job="taskquorum"} or up{job="taskquorum"})
+          and on (job) (taskquorum_applied_index > 0 or last_over_time(taskquorum:serving[1h]))
+
       - alert: no_majority
         # The second half of the expression fires when Prometheus scrapes no node at all.
         expr: >-
-          sum by (job) (up{job="taskquorum"}) <= count by (job) (up{job="taskquorum"}) / 2
+          sum by (job) (up and taskquorum:voter == 1) <= sum by (job) (taskquorum:voter) / 2
           or absent(up{job="taskquorum"}) * 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "only {{ $value }} nodes respond to Prometheus. Without a majority, the cluster cannot accept writes."
+          summary: "only {{ $value }} voters respond to Prometheus. Without a majority, the cluster cannot accept writes."
           runbook: docs/operations/troubleshooting.md#a-majority-is-down
 
       - alert: election_failures
-        # Round the value, because `increase` extrapolates and may report three failures as 3.2.
-        expr: max by (job) (round(increase(taskquorum_election_failures_total[5m]))) > 3
+        # A node that is cut off counts failures too, so take the lowest count among the voters that respond. Round the value,
+        # because `increase` extrapolates and may report three failures as 3.2.
+        expr: >-
+          min by (job) (
+            round(increase(taskquorum_election_failures_total[5m]))
+            and taskquorum_election_failures_total unless taskquorum_is_voter == 0
+          ) > 3
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations:
@@ -43,7 +63,7 @@ groups:
         # The second half of the expression covers assignments that are never committed.
         expr: >-
           histogram_quantile(0.99, sum by (job, le) (rate(taskquorum_placement_seconds_bucket[1m]))) > 0.5
-          or max by (job) (taskquorum_placement_oldest_seconds) > 0.5
+          or max by (job) (taskquorum_placement_oldest_seconds unless taskquorum_has_leader == 0) > 0.5
         keep_firing_for: 30s
         labels: {severity: warning}
         annotations:
@@ -52,15 +72,19 @@ groups:
 
       - alert: node_failures
         # Only running nodes report which nodes are down. The second half of the expression works even when none is left. A node
-        # lags briefly in every election, so lagging nodes count only if they have raised the nodes' own alert.
+        # lags briefly in every election, so lagging nodes count only if they have raised the nodes' own alert. A node without a
+        # leader may be the one that is cut off, so its view is ignored. In earlier releases, only its failed elections show that.
+        # A target must miss two scrapes, so that the single misses of a rolling restart do not add up.
         expr: >-
           max by (job) (
             sum by (job, instance) (
               taskquorum_nodes{status="down"}
               or taskquorum_nodes{status="lagging"} and on (job, instance) taskquorum_alert{name="node_failures"} > 0
             ) / sum by (job, instance) (taskquorum_nodes)
+            unless on (job, instance) (taskquorum_has_leader == 0 or irate(taskquorum_election_failures_total[1m]) > 0)
           ) > 0.1
-          or avg by (job) (up{job="taskquorum"} == bool 0) > 0.1
+          or avg by (job) (up{job="taskquorum"} + up{job="taskquorum"} offset 5s == bool 0) > 0.1
+        for: 10s
         keep_firing_for: 30s
         labels: {severity: warning}
         annotations:
@@ -77,8 +101,8 @@ groups:
           runbook: docs/operations/alerts.md#state_inconsistent
 
       - alert: availability
-        # Intentional rejections (429 for limits, 507 for a full disk, 503 from a probe) are not failures. At least 10 requests
-        # are needed. The failures must fall into three intervals of 15 s, so that one election does not fire the alert.
+        # Intentional rejections (429 for limits, 507 for a full disk or memory, 503 from a probe) are not failures. At least 10
+        # requests are needed. The failures must fall into three intervals of 15 s, so that one election does not fire the alert.
         expr: >-
           1 - sum by (job, instance) (
             increase(taskquorum_http_answers_total{status=~"5..",status!="507",path!~".*/(healthz|readyz)"}[5m])
@@ -92,6 +116,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} successfully handled only {{ $value | humanizePercentage }} of its requests in 5 min"
+          runbook: docs/operations/alerts.md#availability
+
+      - alert: availability
+        # Requests that get no response are not counted anywhere, so this rule measures the time in which no node serves. One
+        # election or one quick restart can spoil a single evaluation, so two are needed.
+        expr: >-
+          avg_over_time(taskquorum:serving[5m]) < 0.99
+          and count_over_time(taskquorum:serving[5m]) - sum_over_time(taskquorum:serving[5m]) >= 2
+        keep_firing_for: 30s
+        labels: {severity: critical, scope: cluster}
+        annotations:
+          summary: "the cluster was able to serve requests for only {{ $value | humanizePercentage }} of the last 5 min"
           runbook: docs/operations/alerts.md#availability
 
       - alert: disk_full
@@ -108,6 +144,24 @@ groups:
         keep_firing_for: 30s
         labels: {severity: critical}
         annotations: *disk
+
+      - alert: memory_full
+        expr: >-
+          max by (job, instance) (taskquorum_backlog_bytes / taskquorum_backlog_capacity_bytes) > 0.7
+          or max by (job, instance) (taskquorum_memory_used_bytes / taskquorum_memory_limit_bytes) > 0.9
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory or of its room for unfinished tasks"
+          runbook: docs/operations/alerts.md#memory_full
+
+      - alert: memory_full
+        expr: max by (job, instance) (taskquorum_backlog_bytes / taskquorum_backlog_capacity_bytes) >= 1
+        keep_firing_for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no memory for more unfinished tasks, so submits are rejected"
+          runbook: docs/operations/alerts.md#memory_full
 
       - alert: blobs_missing
         expr: max by (job, instance) (taskquorum_blobs_missing) > 0

@@ -120,6 +120,18 @@ def test_failures_outside_the_window_do_not_count() -> None:
     assert [bool(names) for names in run(grown)] == [False, False, True, True, True, False]
 
 
+def test_elections_that_fail_while_a_node_is_cut_off_are_a_warning_that_ends_with_the_cut():
+    alerts = Alerts(Limits())
+    alerts.observe(Sample(), 0, START)
+    cut_off = Sample(election_failures=20, is_isolated=True, members=3, down=["b", "c"])
+    shown = alerts.observe(cut_off, 20, START)
+    assert [(alert.name, alert.severity) for alert in shown] == [("election_failures", "warning"), ("node_failures", "warning")]
+    assert all("Either it is cut off" in alert.summary for alert in shown)
+    assert alerts.observe(Sample(election_failures=21), 60, START) == []
+    [alert] = alerts.observe(Sample(election_failures=25), 70, START)
+    assert (alert.name, alert.severity, alert.value) == ("election_failures", "critical", 4)
+
+
 def test_the_availability_alert_needs_at_least_ten_requests() -> None:
     assert run([(0, CALM), (1, Sample(requests=9, errors=9))]) == [[], []]
     assert run([(0, CALM), (1, Sample(requests=10, errors=10))]) == [[], ["availability"]]
