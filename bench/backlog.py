@@ -1,8 +1,9 @@
 """Floods three real nodes with waiting tasks until they refuse more: `python -m bench.backlog [KIND ...] [--memory-mib 512]`.
 
-For each kind of task, it fills the cluster through all nodes, kills and restarts the leader, fills it again, and then starts an
-agent. The run fails if a node's peak memory exceeds its limit, if an acknowledged task does not complete, or if submits are still
-refused at the end. With `--sizes`, it instead reports the memory of one waiting task on a single node.
+For each kind of task, it fills the cluster through all nodes, kills the leader, restarts it from a snapshot, fills the cluster
+again, and then starts an agent. The run fails if a node's peak memory exceeds its limit, if an acknowledged task does not
+complete, or if submits are still refused at the end. With `--sizes`, it instead reports the memory of one waiting task on a
+single node.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from taskquorum import Agent, Context, Task
+from taskquorum import Agent, Client, Context, Task
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.process import Process
 from tests.support.waiting import until
@@ -25,6 +26,7 @@ from tests.support.waiting import until
 REQUESTS_MAX: Final = 20_000
 DRAIN_S_MAX: Final = 420.0
 CHILDREN: Final = 3
+GRAPH_TASKS: Final = 10
 NOTES: Final = {f"note-{number}": "n" * 200 for number in range(8)}
 """Labels that the children inherit. They make the parents large, so that a run needs fewer of them."""
 
@@ -43,6 +45,11 @@ KINDS: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
     },
     "keys": lambda number: {"task_type": "leaf", "concurrency": {"key": f"customer-{number}", "max": 1}},
     "sessions": lambda number: {"task_type": "leaf", "session": f"session-{number}"},
+    "needs": lambda number: {"task_type": "leaf", "requirements": {"capabilities": {"code": number % 10_000 / 10_000}}},
+    "graphs": lambda number: {
+        "task_type": "whole",
+        "tasks": [KINDS["claims"](number * GRAPH_TASKS + part) | {"name": f"part-{part}"} for part in range(GRAPH_TASKS)],
+    },
     "calls": lambda number: {"task_type": "calls", "labels": NOTES},
     "expands": lambda number: {"task_type": "expands", "labels": NOTES},
 }
@@ -95,15 +102,27 @@ def flood(cluster: Cluster, kind: str, numbers: Iterator[int], batch: int) -> in
         return sum(sum(pool.map(lambda node, size=size: fill(node, kind, numbers, size), nodes)) for size in (batch, 100))
 
 
+def truncate_log(cluster: Cluster) -> None:
+    """Makes a node that is down need a snapshot, which it has to load beside its own state."""
+    with Client(cluster.servers) as client:
+        for number in range(20):
+            client.kv_put(f"filler-{number}", "f" * 100_000)
+    leader = cluster.leader()
+    assert leader.call("POST", "/cluster/snapshot", {}, timeout_s=60).status == 200
+    time.sleep(6)  # The leader keeps the log for a follower until that follower counts as down.
+
+
 def measure_flood(kind: str, memory_mib: int, batch: int) -> dict[str, Any]:
     numbers = itertools.count()
-    with Cluster(3, settings=f"memory_bytes = {memory_mib << 20}\n", timers=QUICK_ELECTIONS) as cluster:
+    settings = f"memory_bytes = {memory_mib << 20}\n[node]\nkeep_entries = 10\nkeep_bytes = 1048576\n"
+    with Cluster(3, settings=settings, timers=QUICK_ELECTIONS) as cluster:
         accepted = flood(cluster, kind, numbers, batch)
         killed = cluster.leader()
         peaks = {"killed leader": peak_mib(killed)}
         killed.kill()
-        cluster.leader()
+        truncate_log(cluster)
         cluster.restart(killed)
+        assert gauge(killed, "snapshots_received_total") > 0
         accepted += flood(cluster, kind, numbers, batch)
 
         began = time.monotonic()
@@ -141,7 +160,7 @@ def measure_size(kind: str, memory_mib: int) -> dict[str, Any]:
 
 
 def serve(servers: str) -> None:
-    agent = Agent(servers, slots=256)
+    agent = Agent(servers, slots=256, capabilities={"code": 1.0})
     for function in (leaf, calls, expands):
         agent.add(function.__name__, function)
     agent.run()

@@ -95,7 +95,7 @@ class Room:
         now = self._clock()
         if now > self._waiting_until + CALM_S:
             self._waiting_since = now
-        longest_s = min(WAIT_S_MAX, max(WAIT_S_MIN, (now - self._waiting_since) / 2))
+        longest_s = min(WAIT_S_MAX, max(WAIT_S_MIN, (now - self._waiting_since) / 4))
         self._waiting_until = now
         return random.uniform(longest_s / 2, longest_s)
 

@@ -243,6 +243,8 @@ impl ApplyLoop {
 
     fn install(&mut self, state_dir: String, index: u64, host: &mut impl ApplyHost) -> Result<(), String> {
         failpoint::point!("runtime::apply_thread::install_before");
+        // Free the old state first, because a node may not have memory for two backlogs. Every error below stops the node.
+        self.driver = None;
         let opened = host.open(&state_dir).map_err(|e| e.to_string())?;
         let driver = load(&opened, self.proposer)?;
         let found = driver.machine().applied_index();

@@ -27,8 +27,9 @@ pub struct Limits {
     given: u32,
     keys: HashMap<(String, String), u32>,
     rates: HashMap<(String, String), u32>,
-    /// The limits of each concurrency key, indexed by limit number.
-    by_key: HashMap<Vec<u8>, BTreeMap<u32, KeyLimit>>,
+    /// The limits of each concurrency key, indexed by limit number. They are boxed, because a map allocates room for eleven
+    /// entries and most keys have one.
+    by_key: HashMap<Vec<u8>, BTreeMap<u32, Box<KeyLimit>>>,
     /// For each task, the limits to drop when it finishes, each with its concurrency key.
     by_task: HashMap<TaskId, Vec<(LimitName, Vec<u8>)>>,
     /// Concurrency keys whose free capacity must be recomputed at the end of the batch.
@@ -90,7 +91,7 @@ impl Limits {
             if let Some(anchor) = user.own.or(user.ancestors.first().copied()) {
                 self.by_task.entry(anchor).or_default().push((name.clone(), key.clone()));
             }
-            self.by_key.entry(key.clone()).or_default().insert(limit, KeyLimit { user, max: rule.max, told });
+            self.by_key.entry(key.clone()).or_default().insert(limit, Box::new(KeyLimit { user, max: rule.max, told }));
             self.changed.insert(key);
         }
         self.numbers.insert(name, limit);
@@ -107,7 +108,7 @@ impl Limits {
     pub fn ended(&mut self, task: TaskId, columns: &mut Columns) {
         for (name, key) in self.by_task.remove(&task).unwrap_or_default() {
             let limit = self.numbers.remove(&name).and_then(|number| self.by_key.get_mut(&key)?.remove(&number));
-            if let Some(KeyLimit { max, told, .. }) = limit.filter(|limit| limit.told.kept.is_some()) {
+            if let Some(KeyLimit { max, told, .. }) = limit.map(|limit| *limit).filter(|limit| limit.told.kept.is_some()) {
                 columns.limits.extend(json(&LimitJson { max, kept: None, ..told }));
             }
         }
@@ -119,7 +120,7 @@ impl Limits {
         for key in std::mem::take(&mut self.changed) {
             let Some(limits) = self.by_key.get_mut(&key) else { continue };
             let places = live.key_places(&key);
-            for KeyLimit { user, max, told } in limits.values_mut() {
+            for KeyLimit { user, max, told } in limits.values_mut().map(Box::as_mut) {
                 let allowed = places.as_ref().map_or(*max, |places| places.running.saturating_add(places.room_for(user, *max)));
                 let keepers = || places.iter().flat_map(|places| &places.kept_by).map(TaskId::to_string).collect();
                 let kept = (allowed < *max).then(|| (*max - allowed, keepers()));
