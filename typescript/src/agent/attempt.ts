@@ -11,18 +11,20 @@ import { persist } from "./batches.ts";
 import type { Channel } from "./channel.ts";
 import { type Clock, REAL_CLOCK } from "./clock.ts";
 import type { Held, Lease } from "./lease.ts";
-import { Log } from "./log.ts";
 import { Output } from "./output.ts";
 import { Sequence } from "./sequence.ts";
 import type { AttemptSpans } from "./spans.ts";
+import { Updates } from "./updates.ts";
 
 const LEASE_POLL_MS = 20;
 /** The maximum size of step records that are batched with other tasks' records. Larger ones get their own request. */
 const SHARED_CHARACTERS_MAX = 64 << 10;
 
+export type Assignment = wire.Assignment & { devices?: Record<string, number[]> };
+
 export class Attempt {
   readonly held: Held;
-  assignment: wire.Assignment;
+  assignment: Assignment;
   readonly channel: Channel;
   readonly clock: Clock;
   spans: AttemptSpans | undefined;
@@ -32,7 +34,7 @@ export class Attempt {
   readonly call: Call;
   /** The cost that was not charged with a step's record, and is therefore charged to the attempt itself. */
   readonly cost: Amounts = {};
-  /** Numbers the requests with step records and log lines. */
+  /** Numbers the requests with step records, log lines and progress. */
   sequence = new Sequence();
   isCancelled: boolean;
   /** True once the function has finished or is suspended. */
@@ -44,12 +46,12 @@ export class Attempt {
   readonly #followers = new Set<(reason: unknown) => void>();
   readonly #running = new Set<Promise<unknown>>();
   #output: Output | undefined;
-  #log: Log | undefined;
+  #updates: Updates | undefined;
   #started: Promise<void> | undefined;
   #isWoken = false;
   #wake: (() => void) | undefined;
 
-  constructor(assignment: wire.Assignment, channel: Channel, lease: Pick<Lease, "isValid">, clock: Clock = REAL_CLOCK) {
+  constructor(assignment: Assignment, channel: Channel, lease: Pick<Lease, "isValid">, clock: Clock = REAL_CLOCK) {
     const { task_id, epoch, tenant } = assignment;
     this.held = { task_id, epoch };
     this.assignment = assignment;
@@ -75,16 +77,24 @@ export class Attempt {
     return this.#output;
   }
 
-  get log(): Log {
-    this.#log ??= new Log((log) => {
-      const report = { ...this.held, log, sequence: this.sequence.next() };
-      return this.channel.report(report, JSON.stringify(log).length);
-    });
-    return this.#log;
+  get updates(): Updates {
+    this.#updates ??= new Updates((update) => {
+      const report = { ...this.held, ...update, sequence: this.sequence.next() };
+      return this.channel.report(report, JSON.stringify(update).length);
+    }, this.signal);
+    return this.#updates;
+  }
+
+  /** The numbers of the attempt's GPUs, or else those of the divided resource whose name comes first. */
+  get devices(): readonly number[] {
+    const { devices = {} } = this.assignment;
+    const [firstName = ""] = Object.keys(devices).sort();
+    const numbers = devices.gpu_milli ?? devices[firstName] ?? [];
+    return Object.freeze([...numbers]);
   }
 
   async closeOutput(): Promise<void> {
-    await this.#log?.flush();
+    await this.#updates?.close();
     await this.#output?.close();
   }
 

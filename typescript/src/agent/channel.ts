@@ -7,11 +7,12 @@ import { type Link, sleep } from "../link.ts";
 import type * as wire from "../wire.ts";
 import { Batches, isTemporary, persist } from "./batches.ts";
 import type { Held } from "./lease.ts";
+import type { Update } from "./updates.ts";
 
 const DEFERRED_MS = 200;
 
-/** Reports that an attempt has started or, with `status`, that it has ended. With `log`, it adds lines to the task's log. */
-export type Report = Held & Partial<wire.TaskFinished> & { log?: wire.LogLine[]; sequence?: number };
+/** Reports that an attempt has started or, with `status`, that it has ended. With `log`, it carries log lines and progress. */
+export type Report = Held & Partial<wire.TaskFinished> & Partial<Update> & { sequence?: number };
 
 export class Channel {
   readonly link: Link;

@@ -1,5 +1,6 @@
 // The object through which a task function makes durable calls.
 
+import { inspect } from "node:util";
 import { download, upload } from "../blobs.ts";
 import type { SubmitOptions } from "../client.ts";
 import { type TaskType, typeOf } from "../definitions.ts";
@@ -20,9 +21,9 @@ import type { Entry, Write } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
 import { askUntilValid, formSchemaOf, isLibrarySchema } from "./answers.ts";
-import type { LogLevel } from "./log.ts";
 import { type SessionChanges, TurnSession } from "./session.ts";
 import { withSpan } from "./spans.ts";
+import type { LogLevel } from "./updates.ts";
 import { warnOfRepeats } from "./warnings.ts";
 
 const EVENT_BYTES_MAX = 64 << 10;
@@ -96,6 +97,14 @@ export class Context {
   /** The names of the units, such as `tokens`, that have a limit in the task's budgets or in its `max_cost`. */
   get budgetUnits(): readonly string[] {
     return this.#run.attempt.assignment.budget_units ?? [];
+  }
+
+  /**
+   * The numbers of the GPUs or other devices that this attempt may use, or an empty array. They can change after any wait, so
+   * read them inside the step that uses them.
+   */
+  get devices(): readonly number[] {
+    return this.#run.attempt.devices;
   }
 
   /** True if an earlier attempt has already run the current code. Use it to leave out repeated log lines. */
@@ -254,7 +263,31 @@ export class Context {
   /** Adds a line to the task's log, which `taskquorum logs` and the dashboard show. A replay does not repeat it. */
   log(text: string, level: LogLevel = "info"): void {
     if (!LOG_LEVELS.includes(level)) throw refusal("invalid_option", `ctx.log needs one of the levels ${LOG_LEVELS.join(", ")}`);
-    if (!this.isReplaying) this.#run.attempt.log.add(String(text), level);
+    if (!this.isReplaying) this.#run.attempt.updates.log(String(text), level);
+  }
+
+  /**
+   * Reports the share of the work that is done, from 0 to 1. Of several calls in quick succession, only the latest is sent.
+   * Without `message`, the previous message stays.
+   */
+  progress(fraction: number, message?: string): void {
+    checkFraction("progress", fraction);
+    if (scope.getStore()?.step?.isOver) return;
+    // A replay reports too, because the cluster resets the progress for each attempt.
+    this.#run.attempt.updates.setProgress({ progress: fraction, message: String(message ?? "") });
+  }
+
+  /**
+   * Rates the task's result from 0 to 1, which adjusts the agent's learned capability levels when the task completes.
+   * The last call wins. It throws inside a step, because a replay would lose the value.
+   */
+  setQuality(value: number): void {
+    checkFraction("setQuality", value);
+    if (scope.getStore()?.step) {
+      const remedy = "Return the value from the step, and call ctx.setQuality after it";
+      throw refusal("not_durable", `ctx.setQuality was called inside a step, so a replay would lose it. ${remedy}`);
+    }
+    this.#run.quality = value;
   }
 
   /** Stores bytes, and returns a reference for a result or a child's data. Call it inside the step that makes the bytes. */
@@ -291,6 +324,12 @@ export class Context {
   #json(value: unknown, what: string, isPlain = false): string {
     return orRefusal(() => encode(value, what, { blobField: this.#run.attempt.link.blobField, repairs: true, isPlain }));
   }
+}
+
+function checkFraction(method: string, value: unknown): void {
+  if (typeof value === "number" && value >= 0 && value <= 1) return;
+  const remedy = typeof value === "number" && value > 1 ? ". Divide a percentage by 100" : "";
+  throw refusal("invalid_option", `ctx.${method} needs a number from 0 to 1, got ${inspect(value)}${remedy}`);
 }
 
 function checkNames(method: string, options: object, known: string[]): void {

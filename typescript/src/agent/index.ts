@@ -15,8 +15,8 @@ export type { Amounts, CallOptions } from "../replay/call.ts";
 export { StepError, TaskCancelled, TaskFailed } from "../replay/failures.ts";
 export type { EffectOptions, Step, StepOptions, WorkOptions } from "../replay/steps.ts";
 export type { AskOptions, ChildOptions, Context } from "./context.ts";
-export type { LogLevel } from "./log.ts";
 export type { TurnSession } from "./session.ts";
+export type { LogLevel } from "./updates.ts";
 export type { AgentOptions };
 
 /** How long `Link` retries one of the agent's requests. It is short because the agent has its own retry loops. */

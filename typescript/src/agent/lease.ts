@@ -3,11 +3,14 @@
 import { Worker } from "node:worker_threads";
 import type { Link } from "../link.ts";
 import type * as wire from "../wire.ts";
+import { LOAD_METER_SOURCE } from "./machine-load.ts";
 
 /**
  * The fraction of the lease during which the agent may start work. The remainder is a margin for clock drift and network delay.
  */
 const USABLE_SHARE = 0.75;
+/** Before this machine version, nodes ignore the label `taskquorum.load`, and would keep tasks away from a loaded agent. */
+const LOAD_MACHINE_VERSION_MIN = 14;
 
 /**
  * The source code of the heartbeat thread. It is a string because a bundler would not copy a separate file, and could rewrite the
@@ -15,19 +18,23 @@ const USABLE_SHARE = 0.75;
  */
 const PROGRAM = `
   const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
-  const { urls, headers, agent_epoch, heartbeat_ms } = workerData;
+  const { urls, headers, agent_epoch, heartbeat_ms, hasLoadLabel } = workerData;
   let [held, server, intervalMs] = [[], workerData.server, heartbeat_ms];
+  const meter = new (${LOAD_METER_SOURCE})("/");
+  let reportsLoad = false;
   parentPort.on("message", (message) => ({ held = held, server = server } = message));
   async function beat() {
     const used = server;
     const [sent, sentAt] = [held, [Date.now(), performance.timeOrigin + performance.now()]];
     let pauseMs = 50;
     try {
-      const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent }) };
+      const load = reportsLoad ? meter.read() : undefined;
+      const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent, load }) };
       const response = await fetch(urls[used], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
       const body = await response.json();
       if (response.status >= 500 || response.status === 429 || !(response.ok || body.code)) throw new Error();
       parentPort.postMessage(response.ok ? { sent, sentAt, answer: body } : { problem: body });
+      reportsLoad = hasLoadLabel && body.machine_version >= ${LOAD_MACHINE_VERSION_MIN};
       pauseMs = intervalMs = body.heartbeat_ms ?? intervalMs;
     } catch (error) {
       if (error.name === "TimeoutError") parentPort.postMessage({ silentServer: used });
@@ -63,11 +70,11 @@ export class Lease {
   readonly #thread: Worker;
   #until: Clocks = [0, 0];
 
-  constructor(link: Link, path: string, registered: wire.Registered, sentAt: Clocks, events: LeaseEvents) {
+  constructor(link: Link, path: string, registered: wire.Registered, sentAt: Clocks, hasLoadLabel: boolean, events: LeaseEvents) {
     this.#extend(sentAt, registered.lease_ms);
     const urls = link.servers.map((server) => `${server}${path}/heartbeat`);
     const headers = { ...link.headers, "Content-Type": "application/json" };
-    const workerData = { ...registered, urls, headers, server: link.current };
+    const workerData = { ...registered, urls, headers, hasLoadLabel, server: link.current };
     // The thread needs none of the loaders and hooks with which the process was started.
     this.#thread = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {} });
     this.#thread.on("error", events.failed).on("message", (message: Message) => {

@@ -88,7 +88,12 @@ export class Runner {
   async #resume(attempt: Attempt): Promise<Invocation | undefined> {
     const kept = this.#kept.get(attempt.held.task_id);
     this.#kept.delete(attempt.held.task_id);
-    return (await kept?.run.moveTo(attempt)) ? kept : undefined;
+    if (kept === undefined) return undefined;
+    const { progress } = kept.run.attempt.updates;
+    if (!(await kept.run.moveTo(attempt))) return undefined;
+    // The cluster resets the progress for each attempt. A replay would report it again, but this function is not replayed.
+    if (progress !== undefined) attempt.updates.setProgress(progress);
+    return kept;
   }
 
   async #end(
@@ -126,8 +131,9 @@ export class Runner {
       await warn(invocation.run, [...invocation.run.warningsAtEnd.values()]);
       const isChanged = invocation.changes.isChanged && assignment.session !== undefined;
       const session = isChanged ? await invocation.changes.toWire((json, bytesMax) => attempt.fit(json, bytesMax)) : undefined;
+      const { quality } = invocation.run;
       await attempt.channel.report(
-        { ...held, status: "completed", result, cost, session },
+        { ...held, status: "completed", result, cost, session, quality },
         result.text.length + (session ? 64 << 10 : 0),
       );
     }
@@ -221,7 +227,7 @@ async function fail(attempt: Attempt, thrown: unknown, isFinal = false): Promise
   if (!attempt.isCancelled) console.error(`taskquorum: ${task_type} ${task_id} has failed with ${code}: ${traceback ?? message}`);
   const error = { code, message, retryable: retryable && !isFinal, retry_after_ms };
   attempt.spans?.fail(message);
-  if (traceback !== undefined) attempt.log.add(traceback, "error");
-  await attempt.log.flush();
+  if (traceback !== undefined) attempt.updates.log(traceback, "error");
+  await attempt.updates.close();
   await attempt.channel.report({ ...attempt.held, status: "failed", error, cost: attempt.cost }, 4_000);
 }

@@ -5,6 +5,10 @@ import type { Connection } from "../link.ts";
 
 const STOP_MS = 30_000;
 const JOURNAL_LABEL = "taskquorum.journal";
+/** The maximum number of labels that the cluster accepts. An agent that has no room for `LOAD_LABEL` reports no load. */
+const LABELS_MAX = 64;
+/** With the value `rank`, the load that an agent reports changes its score, but never whether a task fits. */
+export const LOAD_LABEL = "taskquorum.load";
 
 export interface AgentOptions extends Omit<Connection, "fetch" | "timeoutMs"> {
   /** The agent's id. The default is different in each process. */
@@ -90,6 +94,7 @@ export function settle(options: AgentOptions): [Connection, Settings] {
     ...(settings.pin && { "taskquorum.pin": "true" }),
     ...(tenant && { "taskquorum.tenant": tenant }),
   };
+  if (Object.keys(settings.labels).length < LABELS_MAX) settings.labels[LOAD_LABEL] = "rank";
   return [{ servers, token, tenant }, settings];
 }
 

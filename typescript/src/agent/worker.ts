@@ -14,7 +14,7 @@ import { Channel } from "./channel.ts";
 import { clocks, type Held, Lease } from "./lease.ts";
 import { type Handler, Lost, Runner } from "./runner.ts";
 import type { Sequence } from "./sequence.ts";
-import type { Settings } from "./settings.ts";
+import { LOAD_LABEL, type Settings } from "./settings.ts";
 
 const MACHINE_VERSION_MIN = 12;
 const REGISTER_PAUSE_MS = 1_000;
@@ -72,7 +72,8 @@ export class Worker {
       const ended = new AbortController();
       setMaxListeners(0, ended.signal);
       const channel = new Channel(this.#link, this.#path, registered, ended.signal);
-      const lease = new Lease(this.#link, this.#path, registered, sentAt, {
+      const hasLoadLabel = this.#settings.labels[LOAD_LABEL] === "rank";
+      const lease = new Lease(this.#link, this.#path, registered, sentAt, hasLoadLabel, {
         renewed: (sent, answer) => this.#renewed(channel, sent, answer),
         rejected: (problem) => ended.abort(new ProblemError("the agent's heartbeat", problem)),
         failed: (error) => ended.abort(error),

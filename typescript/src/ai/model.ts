@@ -123,7 +123,7 @@ function watchForStop(
     const { input } = mostTokens(params, false);
     const received = Math.max(deltas, Math.floor(bytes / RECEIVED_BYTES_PER_TOKEN));
     const output = Math.min(received + STOP_MARGIN_TOKENS, params.maxOutputTokens ?? Infinity);
-    run?.attempt.log.add(`a stopped call of ${model.modelId} was charged ${input} input and ${output} output tokens`, "info");
+    run?.attempt.updates.log(`a stopped call of ${model.modelId} was charged ${input} input and ${output} output tokens`, "info");
     return new Meter(ctx, model, options).costOf({ input, output });
   };
   const stream = { step, cost };

@@ -59,6 +59,8 @@ export class Run {
   working = 0;
   /** Whether the task's cancellation waits for running effects, so that the function receives their results first. */
   finishesEffects = false;
+  /** The function's rating of its result. It belongs to the run, because a suspended run can continue in another attempt. */
+  quality: number | undefined;
   #cancelDeadlineMs: number | undefined;
   #main: (() => unknown) | undefined;
   #finish: Finish | undefined;

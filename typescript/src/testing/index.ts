@@ -24,6 +24,8 @@ export interface RunOptions extends Script {
   inputs?: Record<string, unknown>;
   /** The value of `ctx.dueAt`. */
   dueAt?: Date;
+  /** The value of `ctx.devices`. Children have no devices. */
+  devices?: readonly number[];
   /** The retry policy. The default is that of the task's type. */
   retry?: wire.RetryPolicy;
 }
@@ -40,6 +42,12 @@ export interface TestedTask<Result = unknown> {
   status: "completed" | "failed" | "cancelled" | "input_required" | "waiting";
   /** The result, if the task has completed. */
   result?: Result;
+  /** The value from `ctx.setQuality`, if the task has completed. */
+  quality?: number;
+  /** The last fraction from `ctx.progress`. */
+  progress?: number;
+  /** The last message from `ctx.progress`. */
+  progress_message?: string;
   /** The error, if the task has failed. */
   error?: wire.FailureError;
   /** The number of attempts. Every wait ends one. */
@@ -133,7 +141,7 @@ export class TestEnvironment {
   async #simulate<Data, Result>(
     type: TaskType<Data, Result>,
     data: unknown,
-    { session, inputs, dueAt, retry, answers, signals, cancelAfterMs, crashAt, ...unknown }: RunOptions,
+    { session, inputs, dueAt, devices, retry, answers, signals, cancelAfterMs, crashAt, ...unknown }: RunOptions,
   ): Promise<{ task: TestedTask<Result>; points: number }> {
     const [name] = Object.keys(unknown);
     if (name)
@@ -150,6 +158,7 @@ export class TestEnvironment {
         inputs,
         retry,
         due_at: dueAt?.toISOString(),
+        devices: devices && { gpu_milli: [...devices] },
       });
       return { task: (await this.#show(root)) as TestedTask<Result>, points: simulation.points };
     } finally {
@@ -168,6 +177,9 @@ export class TestEnvironment {
       task_data: await loaded(spec.task_data),
       status: ended ?? (questions.length > 0 ? "input_required" : "waiting"),
       result: ended === "completed" ? await loaded(task.result) : undefined,
+      quality: task.quality,
+      progress: task.progress,
+      progress_message: task.progressMessage,
       error,
       attempts,
       questions,

@@ -119,7 +119,7 @@ export class Simulation {
     attempt: Attempt,
     { begun, progress, results }: { begun: Report[]; progress: Report[]; results: wire.TaskFinished[] },
   ): Promise<object> {
-    for (const { log = [] } of progress) task.logs.push(...log.map(({ text }) => text));
+    for (const update of progress) task.update(update);
     for (const finished of results) {
       const update = await load(this.#link, attempt.call, encode(finished.session ?? {}, "the session", this.#link));
       this.#write(attempt, () => {

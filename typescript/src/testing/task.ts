@@ -1,6 +1,8 @@
 // The life of one task in memory: its attempts, waits, retries, children and cancellation.
 
 import { newId } from "../addresses.ts";
+import type { Assignment } from "../agent/attempt.ts";
+import type { Update } from "../agent/updates.ts";
 import { ProblemError } from "../errors.ts";
 import { type Amounts, addTo } from "../replay/call.ts";
 import { type Identity, idOf, type Notes, type Write } from "../replay/journal.ts";
@@ -14,7 +16,7 @@ const DEFAULT_RETRY = { max_attempts: 3, backoff_ms: 200, factor: 2 };
 const BACKOFF_MAX_MS = 60_000;
 const UNREAD_SIGNALS = { code: "signals_unread", message: "The task completed with unread signals." };
 
-export type Spec = Pick<wire.Assignment, "task_type" | "task_data" | "session" | "due_at"> & {
+export type Spec = Pick<Assignment, "task_type" | "task_data" | "session" | "due_at" | "devices"> & {
   inputs?: Record<string, unknown>;
   retry?: wire.RetryPolicy;
 };
@@ -35,6 +37,9 @@ export class MemoryTask {
   readonly children: MemoryTask[] = [];
   ended: Ended | undefined;
   result: unknown;
+  quality: number | undefined;
+  progress: number | undefined;
+  progressMessage: string | undefined;
   error: wire.FailureError | undefined;
   attempts = 0;
   isCancelled = false;
@@ -70,8 +75,8 @@ export class MemoryTask {
     return hasCalls || this.steps.lastAnswerNumber > seen_number || this.dueMs <= this.#clock.steadyMs();
   }
 
-  assign(): wire.Assignment {
-    const { task_type, task_data, session, due_at, inputs = {} } = this.spec;
+  assign(): Assignment {
+    const { task_type, task_data, session, due_at, devices, inputs = {} } = this.spec;
     this.awaited = undefined;
     this.attempts++;
     return {
@@ -80,6 +85,7 @@ export class MemoryTask {
       task_data,
       session,
       due_at,
+      devices,
       inputs: Object.fromEntries(Object.entries(inputs).map(([name, result]) => [name, { result }])),
       tenant: "default",
       epoch: this.attempts,
@@ -87,7 +93,7 @@ export class MemoryTask {
       checkpoint: this.#checkpoint,
       has_steps: this.steps.lastNumber > 0 || this.#generation > 0,
       cancel_requested: this.isCancelled,
-    } as wire.Assignment;
+    } as Assignment;
   }
 
   page(after: number): object {
@@ -153,12 +159,19 @@ export class MemoryTask {
     return {};
   }
 
-  finish({ status, result, error, cost }: wire.TaskFinished): void {
+  update({ log = [], progress, message }: Partial<Update>): void {
+    this.logs.push(...log.map(({ text }) => text));
+    this.progress = progress ?? this.progress;
+    this.progressMessage = message ?? this.progressMessage;
+  }
+
+  finish({ status, result, error, cost, quality }: wire.TaskFinished): void {
     this.#charge(cost);
     if (this.isCancelled) this.#end("cancelled");
     else if (status === "completed") {
       if (this.steps.hasUnreadSignals) this.warnings.push(UNREAD_SIGNALS);
       this.result = result;
+      this.quality = quality;
       this.#end("completed");
     } else if (error) this.#fail(error);
   }
