@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
-from typing import Final, NoReturn
-
-_SI_KERNEL: Final = 0x80
-"""The `si_code` of a signal that the kernel sent, such as Ctrl-C in a terminal.
-
-The agent receives such a signal directly, so it is not forwarded. A second one would make the agent exit without draining.
-"""
+from pathlib import Path
+from typing import NoReturn
 
 
 def leave_process_1() -> None:
@@ -27,7 +23,16 @@ def leave_process_1() -> None:
     agent = os.fork()
     if agent != 0:
         _supervise(agent, handled)
+    _leave_process_group()
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _leave_process_group() -> None:
+    """Keeps a signal to process 1's group from arriving twice. A second SIGTERM would make the agent exit without draining."""
+    os.setpgid(0, 0)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+    with contextlib.suppress(OSError), Path("/dev/tty").open("rb", buffering=0) as terminal:
+        os.tcsetpgrp(terminal.fileno(), os.getpid())
 
 
 def _supervise(agent: int, handled: set[signal.Signals]) -> NoReturn:
@@ -35,8 +40,18 @@ def _supervise(agent: int, handled: set[signal.Signals]) -> NoReturn:
         received = signal.sigwaitinfo(handled)
         if received.si_signo == signal.SIGCHLD:
             _collect(agent)
-        elif received.si_code != _SI_KERNEL:
+        elif received.si_signo in (signal.SIGTERM, signal.SIGINT) or _has_handler(received.si_signo):
             os.kill(agent, received.si_signo)
+
+
+def _has_handler(number: int) -> bool:
+    """Returns whether the agent handles a signal. Process 1 ignores all others, so they must not end the agent."""
+    # /proc may belong to an outer namespace, in which the agent has another id. The agent is the oldest child.
+    with contextlib.suppress(OSError, IndexError):
+        agent = Path("/proc/thread-self/children").read_text().split()[0]
+        caught = Path("/proc", agent, "status").read_text().split("SigCgt:")[1].split()[0]
+        return bool(int(caught, 16) >> (number - 1) & 1)
+    return False
 
 
 def _collect(agent: int) -> None:

@@ -1,5 +1,6 @@
 """Tests agents as process 1 of a container, and as the pods of a pool."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -14,7 +15,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.cluster
 # ruff: noqa: F811
 
-AS_PROCESS_1 = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"]
+AS_PROCESS_1 = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "setsid"]
 JOBS = """
 import os, pathlib, subprocess, time
 
@@ -58,7 +59,20 @@ def test_orphans_are_collected_and_tasks_still_get_their_exit_codes(commands):
     assert container.wait_ended() == 0
 
 
-def test_a_stopped_container_lets_its_task_finish(commands):
+def stop_group(container):
+    (first,) = psutil.Process(container.pid).children()
+    os.killpg(first.pid, signal.SIGTERM)
+
+
+def hang_up_and_stop(container):
+    (first,) = psutil.Process(container.pid).children()
+    first.send_signal(signal.SIGHUP)
+    first.send_signal(signal.SIGUSR1)
+    stop(container)
+
+
+@pytest.mark.parametrize("stop", [stop, stop_group, hang_up_and_stop])
+def test_a_stopped_container_lets_its_task_finish(commands, stop):
     container = start_as_process_1(commands, "slow")
     task_id = commands.submit()
     commands.wait_for_file("started")
