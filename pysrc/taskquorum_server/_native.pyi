@@ -409,6 +409,7 @@ class StateReader:
         lists the first 20 unfinished ones as {task_id, name, status}. `held_back` is the shared resource that the task waits for,
         as {constraint, name, …}, and `pause` is the pause that blocks its assignment. Both can be null.
         """
+    def has_idempotency_key(self, tenant: str, key: str) -> bool: ...
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         """Returns (revision, status or −1 for an unknown task, epoch)."""
     def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...
@@ -663,7 +664,8 @@ class Node(StateReader):
 
         The arrays hold 16-byte task ids, u32 epochs, u32 agent indexes, u64 agent epochs and i16[n, 6] score terms in basis
         points. `others` and `other_terms` hold the runner-up agents (2³² − 1 for none) and their terms. `direct` lists the agents
-        that may take tasks of a type as soon as they are ready, as JSON `[["task type", [[agent index, agent epoch], …]], …]`.
+        that may take tasks of a type as soon as they are ready, as JSON `[["task type", [[agent index, agent epoch, score, full_cost,
+        yields_to], …], alike_until_cluster_us], …]`.
         """
     def policy_clone(self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, agent_epochs: bytes, terms: bytes) -> None:
         """Proposes starting a second copy of slow running tasks on other agents.
@@ -689,6 +691,55 @@ class Node(StateReader):
     # ---- Policy feed ----
 
 @final
+class VirtualNode:
+    """The real state machine and feed in memory, for tests and benchmarks. It always leads, and applies every command at once.
+
+    Time passes only in `advance`. The `policy_*` methods are those of `Node`.
+    """
+
+    @property
+    def now_us(self) -> int: ...
+    @property
+    def wall_us(self) -> int: ...
+    def __new__(cls, heartbeat_ms: int) -> VirtualNode: ...
+    def elect(self) -> None:
+        """Starts a new term, with a state machine that is loaded from the rows."""
+    def next_timer_us(self) -> int | None: ...
+    def advance(self, to_us: int) -> None:
+        """Sets the cluster time and fires the timers that are due. Agents' leases never expire."""
+    def run(self, commands: bytes) -> list[Outcome]:
+        """Applies a JSON array of commands as one log entry."""
+    def beat(self, loads: list[tuple[str, tuple[int, int, int]]]) -> None: ...
+    def take_woken_agents(self) -> list[str]:
+        """Returns the agents that have got an assignment or a command since the last call."""
+    def take_ended_tasks(self) -> list[tuple[str, str]]:
+        """Returns the id and status of each task that has ended since the last call."""
+    def poll(self, agent_id: str, agent_epoch: int, held: bytes) -> tuple[bytes, bytes]:
+        """Returns an agent's assignments and commands as JSON arrays. `held` is a JSON array of [task id, epoch]."""
+    def task(self, id: str) -> bytes | None: ...
+    def policy_wait(self, timeout_ms: int) -> PolicyBatch | None: ...
+    def policy_assign(
+        self,
+        term: int,
+        task_ids: bytes,
+        epochs: bytes,
+        agents: bytes,
+        agent_epochs: bytes,
+        terms: bytes,
+        others: bytes,
+        other_terms: bytes,
+        direct: bytes,
+    ) -> None: ...
+    def policy_clone(
+        self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, agent_epochs: bytes, terms: bytes
+    ) -> None: ...
+    def policy_fetch_ahead(
+        self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, agent_epochs: bytes, terms: bytes
+    ) -> None: ...
+    def policy_revoke(self, term: int, task_ids: bytes, epochs: bytes, agents: bytes, reasons: bytes) -> None: ...
+    def policy_forecast(self, term: int, task_ids: bytes, epochs: bytes, ends_in_ms: bytes, graph_ends_in_ms: bytes) -> None: ...
+
+@final
 class PolicyBatch:
     """The changes to tasks and agents since the previous batch.
 
@@ -697,7 +748,8 @@ class PolicyBatch:
     * 1 (ready): the task entered the queue, or changed while queued.
     * 2 (gone): the task left the queue without being assigned.
     * 3 (taken): `agent` now holds the task.
-    * 4 (freed): `agent` no longer holds the task. For a finished attempt, `run_us` is positive and `success` has the result.
+    * 4 (freed): `agent` no longer holds the task. For an attempt that finished or waits, `run_us` is positive and `success` has
+      the result.
 
     A rejected assignment appears as a 4 with `run_us` 0, followed by a 1, or by a 2 if the task is no longer queued. `agent` can
     be the index of an agent that the feed has not described yet.
@@ -727,7 +779,9 @@ class PolicyBatch:
         * ready_us: cluster time at which the task became ready.
         * limit: number of the task's concurrency or rate limit (see `limits`), or 0.
         * gang: number of the task's gang (see `gangs`), or 0.
-        * flags: 1 preemptible, 2 has a checkpoint, 4 idempotent and not cloned, 8 prefetched by `agent`.
+        * job: a number that all descendants of one task share, or 0.
+        * flags: the bits that `scheduling.columns` names, such as 8 for a task that `agent` has prefetched.
+        * devices: bit set of the devices that the task uses on `agent`, for operation 3.
         * quality_bp: quality reported for a finished attempt, or −1.
 
         Other columns:
@@ -735,6 +789,7 @@ class PolicyBatch:
         * direct_us: for each direct assignment by the state machine, the time that its log entry took to be applied.
         * load_agent, load_bp and load_age_ms: load reports (CPU, memory and network) and their ages.
         * progress_task, progress_bp and progress_flags: progress reports. Flag 2 means that a checkpoint was saved.
+        * stepped_task and stepped_flags: running tasks that got their first step, or entered or left an effect, and their flags.
         * weights: weights of the score terms in basis points. Empty if unchanged.
         * share_tenant and share_weight: fair-share weights of tenants.
         * graphs_ended: graphs whose parent task has finished. Their numbers are not reused.

@@ -88,7 +88,7 @@ class Assembly:
 
         limit_bytes = memory_bytes or memory.default_limit_bytes()
         self.capacity = capacity = backlog_capacity.Capacity(node, limit_bytes, loop.time, partial(loop.run_in_executor, None))
-        room = Room(state, disk, capacity, loop.time)
+        room = Room(node, disk, capacity, loop)
 
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))
         planning = NodeContext(state, estimates)

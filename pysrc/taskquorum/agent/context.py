@@ -1126,7 +1126,10 @@ class Context:
         self._state.has_expanded = True
         if (replay := self._state.replay) is not None:
             call_on(replay.loop, replay.note_expansion)
-        return Expansion(self._state.requests.expand(self._state, body), _same, on_error=self._wait_for_memory)
+        state = self._state
+        expansion = Expansion(state.requests.expand(state, body), _same, on_error=self._wait_for_memory)
+        state.unawaited_expansions = tuple(one for one in (*state.unawaited_expansions, expansion) if not one._is_observed)
+        return expansion
 
     def _wait_for_memory(self, error: Exception) -> None:
         """Suspends the task if the cluster has no memory for its children yet. Inside a step, the step gets the error."""

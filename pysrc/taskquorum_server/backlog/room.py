@@ -7,38 +7,46 @@ shrink.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+import time
+from asyncio import AbstractEventLoop
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from taskquorum.common.protocol import MEMORY_FULL
 from taskquorum.errors import StorageFullError
 from taskquorum_server.backlog.capacity import Capacity
-from taskquorum_server.backlog.oldest_first import OldestFirst, read_parent
+from taskquorum_server.backlog.oldest_first import OldestFirst
+from taskquorum_server.backlog.parents import Lineage, lineage_of, read_parent
 from taskquorum_server.backlog.reading import Reading
+from taskquorum_server.backlog.repeats import are_repeats
+from taskquorum_server.backlog.waiting_parents import WaitingParents
+from taskquorum_server.http.caller import Caller
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.large_requests import memory_estimate
-from taskquorum_server.node.protocol import Native
+from taskquorum_server.node.node import Node
 
 RESERVE_SHARE: Final = 0.1
 """Work that has already been accepted may exceed the capacity by this share."""
 RETRY_AFTER_S: Final = 5
 REFUSING_S: Final = 2.0
 """The node counts as refusing submits for this long after a refusal."""
-WAIT_S_MIN: Final = 2.0
+WAIT_S_MIN: Final = 300.0
 WAIT_S_MAX: Final = 3_600.0
-CALM_S: Final = 60.0
+"""The limits of the timer that wakes a parent if this node does not."""
+CALM_S: Final = WAIT_S_MAX
 """The waits of parents start again from `WAIT_S_MIN` if none had to wait for this long."""
 
 
 class Room:
     """Decides whether there is room for the tasks of a request. `body` is always that request's JSON."""
 
-    def __init__(self, state: Native, disk: Disk, capacity: Capacity, clock: Callable[[], float]) -> None:
-        self._state = state
+    def __init__(self, node: Node, disk: Disk, capacity: Capacity, loop: AbstractEventLoop) -> None:
+        self._state = node.native
         self._disk = disk
         self._capacity = capacity
-        self._clock = clock
-        self._oldest_first = OldestFirst(state)
+        self._clock = loop.time
+        self._oldest_first = OldestFirst(node.native, loop.time)
+        self._waiting = WaitingParents(node, loop, self._has_half_reserve, self._is_next)
         self._refused_at = float("-inf")
         self._waiting_since = float("-inf")
         self._waiting_until = float("-inf")
@@ -53,6 +61,15 @@ class Room:
         reading = self._capacity.read()
         if not _fits(reading, body, reading.capacity):
             raise self._refusal(reading)
+
+    async def check_unless_repeated(self, caller: Caller, body: bytes, key: str, items: Callable[[], Sequence[bytes]]) -> None:
+        """Works like `check_submit`, but lets a request pass whose `items` were all accepted before."""
+        try:
+            self.check_submit(body)
+        except StorageFullError:
+            await caller.catch_up()
+            if not are_repeats(caller, items(), key):
+                raise
 
     def has_reserve(self, body: bytes = b"") -> bool:
         """Returns whether there is memory for tasks that continue work which has been accepted."""
@@ -69,8 +86,8 @@ class Room:
         self._disk.check()
         self.check_reserve(body)
 
-    def check_children(self, parent_id: str, body: bytes, *, is_replayed: bool) -> None:
-        """Raises StorageFullError if a running task has to wait before it adds children.
+    def check_children(self, parent_id: str, body: bytes, count: int, *, is_replayed: bool) -> None:
+        """Raises StorageFullError if a running task has to wait before it adds `count` children.
 
         `is_replayed` is true for children that are awaited, because such a parent expects its function to run again.
         """
@@ -82,20 +99,34 @@ class Room:
             raise self._refusal(self._capacity.read())
         # A suspension would cancel the children that the attempt has added, so the parent cannot wait without its slot.
         has_expanded = parent.join is not None
-        if has_expanded or self._oldest_first.admits(parent):
+        if has_expanded:
+            return
+        reading = self._capacity.read()
+        lineage = lineage_of(self._state, parent)
+        if self._is_next(lineage):
+            self._oldest_first.admit(lineage, memory_estimate(body) + count * len(parent.labels))
             return
         may_run_again = is_replayed or parent.retry is None or parent.retry.max_attempts != 1
         if not may_run_again:
-            raise self._refusal(self._capacity.read())
-        resume_us = self._state.cluster_us() + round(self._next_wait_s() * 1e6)
-        raise self._refusal(self._capacity.read(), resume_at_cluster_us=resume_us)
+            raise self._refusal(reading)
+        wait_us = round(self._next_wait_s() * 1e6)
+        self._waiting.add(lineage, body, time.time_ns() // 1000 + wait_us)
+        raise self._refusal(reading, resume_at_cluster_us=self._state.cluster_us() + wait_us)
+
+    def _is_next(self, lineage: Lineage) -> bool:
+        return self._oldest_first.is_next(lineage, self._capacity.read().capacity)
+
+    def _has_half_reserve(self) -> bool:
+        """The other half is left for the children of the parents that are woken."""
+        reading = self._capacity.read()
+        return _fits(reading, b"", round(reading.capacity * (1 + RESERVE_SHARE / 2)))
 
     def _next_wait_s(self) -> float:
-        """Returns how long a parent waits. The waits grow, so that parents that keep asking cannot occupy all agents."""
+        """Returns a parent's timer. It grows with the shortage, so that the parent's function seldom runs in vain."""
         now = self._clock()
         if now > self._waiting_until + CALM_S:
             self._waiting_since = now
-        longest_s = min(WAIT_S_MAX, max(WAIT_S_MIN, (now - self._waiting_since) / 4))
+        longest_s = min(WAIT_S_MAX, max(WAIT_S_MIN, now - self._waiting_since))
         self._waiting_until = now
         return random.uniform(longest_s / 2, longest_s)
 

@@ -128,6 +128,10 @@ impl StateReader {
         self.found(py, |rows| query::placement(rows, id))
     }
 
+    fn has_idempotency_key(&self, py: Python<'_>, tenant: &str, key: &str) -> PyResult<bool> {
+        Ok(self.read(py, |rows| query::has_idempotency_key(rows, tenant, key))?.1)
+    }
+
     fn task_status(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(u64, i32, u32)> {
         let id = self::task_id(task_id)?;
         let (revision, found) = self.read(py, |rows| query::task_status(rows, id))?;

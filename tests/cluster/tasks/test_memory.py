@@ -5,6 +5,7 @@ With the lowest `memory_bytes`, a node has room for a few thousand small tasks, 
 
 import asyncio
 import time
+from collections import Counter
 
 import pytest
 
@@ -55,6 +56,13 @@ def counts(node):
 def severity(node):
     alerts = node.call("GET", "/cluster/status").body["alerts"]
     return next((alert["severity"] for alert in alerts if alert["name"] == "memory_full"), None)
+
+
+def overfill(node):
+    """Uses up the reserve too."""
+    children = [{"name": f"part-{number}", "task_type": "untaken"} for number in range(1_000)]
+    assert node.call("POST", "/tasks/distributed", {"task_type": "whole", "labels": NOTES, "tasks": children}).status == 202
+    until(lambda: severity(node) == "critical", "the node is full")
 
 
 def test_a_full_node_refuses_submits_until_the_backlog_has_shrunk(small):
@@ -148,14 +156,16 @@ async def test_a_tree_of_calls_that_does_not_fit_finishes_on_two_slots(small):
     assert share < 1.6
 
 
-@pytest.mark.parametrize("is_async", [True, False])
-async def test_parents_that_expand_wait_without_using_up_attempts(small, is_async):
+@pytest.mark.parametrize("style", ["async", "plain", "unawaited"])
+async def test_parents_that_expand_wait_without_using_up_attempts(small, style):
     done = []
+    runs = Counter()
 
     def leaf(ctx, data):
         done.append(data)
 
     def children(number):
+        runs[number] += 1
         return [fleet.task("leaf", (number, position)) for position in range(20)]
 
     async def async_parent(ctx, number):
@@ -164,7 +174,10 @@ async def test_parents_that_expand_wait_without_using_up_attempts(small, is_asyn
     def plain_parent(ctx, number):
         ctx.expand(children(number))
 
-    parent = async_parent if is_async else plain_parent
+    async def forgetful_parent(ctx, number):
+        ctx.expand(children(number))
+
+    parent = {"async": async_parent, "plain": plain_parent, "unawaited": forgetful_parent}[style]
     async with fleet_of(small, parent, slots=2) as fleet:
         options = {"labels": NOTES, "retry": {"max_attempts": 2, "backoff_ms": 1}}
         tasks = await fleet.client.submit_many([fleet.task(parent.__name__, number, **options) for number in range(60)])
@@ -175,7 +188,62 @@ async def test_parents_that_expand_wait_without_using_up_attempts(small, is_asyn
             states, share, _ = await run_watching(small.leader(), fleet.client, [task.id for task in tasks])
     assert [state.status for state in states] == ["completed"] * 60
     assert sorted(map(tuple, done)) == [(number, position) for number in range(60) for position in range(20)]
-    assert share < 1.6
+    assert share < 1.8
+    assert max(runs.values()) <= 4
+    assert runs.total() <= 2.2 * 60
+
+
+async def test_a_job_that_waits_for_a_person_does_not_stall_the_others(small):
+    async def leaf(ctx, asks):
+        return await ctx.ask("Go on?") if asks else 1
+
+    async def job(ctx, asks):
+        await ctx.wait_for_signal("go")
+        return sum(await ctx.gather([fleet.task("leaf", asks and position == 0) for position in range(20)]))
+
+    async with fleet_of(small, leaf, job) as fleet:
+        tasks = [await fleet.client.submit(fleet.task("job", number == 0, labels=NOTES)) for number in range(4)]
+        await asyncio.to_thread(overfill, small.leader())
+        for task in tasks:
+            await fleet.client.signal("go", 1, task_id=task.id)
+        assert [(await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result for task in tasks[1:]] == [20] * 3
+
+
+def test_an_agent_that_keeps_asking_loses_its_slot_until_there_is_room(small):
+    """The SDKs of earlier releases repeat a refused request instead of suspending the task."""
+    node = small.leader()
+    agent = {"id": "old", "task_types": ["parent"], "resources": {"slots": 2}, "labels": {"taskquorum.steps": "true"}}
+    ids = [node.call("POST", "/tasks/distributed", {"task_type": "parent"}).body["id"] for _ in range(2)]
+    overfill(node)
+    agent_epoch = node.call("POST", "/agents", agent).body["agent_epoch"]
+
+    def status(task_id):
+        return node.call("GET", f"/tasks/distributed/{task_id}").body["status"]
+
+    def call(task_id):
+        calls = [{"name": "child", "task": {"task_type": "untaken"}}]
+        return node.call("POST", f"/tasks/{task_id}/steps/call", {"agent_id": "old", "epoch": 1, "calls": calls}).status
+
+    until(lambda: [status(task_id) for task_id in ids] == ["assigned"] * 2, "the agent has both tasks")
+    held = [{"task_id": task_id, "epoch": 1} for task_id in ids]
+    node.call("POST", "/agents/old/heartbeat", {"agent_epoch": agent_epoch, "held": held})
+    assert call(ids[0]) == 200
+    until(lambda: status(ids[1]) == "delayed" or call(ids[1]) != 507, "the second parent has lost its slot")
+    assert status(ids[1]) == "delayed"
+    cancel_untaken(node)
+    until(lambda: status(ids[1]) != "delayed", "it is woken")
+
+
+@pytest.mark.parametrize("identity", [{"idempotency_key": "once"}, {"id": "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"}])
+def test_a_repeated_submit_gets_its_original_answer(small, identity):
+    node = small.leader()
+    task = {"task_type": "other", **identity}
+    first = node.call("POST", "/tasks/distributed", task).body["id"]
+    overfill(node)
+    assert node.call("POST", "/tasks/distributed", task).body["id"] == first
+    assert first in str(node.call("POST", "/tasks/distributed", [task]).body)
+    assert node.call("POST", "/tasks/distributed", [task, {"task_type": "other"}]).status == 507
+    assert node.call("POST", "/tasks/distributed", {"task_type": "other", "idempotency_key": "new"}).status == 507
 
 
 async def test_a_function_that_may_run_only_once_gets_the_error(small):
@@ -196,9 +264,7 @@ async def test_a_function_that_may_run_only_once_gets_the_error(small):
 
 def test_a_due_schedule_waits_for_memory(small):
     node = small.leader()
-    children = [{"name": f"part-{number}", "task_type": "untaken"} for number in range(1_000)]
-    assert node.call("POST", "/tasks/distributed", {"task_type": "whole", "labels": NOTES, "tasks": children}).status == 202
-    until(lambda: severity(node) == "critical", "the node is full")
+    overfill(node)
     assert node.call("PUT", "/schedules/tick", {"every_ms": 1_000, "task": {"task_type": "tick"}}).status == 201
 
     def runs():

@@ -27,7 +27,7 @@ from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Requests
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.warnings import WarningSink
-from taskquorum.agent.runtime.callers import call_on, running_loop
+from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key, Lease
 from taskquorum.common.offloading import BlobAccess
@@ -121,6 +121,7 @@ class AttemptState:
     version = ""
     version_wait_s = 0.0
     is_kept = has_expanded = False
+    unawaited_expansions: tuple[Reply[Any], ...] = ()
     replay: Replay | None = None
     root: asyncio.Task[Any] | None = None
     """The asyncio task that runs the task function, if the function is async."""

@@ -68,6 +68,10 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
                     result = await Branch(result if isinstance(result, CoroutineType) else _awaited(result), state.branches)
                 finally:
                     state.root = None
+                # Otherwise the task would complete without children that the cluster has refused.
+                for expansion in state.unawaited_expansions:
+                    if not expansion._is_observed:
+                        await expansion
         except GeneratorExit:
             raise
         except BaseException as error:

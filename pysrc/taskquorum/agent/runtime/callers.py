@@ -243,6 +243,7 @@ class Reply(Generic[T]):
         self._response = response
         self._on_error = on_error
         self._take = take
+        self._is_observed = False
         if blocks and running_loop() is None:
             self.wait()
 
@@ -252,6 +253,7 @@ class Reply(Generic[T]):
 
     @contextlib.contextmanager
     def _reporting(self) -> Generator[None]:
+        self._is_observed = True
         try:
             yield
         except Exception as error:

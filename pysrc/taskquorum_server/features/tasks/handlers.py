@@ -46,7 +46,7 @@ async def submit(call: Call, tasks: TaskOperations, planning: NodeContext, room:
     params = call.query
     is_lines = call.request.headers.get("content-type", "").lower().startswith("application/x-ndjson")
     if is_lines or strip_bom(body).lstrip(_WHITE)[:1] == b"[":
-        room.check_submit(body)
+        await room.check_unless_repeated(call, body, "", lambda: _array_items(call, key, is_lines))
         if normalize.may_decompose(body):
             await call.catch_up()
         ArraySubmit(call, planning, tracing, _array_items(call, key, is_lines)).begin()
@@ -90,11 +90,12 @@ async def expand(call: Call, planning: NodeContext, room: Room) -> None:
     task_id = call.task_id()
     key = idempotency_key(call)
     text = call.request.body
-    room.check_children(task_id, text, is_replayed=False)
+    body = call.decode(_expand)
+    room.check_children(task_id, text, len(body.tasks), is_replayed=False)
     if call.query.get("strict"):
         await call.catch_up()
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
-    item = normalize.expand(call.decode(_expand), task_id, key, estimator)
+    item = normalize.expand(body, task_id, key, estimator)
     check_inherited_labels(call, task_id, item.command.tasks, "/tasks")
     warnings = preview.find_warnings(planning.estimates, item, call.query.get("strict"))
 

@@ -88,7 +88,7 @@ class TaskOperations:
         """
         if strict or normalize.may_decompose(body):
             await caller.catch_up()
-        item = self._normalized(caller, body, key)
+        item = await self._normalized(caller, body, key)
         client_warnings.attach(attached, item, 0)
         warnings = preview.find_warnings(self._planning.estimates, item, strict)
         [outcome] = await until(lambda then: propose_submits(caller, self._tracing, caller.propose_all, (item,), then))
@@ -101,14 +101,14 @@ class TaskOperations:
     async def dry_run(self, caller: Caller, body: bytes, *, key: str = "", strict: bool | None = None) -> dict[str, Any]:
         """Returns the forecast for the task or graph in `body`, and submits nothing."""
         await caller.catch_up()
-        item = self._normalized(caller, body, key)
+        item = await self._normalized(caller, body, key)
         return preview.dry_run(caller.state, self._planning, item, strict)
 
-    def _normalized(self, caller: Caller, body: bytes, key: str) -> normalize.Submit:
+    async def _normalized(self, caller: Caller, body: bytes, key: str) -> normalize.Submit:
         caller.require(SUBMITS)
         if key:
             checked_key(key, "key")
-        self._room.check_submit(body)
+        await self._room.check_unless_repeated(caller, body, key, lambda: (body,))
         return normalize.submit(body, key, self._planning, caller.tenant)
 
     async def get(

@@ -287,6 +287,15 @@ pub fn task_status(rows: &dyn StateRead, id: TaskId) -> Result<Option<(row::Stat
     Ok(task_row(rows, id)?.map(|task| (task.status(), task.epoch)))
 }
 
+/// Returns whether the outcome of a request with this idempotency key is stored.
+///
+/// # Errors
+/// Fails if the state cannot be read.
+pub fn has_idempotency_key(rows: &dyn StateRead, tenant: &str, key: &str) -> Result<bool> {
+    let is_valid = tenant.len() <= machine::limits::NAME_BYTES_MAX;
+    Ok(is_valid && rows.get(Cf::Idempotency, &row::key::tenant_scoped(tenant, key))?.is_some())
+}
+
 /// Returns a task's timeline as a JSON array, oldest first, or `None` if the task is unknown.
 pub fn task_events(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
