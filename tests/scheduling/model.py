@@ -13,7 +13,7 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling import partitions
 from taskquorum_server.scheduling.columns import Times
 from taskquorum_server.scheduling.feed import ArrayBatch
-from taskquorum_server.scheduling.prediction import Predictor
+from taskquorum_server.scheduling.prediction import Predictor, Runs
 from taskquorum_server.scheduling.reliability import Reliability
 
 undivided = mock.patch.object(partitions, "FORMS_MAX", 0)
@@ -65,7 +65,7 @@ class FakeBatch(ArrayBatch):
     deadline_us = property(lambda self: self._column("deadline", np.uint64))
     limit = property(lambda self: self._column("limit", np.uint32))
     gang = property(lambda self: self._column("gang", np.uint32))
-    flags = property(lambda self: self._column("flags", np.uint8))
+    flags = property(lambda self: self._column("flags", np.uint16))
     limits = property(lambda self: json.dumps(self.told_limits).encode())
     gangs = property(lambda self: json.dumps(self.told_gangs).encode())
     expected_us = property(lambda self: self._column("expected", np.uint64))
@@ -151,7 +151,7 @@ class Reservation:
 class Model:
     """Implements the state transitions and choices described in docs/concepts/scheduling.md, using dicts instead of arrays.
 
-    It has one partition, and no limits or gangs. test_fleets.py covers those.
+    It has one partition, and no limits or gangs. test_generated_fleets.py covers those.
     """
 
     def __init__(self) -> None:
@@ -204,8 +204,8 @@ class Model:
             self._row(row, now, ended)
         for klass, run_us, size, expected, bound, held in ended:
             one = [np.array([value], np.int64) for value in (klass, run_us, expected, bound, held)]
-            self.predictor.learn(self.kind, self.times, one[0], one[1], np.array([size]), *one[2:])
-        if ended:
+            self.predictor.learn(self.kind, self.times, Runs(one[0], one[1], np.array([size]), *one[2:]))
+        if ended or any(row.get("run_us") for row in batch.rows):
             self._predict(now)
         if (table := self.reliability.table(now)) is not None:
             self.records = {(kind, agent): (rate, paused) for kind, agent, rate, paused in table.tolist()}
@@ -243,22 +243,25 @@ class Model:
                     self._observe(known["klass"], row)
                     success = np.array([row.get("success", 0)], np.uint8)
                     self.reliability.observe(
-                        np.array([row["task"]]), self.kind[[known["klass"]]], np.array([row["agent"]]), success, now
+                        np.array([row["task"]]), self.kind[[known["klass"]]], np.array([row["agent"]]), success, [0], now
                     )
                     held = known["state"] in ("held", "pending")
                     expected, bound = (max(1, known["ends"] - known["since"]), known["bound"]) if held else (0, 0)
-                    ended.append((known["klass"], run_us, ln_size(known), expected, bound, now - known["since"] if held else 0))
+                    if row.get("success"):
+                        held_us = now - known["since"] if held else 0
+                        ended.append((known["klass"], run_us, ln_size(known), expected, bound, held_us))
             if known and known["state"] in ("held", "pending") and known["agent"] == row["agent"]:
                 self._end(row["task"], run_us)
 
     def _observe(self, klass: int, row: dict) -> None:
         quality = row.get("quality", -1)
-        worth = quality / k.SCALE if quality >= 0 else float(row.get("success", 0))
+        declared = dict(self.agents[row["agent"]].get("capabilities", [])) if row["agent"] in self.agents else {}
         needs = self.classes[klass].get("capabilities", [])
         weights = sum(weight for *_, weight in needs)
         for name, _, weight in needs if weights else ():
             if name not in self.offered:
                 continue
+            worth = (quality if quality >= 0 else declared.get(name, 0) * row.get("success", 0)) / k.SCALE
             seen, mean = self.outcomes.get((row["agent"], name), (0.0, 0.0))
             seen = k.LEARNED_MEMORY * seen + weight / weights
             self.outcomes[row["agent"], name] = seen, mean + weight / weights / seen * (worth - mean) if weight else mean
@@ -394,9 +397,9 @@ class Model:
         agent = self.agents[number]
         totals = dict(agent["resources"])
         slots = totals.get("slots", 0)
-        busy = max(self.load.get(number, [0, 0, 0]))
+        unloaded = k.SCALE - min(max(self.load.get(number, [0, 0, 0])), k.LOAD_MAX)
         if slots:
-            busy = max(busy, self.leased(number, "slots") * k.SCALE // slots)
+            unloaded = unloaded * max(slots - self.leased(number, "slots"), 0) // slots
         shares = [
             max(self.free(number, name) - amount, 0) * k.SCALE // totals[name]
             for name, amount in demand.items()
@@ -410,7 +413,7 @@ class Model:
         return [
             match,
             success,
-            (k.SCALE - min(busy, k.SCALE)) // k.QUANTUM * k.QUANTUM,
+            unloaded // k.QUANTUM * k.QUANTUM,
             k.NEUTRAL if not shares else k.SCALE - min(sum(shares) // len(shares), k.SCALE),
             k.NEUTRAL,
             spread,
@@ -430,16 +433,19 @@ class Model:
         waiting = [
             (number, task) for number, task in self.tasks.items() if task["state"] == "queued" and group_of(task) not in closed
         ]
-        lanes = {lane_of(task.get("priority", 0)) for _, task in waiting}
         slots = sum(dict(agent["resources"]).get("slots", 0) for agent in self.agents.values() if agent["placeable"])
         critical = sum(
             dict(self.classes[task["klass"]]["resources"]).get("slots", 0)
             for task in self.tasks.values()
             if task["state"] in ("held", "pending") and lane_of(task.get("priority", 0)) == 0
         )
-        if len(lanes) > 1 and critical >= k.CRITICAL_SLOTS * slots:
-            lanes.discard(0)
-        return [(number, task) for number, task in waiting if lane_of(task.get("priority", 0)) in lanes]
+        lower = {task.get("tenant", 0) for _, task in waiting if lane_of(task.get("priority", 0)) > 0}
+
+        def is_capped(task: dict) -> bool:
+            is_critical = lane_of(task.get("priority", 0)) == 0
+            return is_critical and critical >= k.CRITICAL_SLOTS * slots and bool(lower - {task.get("tenant", 0)})
+
+        return [(number, task) for number, task in waiting if not is_capped(task)]
 
     def _next(self, waiting: list[tuple[int, dict]], now: int) -> int:
         lanes = {lane_of(task.get("priority", 0)) for _, task in waiting}

@@ -42,12 +42,15 @@ class Leader:
         ended.add("taken", self.tasks, klass=klass, agent=agent)
         ended.add("freed", self.tasks, agent=agent, run_us=1000, success=1)
         self.tell(ended)
-        return [(task_type, sorted(agents)) for task_type, agents, _ in json.loads(beside or b"[]")]
+        return nominated(beside)
 
     def changed(self) -> Told:
-        return [
-            (task_type, sorted(agents)) for task_type, agents, _ in json.loads(self.policy.direct.updates(self.now_us) or b"[]")
-        ]
+        return nominated(self.policy.direct.updates(self.now_us))
+
+
+def nominated(encoded: bytes) -> Told:
+    """Returns the number and epoch of each agent. test_outcomes.py checks where their ranking sends tasks."""
+    return [(task_type, sorted(agent[:2] for agent in agents)) for task_type, agents, _ in json.loads(encoded or b"[]")]
 
 
 def test_agents_that_differ_only_in_load_are_nominated_once() -> None:
@@ -60,18 +63,13 @@ def test_agents_that_differ_only_in_load_are_nominated_once() -> None:
     assert leader.task() != [], "cleared nominations must be sent again"
 
 
-def test_only_the_best_matching_agent_is_nominated() -> None:
-    wants = class_told(0, capabilities=[["nlp", 1000, 1000]])
-    agents = [agent_told(n, capabilities=[["nlp", level]]) for n, level in enumerate((9000, 3000, 500))]
-    assert Leader([wants], agents).task() == [("t", [[0, 10]])]
-
-
-def test_a_busy_agent_is_left_out_only_if_another_is_clearly_less_busy() -> None:
-    """The third agent is idle, but it does not accept the task type."""
-    for other_load, named in ((10_000, [[0, 10], [1, 11]]), (8_500, [[0, 10], [1, 11]]), (5_000, [[1, 11]])):
-        leader = Leader([class_told(0)], [agent_told(0), agent_told(1), agent_told(2, task_types=["other"])])
-        leader.tell(FakeBatch(heartbeat_ms=500, told_loads=[(0, (9_800, 0, 0)), (1, (other_load, 0, 0)), (2, (0, 0, 0))]))
-        assert leader.task() == [("t", named)]
+def test_a_list_is_withdrawn_when_a_load_has_clearly_changed() -> None:
+    leader = Leader([class_told(0)], [agent_told(0), agent_told(1)])
+    leader.task()
+    for load, changed in ((1_000, []), (9_000, [("t", [])])):
+        leader.now_us += direct.RENEWAL_US
+        leader.tell(FakeBatch(told_loads=[(0, (load, 0, 0))]))
+        assert leader.changed() == changed
 
 
 def test_tasks_that_ask_for_more_than_slots_are_decided_one_by_one() -> None:
@@ -96,7 +94,8 @@ def test_a_suspected_agent_is_withdrawn_at_once() -> None:
     leader.now_us += 3_000_000
     leader.tell(FakeBatch(heartbeat_ms=500, told_loads=[(1, (0, 0, 0))]))
     leader.policy.decide(leader.now_us)
-    assert leader.changed() == [("t", [[1, 11]])]
+    assert leader.changed() == [("t", [])]
+    assert leader.task() == [("t", [[1, 11]])]
     leader.tell(FakeBatch(heartbeat_ms=500, told_agents=[agent_told(0)]))
     assert leader.policy.view.fleet.failure_detector.suspected(leader.now_us)[0], "a change to its row is not a heartbeat"
 
@@ -153,7 +152,7 @@ def test_waiting_tasks_are_assigned_directly_only_if_they_are_alike() -> None:
         decisions = leader.policy.decide(leader.now_us)
         assert decisions is not None and len(decisions) == 2
         told = json.loads(leader.policy.direct.with_decision(decisions.rows, leader.now_us) or b"[]")
-        assert told == ([["t", [[0, 10]], alike_until]] if alike_until else [])
+        assert [until for *_, until in told] == ([alike_until] if alike_until else [])
 
 
 def test_a_new_agent_is_nominated_beside_one_with_many_successes():

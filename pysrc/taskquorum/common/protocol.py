@@ -49,6 +49,8 @@ STOP_MS: Final = 30_000
 VERSION_LABEL: Final = "taskquorum.version"
 """The label with an agent's version. As a requirement, `!a|b` accepts all other agents (`codec::row::VERSION_LABEL`)."""
 PIN_LABEL: Final = "taskquorum.pin"
+LOAD_LABEL: Final = "taskquorum.load"
+"""With the value `rank`, the load that an agent reports affects its score, but never whether a task fits."""
 CLOSE_SIGNAL: Final = "taskquorum.close"
 """`ctx.close_signal` is recorded as a wait for this reserved signal. The wait's `name` holds the signal to close."""
 REPEATABLE_HEADER: Final = "Taskquorum-Repeatable"

@@ -9,6 +9,7 @@ Terms used in this package:
 * A *form* is a set of classes that differ only in their preferences, so that the same agents can run all of them.
 * A *lane* is a service class (critical, interactive, batch or best effort). It follows from a task's priority.
 * A *partition* is a set of agents together with the classes that they can run. No class can run in two partitions.
+* A *job* is all descendants of one task. The tasks without a parent count together as job 0.
 * A *slice* is a batch of up to SLICE_TASKS tasks whose placement is optimised together.
 * A task's *area* is its dominant share of the cluster times its predicted duration, in share-microseconds.
 * A *cell* is a scalar that is stored in an array so that a kernel can update it.
@@ -23,6 +24,7 @@ I8 = NDArray[np.uint8]
 I16 = NDArray[np.int16]
 I32 = NDArray[np.int32]
 I64 = NDArray[np.int64]
+U16 = NDArray[np.uint16]
 U32 = NDArray[np.uint32]
 U64 = NDArray[np.uint64]
 F64 = NDArray[np.float64]
@@ -50,18 +52,31 @@ together) has it while the gang is incomplete or another member holds the gang's
 an agent has prefetched the task (see prefetch_kernels.py).
 """
 
-# Bits of `Tasks.flags`, as in `PolicyBatch.flags`.
+# Bits of `Tasks.flags`, as in `PolicyBatch.flags` (see `runtime::feed::flags`).
 PREEMPTIBLE: Final = 1
 CHECKPOINTED: Final = 2
 IDEMPOTENT: Final = 4
 AHEAD: Final = 8
 """An agent has prefetched the task."""
+LAST_CHANCE: Final = 16
+"""The task has failed before, has one attempt left, and has no time limit apart from its deadline."""
+RESUMES: Final = 32
+"""The task resumes after a wait. The batch's `agent` column then holds the agent that ran it last."""
 LATE: Final = 64
 """The log has recorded that the task is expected to miss its deadline. Only the policy sets this flag."""
 URGENT: Final = 128
 """The task was moved up one service class, for example from batch to interactive, because its deadline is near. Only the
 scheduler sets this flag.
 """
+HAS_STEPS: Final = 1 << 8
+IN_EFFECT: Final = 1 << 9
+IN_GANG: Final = 1 << 10
+"""The task was submitted in a gang. Unlike `Tasks.gang`, this stays set once the gang has started."""
+BORROWS_PRIORITY: Final = 1 << 11
+"""The task has the priority of a more urgent task that waits for its claims."""
+SUSPENDED: Final = 1 << 12
+"""The attempt has ended because its function waits."""
+NOT_RETRYABLE: Final = 1 << 13
 
 # Kinds of change to a task that the scheduler receives from the state machine. The values match `PolicyBatch.op`.
 OP_READY: Final = 1
@@ -163,8 +178,9 @@ class Tasks(NamedTuple):
     """The task's row in `Limits`, or 0 if it has no concurrency or rate limit."""
     gang: I64
     """The task's row in `Gangs`, or 0 if it is not in a gang."""
-    flags: I8
-    """Bit set of PREEMPTIBLE, CHECKPOINTED, IDEMPOTENT, AHEAD, LATE and URGENT."""
+    job: I64
+    flags: U16
+    """Bit set of PREEMPTIBLE and the constants that follow it."""
     deadline: I64
     """Cluster time by which the task must finish, or 0 if it has no deadline."""
     path: I64
@@ -209,7 +225,9 @@ class Tasks(NamedTuple):
     excluded: I64
     """Offset of the task's excluded agents in `Queue.pool`, or −1 if it has none. Each list in the pool ends with −1."""
     failed_on: I64
-    """Agent on which the task's previous attempt failed, or −1."""
+    """Offset in `Queue.pool` of the agents that the task avoids because it has failed on them, or −1."""
+    patient_until: I64
+    """Until this time, the task waits instead of going to an agent in `failed_on`."""
     child: I64
     sibling: I64
     after: I64
@@ -245,7 +263,7 @@ class Queue(NamedTuple):
     """
     stalled: I64
     pool: I64
-    """Lists of excluded agents, for the tasks that have any."""
+    """Lists of the agents that tasks exclude or avoid."""
     gangs: Gangs
     cell: I64
 
@@ -253,9 +271,9 @@ class Queue(NamedTuple):
 class Groups(NamedTuple):
     """Has one row for each group of similar queued tasks. Each group keeps its tasks in a pairing heap.
 
-    The tasks of a group have the same tenant, requirements, priority and limits, so they only need to be ordered by arrival (or
-    by rank within a graph). All other ordering rules compare whole groups. The cost of choosing the next task therefore depends
-    on the number of groups and not on the number of tasks.
+    The tasks of a group have the same tenant, job, requirements, priority and limits, so they only need to be ordered by arrival
+    (or by rank within a graph). All other ordering rules compare whole groups. The cost of choosing the next task therefore
+    depends on the number of groups and not on the number of tasks.
     """
 
     table: I64
@@ -263,6 +281,7 @@ class Groups(NamedTuple):
     slot.
     """
     unit: I64
+    job: I64
     tenant: I64
     klass: I64
     priority: I64
@@ -349,6 +368,10 @@ class Accounts(NamedTuple):
     """Number of waiting tasks in the whole cluster, for each party."""
     partition: I64
     """The row of each task class. It is 0 if the cluster is not divided, or if no agent can run the class."""
+    reach: I64
+    """Number of slots on the agents that can run each task class, or 0 if it is not known."""
+    freed_at: I64
+    """Time at which an attempt of each task class last ended."""
 
 
 class Shares(NamedTuple):
@@ -432,6 +455,8 @@ class Agents(NamedTuple):
     epoch: I64
     load: I32
     """Running mean of the reported CPU, memory and network load, in basis points."""
+    in_use: I32
+    """The part of `load` that reduces free capacity. It is 0 for an agent whose load only affects its rank."""
     node: I64
     rank: I64
     """Position of the agent when sorted by id. It is the final tie-breaker."""
@@ -476,7 +501,10 @@ class Deltas(NamedTuple):
     unit: I64
     limit: I64
     gang: I64
-    flags: I8
+    job: I64
+    flags: U16
+    """For a finished attempt, `apply_deltas` adds the task's flags."""
+    devices: I64
     deadline: I64
     path: I64
     first: I64
@@ -603,6 +631,9 @@ class Slice(NamedTuple):
     places: I64
     heaps: I64
     flows: I64
+    job_at: I64
+    """For each group, the index of its job in `job_running`. Both are filled by `turn_kernels.count_running`."""
+    job_running: I64
     spread: I64
     """The `spread` score term of each node."""
     reservations: Reservations

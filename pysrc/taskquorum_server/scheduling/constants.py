@@ -29,6 +29,8 @@ NEUTRAL: Final = 5000
 
 LOAD_FORGIVEN: Final = 500
 """Reported load below this level does not reduce an agent's free capacity, because even an idle machine reports some load."""
+LOAD_MAX: Final = 9000
+"""A higher reported load counts as this much in a score, so that free slots still decide between overloaded agents."""
 LOAD_ALPHA: Final = 3000
 """Weight of a new load report in the running mean."""
 
@@ -145,16 +147,22 @@ LEARNED_EVERY_US: Final = 1_000_000
 """Minimum interval at which learned capability levels are applied to the scores."""
 PAIRS: Final = 1 << 16
 """Size of the table of outcomes per (class, agent) pair. No more pairs are added once it is three quarters full."""
+
+# Learning agents' speeds (see speeds.py).
 PACE_SAMPLES: Final = 20.0
-"""Number of outcomes over which an agent's speed on a class is averaged."""
-PACE_WEIGHT: Final = 4.0
-"""When an agent's speed is estimated, the average speed of all agents has the weight of this many outcomes."""
+"""Number of tasks over which an agent's duration for a class is averaged."""
+PACE_FLOOR_US: Final = 50_000
+"""Added to every duration before agents are compared, because smaller differences are mostly transfer times."""
+SCATTER_SAMPLES: Final = 100.0
+"""Number of tasks over which the variance of a class's durations is averaged."""
 
 # Queue order (see order_kernels.py).
 LANE_WEIGHTS: Final = (8.0, 4.0, 2.0, 1.0)
 """Relative shares of the cluster that critical, interactive, batch and best-effort tasks get when they compete."""
 CRITICAL_SLOTS: Final = 0.25
-"""Fraction of all slots that critical tasks may occupy while tasks of another service class are waiting."""
+"""Fraction of all slots that critical tasks may occupy while another tenant waits in a lower service class. Critical tasks
+beyond it preempt nothing.
+"""
 PRIORITY_FACTOR: Final = 2.0
 """Within a service class, each additional priority level divides a task's sort key by this factor. Lower keys are served first.
 """
@@ -162,6 +170,11 @@ AGEING_DURATIONS: Final = 40.0
 """Controls how fast a waiting task moves up the queue. After waiting this many mean task durations, its sort key is halved. After
 three times as long, the key is a tenth. Lower keys are served first.
 """
+JOB_GROUPS_MAX: Final = 512
+JOB_BUCKETS: Final = 64
+"""While JOB_GROUPS_MAX groups are queued, further jobs are hashed into JOB_BUCKETS jobs. That bounds the cost of a round."""
+TURN_WORK: Final = 200_000
+"""Number of groups that one round may examine to take turns between jobs. The rest of the round ignores jobs."""
 MEAN_SAMPLES: Final = 4096
 """Number of finished attempts over which the mean duration is averaged."""
 DURATION_US: Final = 1_000_000
@@ -182,6 +195,9 @@ SLACK_LOOK_US: Final = 1_000_000
 """The deadlines of waiting tasks are checked at least this often, because the predictions change."""
 SLACK_PAUSE_US: Final = 100_000
 """Minimum interval between two deadline checks."""
+DUE_BINS: Final = 256
+DUE_STEPS: Final = 8
+"""Waiting work is summed by the milliseconds until its deadline, in DUE_BINS bins with DUE_STEPS bins per doubling."""
 PROMOTED_MAX: Final = 256
 """Maximum number of tasks that one deadline check moves to a higher service class. The next check handles the rest."""
 LATE_MAX: Final = 256
@@ -207,13 +223,8 @@ SLOW_KEPT_US: Final = 300_000_000
 """An idle agent that reports no load gives no sign of whether it is still slow, so its estimated slowdown fades with this time
 constant.
 """
-SPEED_SAMPLES: Final = 8
-"""An agent's measured speed is trusted more as it finishes more attempts. After this many attempts, the measurement has a weight
-of 50%.
-"""
-IMBALANCE: Final = 0.25
-"""Rebalancing starts when the utilisation of the busiest agent exceeds the mean utilisation by this much."""
-IMBALANCE_BEATS: Final = 3
+SLOWED_BEATS: Final = 3
+"""Rebalancing starts when some agent has been slowed down at this many consecutive checks."""
 MOVED_SHARE: Final = 0.05
 """Maximum fraction of the running attempts that may be moved within MOVED_WINDOW_US."""
 MOVED_WINDOW_US: Final = 10_000_000

@@ -1,16 +1,16 @@
 """Chooses, for each task type, the agents to which the state machine may assign tasks directly.
 
 While no task is queued, the state machine assigns a task to one of these agents in the same command that makes the task ready,
-without waiting for the scheduler (`rust/machine/src/tasks/direct.rs`). The state machine cannot compare agents, so the scheduler
-only lists ("announces") agents that differ in nothing but load. It only does so for types whose tasks all have the same
-requirements and need nothing but slots.
+without waiting for the scheduler (`rust/machine/src/tasks/direct.rs`). The scheduler lists ("announces") the
+eligible agents with their scores and speeds, so that the state machine chooses as the scheduler would. It only does so for types
+whose tasks all have the same requirements and need nothing but slots.
 
 A list is only sent if no queued task can run on its agents, or if all queued tasks are interchangeable. In the second case, an
 agent that finishes a task gets the next one in the same command.
 """
 
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -18,7 +18,9 @@ from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling import constants as k
+from taskquorum_server.scheduling.feed import Batch, has_flags
 from taskquorum_server.scheduling.kernels import explain_kernels
+from taskquorum_server.scheduling.trials import Trials
 from taskquorum_server.scheduling.view import View
 
 AGENTS_MAX: Final = 32
@@ -40,20 +42,23 @@ ROWS_PER_US: Final = 10
 """Limits the CPU time spent scanning the queue for direct assignment. After scanning n task rows, the next scan waits n /
 ROWS_PER_US microseconds.
 """
-NEAR: Final = k.SCALE * 500
-"""An agent gets direct assignments only if its score, ignoring load, is within this distance of the best agent's score. The value
-is a third of the weight that load has in the score.
-"""
-BUSY: Final = 9000
-"""An agent that reports a load above this value, in basis points, gets no direct assignments if another agent is clearly less
-busy. If all agents are about equally busy, the scheduler would have no better choice than the state machine.
-"""
-LESS_BUSY: Final = 2000
-"""Difference in reported load, in basis points, from which one agent counts as clearly less busy than another."""
+LOAD_DRIFT: Final = 1000
+"""A list is outdated once the load of a listed agent has changed by this many basis points."""
 
 _encode: Final = msgspec.json.Encoder().encode
-_Agents = tuple[tuple[int, int], ...]
-"""(index, agent epoch) pairs, in the order in which the agents receive tasks."""
+
+
+class _Ranked(NamedTuple):
+    """An agent in a list. `DirectAgent` in `rust/codec` describes the fields."""
+
+    agent: int
+    agent_epoch: int
+    score: int
+    full_cost: int
+    yields_to: int
+
+
+_Agents = tuple[_Ranked, ...]
 
 
 def _distinct(indexes: NDArray[np.int64]) -> list[int]:
@@ -67,17 +72,26 @@ class DirectAssignment:
     uses it.
     """
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, trials: Trials, is_enabled: bool) -> None:
+        self._is_enabled = is_enabled
         self._view = view
+        self._trials = trials
+        self._must_withdraw = False
         self._announced: dict[int, tuple[_Agents, int]] = {}
         """The list of agents that was last sent for each task type, and the time at which it was sent. The oldest entry comes
         first.
         """
-        self._seen = (0, 0)
-        """The number of classes and the version of the agents at the last review. A change of either starts another review."""
+        self._seen = (0, 0, 0, 0)
+        """The state of the classes, agents, speeds and trials at the last review. A change starts another review."""
         self._unreviewed: dict[int, None] = {}
         self._review_at_us = 0
         self._next_check_us = 0
+
+    def apply(self, batch: Batch) -> None:
+        if batch.reset:
+            self.clear()
+        # A queued task has become more urgent without the state machine knowing, so the queue is no longer in order.
+        self._must_withdraw |= has_flags(batch, col.BORROWS_PRIORITY)
 
     def clear(self) -> None:
         """Discards the record of which agent lists were sent, so that they are sent again. After a leader change or a rejected
@@ -96,17 +110,17 @@ class DirectAssignment:
         kinds = _distinct(view.fleet.class_kind[view.tasks.klass[rows]])
         if view.queued == 0:
             kinds = [kind for kind in kinds if self._is_due(kind, now_us)]
-        if not kinds or len(kinds) > TYPES_CHECKED_MAX or now_us < self._next_check_us:
+        if not self._is_enabled or not kinds or len(kinds) > TYPES_CHECKED_MAX or now_us < self._next_check_us:
             return b""
         state = view.tasks.state[: int(view.queue.cell[col.USED])]
         self._next_check_us = now_us + state.size // ROWS_PER_US
         waiting = np.flatnonzero((state == col.QUEUED) | (state == col.STALLED) | (state == col.GATHERED))
         if waiting.size == 0 or self._is_unplaceable(waiting):
             return self._announce(
-                {kind: agents for kind in kinds if (agents := self._equivalent_agents(kind)) or kind in self._announced}, now_us
+                {kind: agents for kind in kinds if (agents := self._ranked_agents(kind)) or kind in self._announced}, now_us
             )
         kind = int(view.fleet.class_kind[view.tasks.klass[waiting[0]]])
-        if kind in kinds and self._are_interchangeable(waiting) and (agents := self._equivalent_agents(kind)):
+        if kind in kinds and self._are_interchangeable(waiting) and (agents := self._ranked_agents(kind)):
             return self._announce({kind: agents}, now_us, int(view.tasks.ready[waiting].max()))
         return b""
 
@@ -116,38 +130,46 @@ class DirectAssignment:
         """
         agents, announced_us = self._announced.get(kind, ((), 0))
         a = self._view.fleet.agents
-        return now_us >= announced_us + RENEWAL_US or all(a.leased[at, 0] >= a.total[at, 0] for at, _ in agents)
+        return now_us >= announced_us + RENEWAL_US or all(a.leased[one.agent, 0] >= a.total[one.agent, 0] for one in agents)
 
     def updates(self, now_us: int) -> bytes:
         """Returns urgent changes to the lists of agents that may receive tasks directly, or b"" if there are none.
 
-        An agent that stops accepting tasks is removed from its lists. A list is withdrawn if other agents have become the best
-        choice, so that the type's next task goes through the scheduler, which then sends a new list.
+        A list is withdrawn if one of its agents stops accepting tasks, or if the ranking has changed. The type's next task then
+        goes through the scheduler, which sends a new list.
         """
-        fleet = self._view.fleet
-        placeable = fleet.agents.placeable
-        seen = (fleet.class_count, int(fleet.agents.version[0]))
+        view = self._view
+        placeable = view.fleet.agents.placeable
+        seen = (view.fleet.class_count, int(view.fleet.agents.version[0]), view.speeds.version, len(self._trials.due))
         if seen != self._seen or now_us >= self._review_at_us:
             self._unreviewed |= dict.fromkeys(self._announced)
             self._seen = seen
             self._review_at_us = now_us + RENEWAL_US
-        changes_by_type: dict[int, _Agents] = {}
+        withdrawn: dict[int, _Agents] = {}
         for kind, (agents, _) in self._announced.items():
-            if (kept := tuple(named for named in agents if placeable[named[0]])) != agents:
-                changes_by_type[kind] = kept
+            if self._must_withdraw or not all(placeable[one.agent] for one in agents):
+                withdrawn[kind] = ()
+        self._must_withdraw = False
         for kind in list(islice(self._unreviewed, TYPES_CHECKED_MAX)):
             del self._unreviewed[kind]
-            if kind in self._announced and not self._is_best(kind, changes_by_type.get(kind, self._announced[kind][0])):
-                changes_by_type[kind] = ()
-        return self._announce(changes_by_type, now_us)
+            if kind in self._announced and not self._is_current(kind, self._announced[kind][0]):
+                withdrawn[kind] = ()
+        return self._announce(withdrawn, now_us)
 
     @property
     def is_reviewing(self) -> bool:
         """Whether `updates` has more lists to check."""
         return bool(self._unreviewed)
 
-    def _is_best(self, kind: int, agents: _Agents) -> bool:
-        return set(agents) == set(self._equivalent_agents(kind))
+    def _is_current(self, kind: int, announced: _Agents) -> bool:
+        current = self._ranked_agents(kind)
+        drift = int(self._view.weights[k.LOAD]) * LOAD_DRIFT
+        return len(current) == len(announced) and all(
+            (one.agent, one.agent_epoch, one.yields_to) == (old.agent, old.agent_epoch, old.yields_to)
+            and one.score - one.full_cost == old.score - old.full_cost
+            and abs(one.full_cost - old.full_cost) <= drift
+            for one, old in zip(current, announced, strict=True)
+        )
 
     def _announce(self, changes_by_type: dict[int, _Agents], now_us: int, alike_until_us: int = 0) -> bytes:
         for kind, agents in changes_by_type.items():
@@ -165,28 +187,31 @@ class DirectAssignment:
             else b""
         )
 
-    def _equivalent_agents(self, kind: int) -> _Agents:
-        """Returns the best agents for a task type that differ only in load.
+    def _ranked_agents(self, kind: int) -> _Agents:
+        """Returns the best agents for a task type, in the order of their ids.
 
-        The result is empty if the type's tasks have different requirements or need more than slots.
+        The result is empty if the type's tasks have different requirements or need more than slots, or if a trial is due.
         """
-        fleet = self._view.fleet
-        classes = np.flatnonzero(fleet.class_kind[: fleet.class_count] == kind)
-        if classes.size != 1 or fleet.classes.demand[classes[0], 1:].any():
+        view = self._view
+        fleet = view.fleet
+        a = fleet.agents
+        classes = np.flatnonzero(fleet.class_kind[: fleet.class_count] == kind).tolist()
+        if len(classes) != 1 or fleet.classes.demand[classes[0], 1:].any() or classes[0] in self._trials.due:
             return ()
-        match, success = self._terms(int(classes[0]))
+        match, success = self._terms(classes[0])
         count = fleet.agent_count
-        weights = self._view.weights
-        score = weights[k.MATCH] * match + weights[k.SUCCESS] * success
-        eligible = (match >= 0) & (fleet.agents.placeable[:count] != 0)
-        if not eligible.any():
-            return ()
-        load = fleet.newest_load[:count]
-        eligible &= (load <= BUSY) | (load < load[eligible].min() + LESS_BUSY)
-        near = np.flatnonzero(eligible & (score >= score[eligible].max() - NEAR))
-        used = fleet.agents.leased[near, 0] / np.maximum(fleet.agents.total[near, 0], 1)
-        near = near[np.lexsort((fleet.agents.rank[near], used))][:AGENTS_MAX]
-        return tuple(zip(near.tolist(), fleet.agents.epoch[near].tolist(), strict=True))
+        low, high = view.speeds.bounds(classes[0], count)
+        suitability = view.weights[k.MATCH] * match + view.weights[k.SUCCESS] * success
+        unloaded = k.SCALE - np.minimum(a.load[:count].max(axis=1), k.LOAD_MAX).astype(np.int64)
+        full_cost = view.weights[k.LOAD] * (unloaded // k.QUANTUM * k.QUANTUM)
+        free = 1 - a.leased[:count, 0] / np.maximum(a.total[:count, 0], 1)
+        best = np.lexsort((a.rank[:count], -full_cost * free, high, -suitability))
+        best = best[(match[best] >= 0) & (a.placeable[best] != 0)][:AGENTS_MAX]
+        best = best[np.argsort(a.rank[best])]
+        own = best[:, None]
+        yields = (high[best] < low[own]) & (match[best] >= match[own]) & (success[best] >= success[own])
+        fields = (best, a.epoch[best], (suitability + full_cost)[best], full_cost[best], yields @ (1 << np.arange(best.size)))
+        return tuple(map(_Ranked._make, np.column_stack(fields).tolist()))
 
     def _terms(self, klass: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """Returns two components of each agent's score for tasks of a requirement class.

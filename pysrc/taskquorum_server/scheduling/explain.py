@@ -30,6 +30,7 @@ LANES: Final = ("critical", "interactive", "batch", "best-effort")
 _STATES: Final = {col.QUEUED: "queued", col.STALLED: "queued", col.GATHERED: "queued", col.PENDING: "proposed", col.HELD: "held"}
 _DETAILS: Final = {
     "failing": "paused for up to a minute, because it keeps failing tasks of this type",
+    "failed_before": "the task has failed on this agent, so its last attempt waits up to 30 s for another",
     "reserved": "reserved for a larger task or a gang that is ahead in the queue",
 }
 
@@ -163,7 +164,7 @@ def _free(a: col.Agents, resource: int) -> NDArray[np.int64]:
     measured = int(a.measured[resource])
     if measured < 0:
         return free
-    used = a.load[:, measured].astype(np.int64) - k.LOAD_FORGIVEN
+    used = a.in_use[:, measured].astype(np.int64) - k.LOAD_FORGIVEN
     return np.where(used > 0, np.minimum(free, whole * (k.SCALE - np.minimum(used, k.SCALE)) // k.SCALE), free)
 
 
@@ -195,7 +196,7 @@ def explain(
         if row >= 0 and found["state"] == "held":
             found["ends_in_ms"] = max(0, int(view.tasks.ends[row]) - now_us) / 1000
             return found
-        found |= _agents(view, klass, row, shown, tenant if hide_others else None)
+        found |= _agents(view, klass, row, shown, tenant if hide_others else None, now_us)
         if found["state"] == "queued":
             found["held_back"] = _held_back(view, row, now_us)
             found |= _queue(policy, row, klass, now_us, found["agents"]["feasible"] > 0)
@@ -264,7 +265,7 @@ def _full_key(most: int, running: int, kept: int, keepers: tuple[str, ...]) -> d
     return reason
 
 
-def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bool_]) -> list[Test]:
+def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bool_], now_us: int) -> list[Test]:
     """Returns the conditions that the scheduler itself imposes for a while. `row` is −1 for a task that is not queued."""
     fleet = view.fleet
     t = view.tasks
@@ -275,11 +276,18 @@ def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bo
     is_reserved = (row >= 0) & (holders >= 0) & (holders != row) & np.isin(t.state[holders], (col.QUEUED, col.STALLED))
     if t.gang[row]:
         is_reserved &= t.gang[holders] != t.gang[row]
+    is_avoided = np.zeros(fleet.agent_count, np.bool_)
+    if row >= 0 and now_us < t.patient_until[row]:
+        is_avoided[view.agents_listed_at(int(t.failed_on[row]))] = True
     nothing = _declared(fleet, lambda agent: None)
-    return [Test("failing", None, None, nothing, is_matched | ~is_paused), Test("reserved", None, None, nothing, ~is_reserved)]
+    return [
+        Test("failing", None, None, nothing, is_matched | ~is_paused),
+        Test("failed_before", None, None, nothing, ~is_avoided),
+        Test("reserved", None, None, nothing, ~is_reserved),
+    ]
 
 
-def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) -> dict[str, Any]:
+def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None, now_us: int) -> dict[str, Any]:
     """Counts the agents that could take the task and those that fail each constraint, and describes the best `shown` agents.
 
     If `tenant` is given, only the agents that may work for that tenant are included.
@@ -296,7 +304,7 @@ def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) ->
     terms = np.zeros((m, k.TERMS), np.int64)
     explain_kernels.weigh(fleet.classes, fleet.agents, fleet.match, view.queue.cell, view.weights, m, klass, scores, terms, free)
     tests = tests_of(view, klass, frozenset(view.excluded_agents(row) if row >= 0 else ()))
-    tests += _temporary_tests(view, klass, row, terms[:, k.MATCH] >= 0)
+    tests += _temporary_tests(view, klass, row, terms[:, k.MATCH] >= 0, now_us)
     failed = np.array([~test.met for test in tests]).reshape(len(tests), m)
     # An agent can have enough free capacity in total but not on a single device.
     split_devices = (scores < 0) & ~failed.any(axis=0)
@@ -318,6 +326,8 @@ def _agents(view: View, klass: int, row: int, shown: int, tenant: str | None) ->
         candidate: dict[str, Any] = {"agent_id": None if spec is None else spec.agent_id, "feasible": not lacks, "lacks": lacks}
         if not lacks:
             candidate |= {"score": round(int(scores[agent]) / k.SCALE**2, 4), "terms": named_terms(terms[agent])}
+        if (usual_us := view.speeds.duration_us(klass, agent)) is not None:
+            candidate["p50_ms"] = round(usual_us / 1000, 1)
         candidates.append(candidate)
     feasible = int((listed & (first < 0)).sum())
     return {"agents": {"known": int(listed.sum()), "feasible": feasible, "blocked": blocked}, "candidates": candidates}
@@ -335,7 +345,7 @@ def _distances(tests: list[Test], agents: int) -> list[NDArray[np.float64]]:
         gap = ~test.met if test.amounts is None or not test.needs else np.clip(1 - test.amounts / test.needs, 0, 1)
         if test.constraint in ("task_type", "tenant"):
             other += ~test.met
-        elif test.constraint in ("busy", "devices", "failing", "reserved"):
+        elif test.constraint in ("busy", "devices", "failing", "failed_before", "reserved"):
             waits += ~test.met
             waits_gap += gap
         else:

@@ -1,13 +1,12 @@
 """Defines the feed of changes from a node to the policy: `_native.PolicyBatch` and the JSON objects in it."""
 
-from functools import cache
 from typing import Any, Protocol
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from taskquorum.common.protocol import TENANT_LABEL, VERSION_LABEL
+from taskquorum.common.protocol import LOAD_LABEL, TENANT_LABEL, VERSION_LABEL
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.kernels import group_kernels
 
@@ -64,6 +63,10 @@ class AgentUpdate(msgspec.Struct, frozen=True):
     def tenant(self) -> str:
         """The only tenant that the agent works for, or "" if it works for all."""
         return dict(self.labels).get(TENANT_LABEL, "")
+
+    @property
+    def does_load_limit_capacity(self) -> bool:
+        return (LOAD_LABEL, "rank") not in self.labels
 
     @property
     def version_label(self) -> tuple[str, str]:
@@ -143,6 +146,16 @@ class ArrayBatch:
     cluster_us = 0
     wall_us = 0
     heartbeat_ms = 0
+    stepped_task = np.zeros(0, np.uint64)
+    stepped_flags = np.zeros(0, np.uint16)
+
+    @property
+    def job(self) -> NDArray[np.int64]:
+        return np.zeros(len(self), np.int64)
+
+    @property
+    def devices(self) -> NDArray[np.int64]:
+        return np.zeros(len(self), np.int64)
 
     def column(self, name: str) -> tuple[str, bytes]:
         column: NDArray[Any] = getattr(self, name)
@@ -193,13 +206,7 @@ def is_zero(batch: Batch, name: str) -> bool:
 
 def has_flags(batch: Batch, flags: int) -> bool:
     """Returns whether any task change in a batch has one of the flags."""
-    return bool(batch.column("flags")[1].translate(None, _without(flags)))
-
-
-@cache
-def _without(flags: int) -> bytes:
-    """Returns every byte in which none of the flags is set."""
-    return bytes(value for value in range(256) if not value & flags)
+    return not is_zero(batch, "flags") and bool(np.count_nonzero(column(batch, "flags") & flags))
 
 
 def has_objects(batch: Batch, name: str) -> bool:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import numpy as np
-from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.columns import F64, I64, U64
+from taskquorum_server.scheduling.columns import F64, I8, I16, I64, U16, U64
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import feedback_kernels as kernels
 from taskquorum_server.scheduling.reliability import Reliability
+from taskquorum_server.scheduling.speeds import Speeds
 
 
 class Feedback:
@@ -21,18 +21,19 @@ class Feedback:
         self._room: I64 = np.array([k.PAIRS * 3 // 4], np.int64)
         self._reliability = Reliability()
         self._folded_us = 0
+        self._has_news = False
         self._resets: dict[int, int] = {}
 
-    def observe(
-        self, fleet: Fleet, klass: I64, agent: I64, success: NDArray[np.uint8], quality: NDArray[np.int16], run_us: I64,
-        expected: I64, ids: U64, now_us: int,
-    ) -> None:  # fmt: skip
-        """Adds finished attempts, one per array element. Scores are updated at most once per LEARNED_EVERY_US."""
-        kernels.observe(
-            fleet.classes, fleet.agents, self.pairs, self.keys, self._room, klass, agent, success, quality, run_us, expected
-        )
-        self._reliability.observe(ids, fleet.class_kind[klass], agent, success, now_us)
-        if now_us - self._folded_us >= k.LEARNED_EVERY_US:
+    def observe(self, fleet: Fleet, klass: I64, agent: I64, success: I8, quality: I16, flags: U16, ids: U64, now_us: int) -> None:
+        """Adds attempts that succeeded or failed, one per array element. Scores are updated at most once per LEARNED_EVERY_US."""
+        kernels.observe(fleet.classes, fleet.agents, self.pairs, self.keys, self._room, klass, agent, success, quality)
+        self._reliability.observe(ids, fleet.class_kind[klass], agent, success, flags, now_us)
+        self._has_news = True
+        self.fold_if_due(fleet, now_us)
+
+    def fold_if_due(self, fleet: Fleet, now_us: int) -> None:
+        if self._has_news and now_us - self._folded_us >= k.LEARNED_EVERY_US:
+            self._has_news = False
             self._folded_us = now_us
             self.fold(fleet)
 
@@ -50,13 +51,14 @@ class Feedback:
         if kernels.fold(fleet.agents, fleet.agent_count):
             fleet.agents.version[0] += 1
 
-    def apply_resets(self, fleet: Fleet) -> None:
+    def apply_resets(self, fleet: Fleet, speeds: Speeds) -> None:
         """Deletes the statistics of agents that have been reset since the last call."""
         for row in range(fleet.agent_count):
             agent = fleet.agent_spec(row)
             if agent is not None and agent.reset != self._resets.get(row, agent.reset):
                 kernels.forget(fleet.agents, self.pairs, self.keys, row)
                 self._reliability.forget(row)
+                speeds.forget(row)
             if agent is not None:
                 self._resets[row] = agent.reset
         self.fold(fleet)

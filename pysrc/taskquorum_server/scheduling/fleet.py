@@ -73,8 +73,10 @@ class Fleet:
         """The period of cluster time in which `agents.placeable` is up to date. Agent updates and heartbeats reset it."""
         self.reported = zeros(np.int32, agents, 3)
         """Running mean of each agent's reported CPU, memory and network load, in basis points."""
-        self.newest_load = zeros(np.int32, agents)
-        """Highest of the CPU, memory and network load in each agent's latest report."""
+        self.newest_cpu = zeros(np.int32, agents)
+        """The CPU load in each agent's latest report."""
+        self._load_limits = zeros(np.bool_, agents)
+        """Whether each agent's load reduces its free capacity."""
         self._slowdown = zeros(np.int32, agents)
         self.failure_detector = FailureDetector(agents)
         self.agent_count = 0
@@ -313,6 +315,7 @@ class Fleet:
             self.drain_until[item.agent] = item.drain_until_us or 0
             self.cordoned_until[item.agent] = item.cordoned_until_us
             self.prefetch[item.agent] = item.prefetch
+            self._load_limits[item.agent] = item.does_load_limit_capacity
             self._move_to_node(item.agent, item.node_id)
             self._fill(item.agent, item)
         if items:
@@ -337,7 +340,7 @@ class Fleet:
                 tasks=grown(a.tasks, one, -1), succeeded=grown(a.succeeded, one, 0), failed=grown(a.failed, one, 0),
                 device_size=grown(a.device_size, rows, 0), device_from=grown(a.device_from, rows, 0),
                 device_leased=grown(a.device_leased, rows, 0), changed=grown(a.changed, one, 0),
-                reserved_for=grown(a.reserved_for, one, -1),
+                reserved_for=grown(a.reserved_for, one, -1), in_use=grown(a.in_use, rows, 0),
             )  # fmt: skip
             self.match = self.match._replace(
                 value=grown(self.match.value, (0, a.epoch.size), -1),
@@ -352,7 +355,8 @@ class Fleet:
             self.failure_detector.resize(count)
             self._slowdown = grown(self._slowdown, one, 0)
             self.reported = grown(self.reported, rows, 0)
-            self.newest_load = grown(self.newest_load, one, 0)
+            self.newest_cpu = grown(self.newest_cpu, one, 0)
+            self._load_limits = grown(self._load_limits, one, 0)
             self.cordoned_until = grown(self.cordoned_until, one, 0)
             self.prefetch = grown(self.prefetch, one, 0)
             self._declared_placeable = grown(self._declared_placeable, one, 0)
@@ -385,24 +389,23 @@ class Fleet:
                 a.kinds[row, bit // 64] |= np.uint64(1 << (bit % 64))
 
     def _fill_devices(self, row: int, spec: AgentUpdate) -> None:
-        """Numbers the devices, such as GPUs, that make up an agent's resources.
-
-        Resources are visited in column order, so existing devices keep their numbers when a new resource gets a column.
-        """
+        """Numbers the devices, such as GPUs, that make up an agent's resources, as the state machine does."""
         sizes = {name.removesuffix(_DEVICE): amount for name, amount in spec.resources if name.endswith(_DEVICE)}
         if not sizes and not self.agents.device_size[row].any():
             return
         layout = np.zeros_like(self.agents.device_size[row])
         first = np.zeros_like(self.agents.device_from[row])
         devices = 0
-        columns = self.names.resources.at
-        for at, name in sorted((columns[name], name) for name in sizes if name in columns):
-            count = int(self.agents.total[row, at]) // sizes[name] if sizes.get(name) else 0
-            if 0 < count <= k.DEVICES_MAX - devices:
-                layout[at] = sizes[name]
+        totals = dict(spec.resources)
+        for name, size in sorted(sizes.items()):
+            count = totals.get(name, 0) // size if size else 0
+            if not 0 < count <= k.DEVICES_MAX - devices:
+                continue
+            if (at := self.names.resources.at.get(name)) is not None:
+                layout[at] = size
                 first[at] = devices
-                devices += count
-        self._ensure_devices(devices)
+            devices += count
+        self._ensure_devices(devices if layout.any() else 0)
         a = self.agents
         known = a.device_size[row] > 0
         if not np.array_equal(a.device_size[row][known], layout[known]):
@@ -477,7 +480,7 @@ class Fleet:
         load = self.reported
         reported_bp = column(batch, "load_bp").reshape(-1, 3).astype(np.int64)
         load[agent] = (load[agent] * (k.SCALE - k.LOAD_ALPHA) + reported_bp * k.LOAD_ALPHA) // k.SCALE
-        self.newest_load[agent] = reported_bp.max(axis=1)
+        self.newest_cpu[agent] = reported_bp[:, 0]
         at = now_us - column(batch, "load_age_ms").astype(np.int64) * 1000
         self.failure_detector.record_heartbeats(agent, at, batch.heartbeat_ms * 1000)
         self._placeable_us = _NO_PERIOD
@@ -494,6 +497,7 @@ class Fleet:
         np.maximum(load[:, 0], self._slowdown, out=load[:, 0])
         self.scores.seen[(load != self.agents.load).any(axis=1)] = -1
         self.agents.load[:] = load
+        self.agents.in_use[:] = load * self._load_limits[:, None]
 
     def next_uncordon_us(self, now_us: int) -> int:
         """Returns the time at which the next cordon ends, or 0 if no agent is cordoned."""

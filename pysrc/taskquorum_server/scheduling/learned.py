@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Any
 
@@ -54,11 +53,12 @@ def _classes(policy: Policy, agent: int) -> list[dict[str, Any]]:
     classes, rows = kernels.of_agent(view.feedback.keys, agent)
     found = []
     for klass, pair in zip(classes.tolist(), view.feedback.pairs[rows].tolist(), strict=True):
-        good, bad, pace = pair
+        good, bad = pair
         if good + bad == 0:
             continue
-        slower = math.exp(pace * good / (good + k.PACE_WEIGHT))
         p50, p90, _, _ = view.predictor.forecast(klass, int(view.fleet.class_kind[klass]))
+        own_us = view.speeds.duration_us(klass, agent)
+        slower = own_us / 1000 / p50 if own_us and p50 else 1.0
         spec = view.fleet.class_spec(klass)
         found.append({
             "task_type": spec.task_type,

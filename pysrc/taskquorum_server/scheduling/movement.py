@@ -6,6 +6,7 @@ clone, which is a second attempt on another agent.
 * Tasks only move in response to changed conditions, so nothing moves under a steady load.
 * A task moves at most once per MOVE_PAUSE_US, which the state machine also enforces.
 * At most the fraction MOVED_SHARE of the running tasks is rebalanced within MOVED_WINDOW_US, but one task always may be.
+* An attempt never moves while it is inside an effect.
 * The destination slot is reserved until the task arrives.
 """
 
@@ -22,23 +23,19 @@ from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.array_growth import grown
 from taskquorum_server.scheduling.columns import F64, I64
 from taskquorum_server.scheduling.feed import Batch, column, has_rows
-from taskquorum_server.scheduling.kernels import match_kernels, pace_kernels
-from taskquorum_server.scheduling.kernels.group_kernels import lane_of
+from taskquorum_server.scheduling.kernels import pace_kernels
 from taskquorum_server.scheduling.kernels.pace_kernels import Paces
+from taskquorum_server.scheduling.preemption import agents_with_room, eligible_agents, find_preemptions, is_cheap_to_stop
 from taskquorum_server.scheduling.view import View
 
 PREEMPTED: Final = 0
 REBALANCED: Final = 1
 DRAINED: Final = 2
 """PREEMPTED, REBALANCED and DRAINED are the reason codes that the log stores for a revocation."""
-PREEMPT_SEARCHES: Final = 128
-"""Maximum number of waiting tasks for which one check looks for a victim. Equal tasks that find none count once."""
 STOPPING_EPOCH: Final = 2**32 - 1
 """The feed shows a revoked attempt that is still stopping as a held task with this epoch (`OCCUPANT_EPOCH`)."""
 _FULL_SPEED: Final = 0.99
 """An agent that reaches this fraction of its usual speed is not considered slowed down."""
-
-_LANE_OF: Final = np.array([lane_of(priority) for priority in range(-10, 11)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,23 +71,10 @@ class _Reservation:
 
     agent: int
     until_us: int
-    klass: int = -1
-    """Requirement class of the task, whose resources are counted as used on the agent to keep the slot free. It is −1 if the slot
-    is still occupied by a task that is being preempted.
-    """
-
-
-def _are_open(limits: col.Limits, limit: I64, now_us: int) -> NDArray[np.bool_]:
-    """Returns which of the limits in `limit` allow a start now."""
-    key = limits.key[limit]
-    rate = limits.rate[limit]
-    has_place: NDArray[np.bool_] = (key == 0) | (limits.running[key] < limits.most[limit])
-    return has_place & ((rate == 0) | (limits.next_at[rate] <= now_us))
-
-
-def _count_start(limits: col.Limits, limit: int, now_us: int) -> None:
-    limits.running[limits.key[limit]] += 1
-    limits.next_at[limits.rate[limit]] = now_us + limits.interval[limit]
+    klass: int
+    """Requirement class of the task, whose resources are counted as used on the agent to keep the room free."""
+    preempts: bool
+    """Whether the task is queued and waits for attempts to stop. Otherwise it is the one that is stopping."""
 
 
 class Movement:
@@ -103,14 +87,10 @@ class Movement:
         """Each agent's current speed as a fraction of its usual speed."""
         self._idle: I64 = np.zeros(0, np.int64)
         """Number of consecutive checks at which each agent had no tasks."""
-        self._ratio: F64 = np.zeros((0, 2))
-        """Two values per agent for estimating its speed: the sum of log(typical duration / actual duration) over its finished
-        attempts, and the number of those attempts.
-        """
         self._moved: dict[bytes, int] = {}
         self._recent: deque[int] = deque()
         self._reservations: dict[bytes, _Reservation] = {}
-        self._imbalanced = 0
+        self._slowed_checks = 0
         self._cloned: dict[bytes, int] = {}
         """Epoch of each attempt that has a clone, by task id."""
         self.next_check_us = 0
@@ -121,14 +101,14 @@ class Movement:
         have a queued task.
         """
         row = int(np.flatnonzero(self._view.tasks.state == col.QUEUED)[0])
-        self._agents_with_room(row)
-        self._reserve(row, 0, 0)
+        agents_with_room(self._view, row)
+        self._reserve(row, 0, 0, preempts=True)
         self.place_reserved(0)
 
     # ---- progress of attempts -------------------------------------------------------------------------------------
 
     def apply(self, batch: Batch, now_us: int) -> None:
-        """Records the progress reports and durations in a batch. The view must have applied the batch first."""
+        """Records the progress reports in a batch. The view must have applied the batch first."""
         view = self._view
         rows = view.tasks.state.size
         agents = view.fleet.agents.epoch.size
@@ -137,10 +117,6 @@ class Movement:
         if self._slow.size < agents:
             self._slow = grown(self._slow, (agents,), 1)
             self._idle = grown(self._idle, (agents,), 0)
-            self._ratio = grown(self._ratio, (agents, 2), 0)
-        for klass, agent, run_us in view.ended:
-            np.add.at(self._ratio[:, 0], agent, np.log(view.shares.median[klass] / run_us))
-            np.add.at(self._ratio[:, 1], agent, 1.0)
         if has_rows(batch, "progress_bp"):
             ids = column(batch, "progress_task").reshape(-1, 2)
             bp = column(batch, "progress_bp").astype(np.int64)
@@ -162,8 +138,8 @@ class Movement:
     def _update_idle_speed(self) -> None:
         """Updates the speed estimates of idle agents.
 
-        Any load that an idle agent reports comes from other processes and will slow it down. If the agent does not report load,
-        its last observed slowdown decays over time.
+        Any CPU load that an idle agent reports comes from other processes and will slow it down. If the agent does not report
+        load, its last observed slowdown decays over time.
         """
         fleet = self._view.fleet
         empty = fleet.agents.leased[: fleet.agent_count, 0] == 0
@@ -171,7 +147,7 @@ class Movement:
         # Wait a few checks, because the last heartbeat may still include the load of an attempt that has finished.
         idle = np.flatnonzero(self._idle > k.IDLE_BEATS)
         reports_load = fleet.failure_detector.last_heartbeat[idle] >= 0
-        load = np.maximum(fleet.newest_load[idle] - k.LOAD_FORGIVEN, 0) / k.SCALE
+        load = np.maximum(fleet.newest_cpu[idle] - k.LOAD_FORGIVEN, 0) / k.SCALE
         before = self._slow[idle]
         forgotten = before + (1.0 - before) * k.MOVE_BEAT_US / k.SLOW_KEPT_US
         self._slow[idle] = np.where(reports_load, np.maximum(1.0 - load, k.SLOW_LEAST), forgotten)
@@ -190,43 +166,45 @@ class Movement:
         for task_id, reservation in list(self._reservations.items()):
             row = self._view.row_of(task_id)
             waits = row >= 0 and view.tasks.state[row] == col.QUEUED
-            moving = reservation.klass >= 0 and row >= 0 and not waits
+            moving = not reservation.preempts and row >= 0 and not waits
             if (not waits and not moving) or now_us >= reservation.until_us:
                 self._cancel_reservation(task_id)
                 continue
             if not waits:
                 continue
-            if reservation.klass >= 0:
-                self._cancel_reservation(task_id)
+            self._lease(reservation.agent, reservation.klass, -1)
             terms_row = np.zeros((1, k.TERMS), np.int16)
             view.ensure_tasks(1)
             new = pace_kernels.place(
                 view.tasks, view.queue, view.fleet.classes, view.fleet.agents, view.fleet.match, view.shares,
                 view.fleet.agent_count, self._view.row_of(task_id), reservation.agent, now_us, terms_row,
             )  # fmt: skip
+            self._lease(reservation.agent, reservation.klass, 1)
+            if new >= 0 or not reservation.preempts:
+                self._cancel_reservation(task_id)
             if new >= 0:
-                self._reservations.pop(task_id, None)
                 rows.append(new)
                 agents.append(reservation.agent)
                 terms.append(terms_row[0])
         return rows, agents, terms
 
-    def _reserve(self, row: int, agent: int, now_us: int, klass: int = -1) -> None:
-        self._reservations[self._id(row)] = _Reservation(agent, now_us + k.PENDING_US, klass)
-        if klass >= 0:
-            self._lease(agent, klass, 1)
+    def _reserve(self, row: int, agent: int, now_us: int, preempts: bool) -> None:
+        klass = int(self._view.tasks.klass[row])
+        if self._id(row) in self._reservations:
+            self._cancel_reservation(self._id(row))
+        self._reservations[self._id(row)] = _Reservation(agent, now_us + k.PENDING_US, klass, preempts)
+        self._lease(agent, klass, 1)
 
     def _extend_reservations(self, agents: set[int], now_us: int) -> None:
-        """Keeps the slots of preempted attempts reserved while they stop, so that one urgent task preempts only one attempt."""
+        """Keeps the slots of preempted attempts reserved while they stop, so that an urgent task preempts only once."""
         for reservation in self._reservations.values():
-            if reservation.klass < 0 and reservation.agent in agents:
+            if reservation.preempts and reservation.agent in agents:
                 reservation.until_us = now_us + k.PENDING_US
 
     def _cancel_reservation(self, task_id: bytes) -> None:
         reservation = self._reservations.pop(task_id)
-        if reservation.klass >= 0:
-            self._lease(reservation.agent, reservation.klass, -1)
-            self._view.queue.cell[col.CAPACITY] += 1
+        self._lease(reservation.agent, reservation.klass, -1)
+        self._view.queue.cell[col.CAPACITY] += 1
 
     def _lease(self, agent: int, klass: int, times: int) -> None:
         fleet = self._view.fleet
@@ -248,7 +226,7 @@ class Movement:
         held = np.flatnonzero(tasks.state == col.HELD)
         is_stopping = tasks.epoch[held].astype(np.uint32) == STOPPING_EPOCH
         self._extend_reservations(set(tasks.agent[held[is_stopping]].tolist()), now_us)
-        held = held[~is_stopping]
+        held = held[~is_stopping & (tasks.flags[held] & col.IN_EFFECT == 0)]
         self._moved = {task: at for task, at in self._moved.items() if at + k.MOVE_PAUSE_US > now_us}
         if self._moved:
             held = np.array([row for row in held.tolist() if self._id(row) not in self._moved], np.int64)
@@ -295,12 +273,13 @@ class Movement:
         rows: list[int] = []
         agents: list[int] = []
         for row in held[straggles][np.argsort(-remaining_us[straggles], kind="stable")].tolist():
-            fits = self._agents_with_room(row) & (self._slow[:count] > k.SLOWED)
+            fits = agents_with_room(view, row) & (self._slow[:count] > k.SLOWED)
             fits[[int(t.agent[row]), *agents]] = False
             if self._id(row) in self._cloned or not fits.any():
                 continue
             rows.append(row)
-            agents.append(int(np.argmax(np.where(fits, self._speed(count) * self._slow[:count], 0.0))))
+            speed = view.speeds.relative(int(t.klass[row]), count)
+            agents.append(int(np.argmax(np.where(fits, speed * self._slow[:count], 0.0))))
             self._cloned[self._id(row)] = int(t.epoch[row])
             if len(rows) == budget:
                 break
@@ -318,90 +297,13 @@ class Movement:
         row = self._view.row_of(task_id)
         return row >= 0 and bool(self._view.tasks.state[row] == col.HELD) and int(self._view.tasks.epoch[row]) == epoch
 
-    def _speed(self, count: int) -> F64:
-        """Returns each agent's relative speed, measured from its finished attempts. An agent without data has speed 1."""
-        found: F64 = np.exp(self._ratio[:count, 0] / (self._ratio[:count, 1] + k.SPEED_SAMPLES))
-        return found
-
-    def _agents_with_room(self, task: int, freed: I64 | None = None) -> NDArray[np.bool_]:
-        """Returns which agents can take a task now, optionally counting `freed` (i64[agents, resources]) as free."""
-        fleet = self._view.fleet
-        a = fleet.agents
-        count = fleet.agent_count
-        klass = int(self._view.tasks.klass[task])
-        row = match_kernels.match_row(fleet.classes, a, fleet.match, self._view.queue.cell, count, klass)
-        free = (a.total - a.leased)[:count]
-        if freed is not None:
-            free = free + freed
-        fits: NDArray[np.bool_] = (
-            (fleet.match.value[row, :count] >= 0) & (a.placeable[:count] != 0) & (free >= fleet.classes.demand[klass]).all(axis=1)
-        )
-        fits[self._view.excluded_agents(task)] = False
-        return fits
-
     def _preempt(self, held: I64, now_us: int) -> Iterable[int]:
-        """Yields the rows of running attempts to preempt. Each makes room for a waiting task whose service class is at least two
-        levels higher.
-        """
+        """Yields the rows of running attempts to preempt, and reserves their room for the waiting tasks."""
         view = self._view
-        t = view.tasks
-        s = view.shares
-        waits = (t.state == col.QUEUED) & (t.priority >= 5) & (t.gang == 0) & (now_us - t.ready >= k.MOVE_BEAT_US)
-        waiting = np.flatnonzero(waits)
-        if waiting.size == 0:
-            return
-        lane = _LANE_OF[t.priority[held] + 10]
-        ran_us = now_us - t.since[held]
-        begun = ran_us < k.PREEMPT_DONE * np.maximum(t.ends[held] - t.since[held], 1)
-        may_preempt = (t.flags[held] & (col.PREEMPTIBLE | col.CHECKPOINTED) != 0) | begun
-        # Preempt the attempts that cost least to lose first: those in the lowest service class, and then those that have run the
-        # shortest.
-        order = np.lexsort((ran_us, -lane))
-        victims = held[order][may_preempt[order]]
-        victim_lanes = lane[order][may_preempt[order]]
-        critical = s.accounts.critical.copy()
-        limits = s.limits._replace(running=s.limits.running.copy(), next_at=s.limits.next_at.copy())
         reserved = [row for task_id in self._reservations if (row := view.row_of(task_id)) >= 0]
-        for row in reserved:
-            _count_start(limits, int(t.limit[row]), now_us)
-        waiting = waiting[~np.isin(waiting, reserved)]
-        waiting = waiting[np.lexsort((t.ready[waiting], -t.priority[waiting]))]
-        waiting = waiting[_are_open(limits, t.limit[waiting], now_us)]
-        preempted = 0
-        for _ in range(PREEMPT_SEARCHES):
-            if waiting.size == 0 or victims.size == 0 or preempted == k.PREEMPT_MAX:
-                return
-            row = int(waiting[0])
-            waiting = waiting[1:]
-            own = int(_LANE_OF[t.priority[row] + 10])
-            klass = int(t.klass[row])
-            partition = s.accounts.partition[klass]
-            capped = own == col.CRITICAL and critical[partition] >= k.CRITICAL_SLOTS * s.accounts.slots[partition]
-            victim = None if capped else self._find_victim(row, victims[victim_lanes >= own + k.PREEMPT_LANES])
-            if victim is None:
-                if t.excluded[row] < 0:
-                    waiting = waiting[(t.klass[waiting] != klass) | (t.priority[waiting] != t.priority[row])]
-                continue
-            victims, victim_lanes, preempted = victims[victims != victim], victim_lanes[victims != victim], preempted + 1
-            critical[partition] += view.fleet.classes.demand[klass, 0] if own == col.CRITICAL else 0
-            _count_start(limits, int(t.limit[row]), now_us)
-            waiting = waiting[_are_open(limits, t.limit[waiting], now_us)]
-            self._reserve(row, int(t.agent[victim]), now_us)
-            yield victim
-
-    def _find_victim(self, row: int, victims: I64) -> int | None:
-        """Returns the first of `victims` whose preemption makes room for a task, or None. A task that has room needs none."""
-        if victims.size == 0 or self._agents_with_room(row).any():
-            return None
-        t = self._view.tasks
-        fleet = self._view.fleet
-        a = fleet.agents
-        demand = fleet.classes.demand
-        agents = t.agent[victims]
-        is_eligible = self._agents_with_room(row, a.leased[: fleet.agent_count])[agents]
-        makes_room = (a.total[agents] - a.leased[agents] + demand[t.klass[victims]] >= demand[t.klass[row]]).all(axis=1)
-        found = victims[is_eligible & makes_room]
-        return int(found[0]) if found.size else None
+        for row, victims in find_preemptions(view, held, reserved, now_us):
+            self._reserve(row, int(view.tasks.agent[victims[0]]), now_us, preempts=True)
+            yield from victims.tolist()
 
     def _drain(self, held: I64, now_us: int) -> Iterable[int]:
         """Yields the rows of attempts that will not finish before their node's drain deadline and could run elsewhere."""
@@ -413,42 +315,37 @@ class Movement:
             return
         remaining_us, _, _ = self._remaining(held, now_us)
         for row in held[now_us + remaining_us > until].tolist():
-            whole = view.fleet.agents.leased[: view.fleet.agent_count]
-            if self._agents_with_room(row, whole).any():
+            if eligible_agents(view, row).any():
                 yield row
 
     def _rebalance(self, held: I64, now_us: int) -> Iterable[int]:
         """Yields the rows of attempts on slowed agents that would finish sooner on a free agent, despite the cost of moving."""
         view = self._view
         t = view.tasks
-        a = view.fleet.agents
         count = view.fleet.agent_count
         slow = self._slow[:count]
-        # The utilisation of each agent is the fraction of its slots in use, divided by its current relative speed.
-        used = (a.leased[:count, 0] / np.maximum(a.total[:count, 0], 1) / slow)[a.placeable[:count] != 0]
-        self._imbalanced = self._imbalanced + 1 if used.size and used.max() - used.mean() > k.IMBALANCE else 0
-        if self._imbalanced < k.IMBALANCE_BEATS:
+        self._slowed_checks = self._slowed_checks + 1 if (slow < k.SLOWED).any() else 0
+        if self._slowed_checks < k.SLOWED_BEATS:
             return
         while self._recent and self._recent[0] + k.MOVED_WINDOW_US <= now_us:
             self._recent.popleft()
         budget = max(1, int(k.MOVED_SHARE * view.held)) - len(self._recent)
-        held = held[slow[t.agent[held]] < k.SLOWED]
+        held = held[(slow[t.agent[held]] < k.SLOWED) & is_cheap_to_stop(t.flags[held])]
         if budget <= 0 or held.size == 0:
             return
         remaining_us, rest_us, repeated_us = self._remaining(held, now_us)
-        speed = self._speed(count)
         for at in np.argsort(-remaining_us, kind="stable").tolist():
             row = int(held[at])
-            klass = int(t.klass[held[at]])
-            fits = self._agents_with_room(row) & (slow > k.SLOWED)
+            fits = agents_with_room(view, row) & (slow > k.SLOWED)
             if not fits.any():
                 continue
+            speed = view.speeds.relative(int(t.klass[row]), count)
             target = int(np.argmax(np.where(fits, speed * slow, 0.0)))
             faster = speed[target] * slow[target] / speed[t.agent[row]]
             cost = k.MOVE_COST_US + repeated_us[at] / faster
             if remaining_us[at] - rest_us[at] / faster - cost <= max(k.MOVE_COST_TIMES * cost, k.MOVE_GAIN_US):
                 continue
-            self._reserve(row, target, now_us, klass)
+            self._reserve(row, target, now_us, preempts=False)
             self._recent.append(now_us)
             yield row
             budget -= 1

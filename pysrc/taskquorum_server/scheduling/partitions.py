@@ -28,6 +28,7 @@ def no_accounts(classes: int) -> col.Accounts:
     return col.Accounts(
         used=np.zeros((1, parties)), last=np.zeros((1, parties)), competed=filled(i64, -2, 1, parties), turn=zeros(i64, 1),
         slots=zeros(i64, 1), critical=zeros(i64, 1), waiting=zeros(i64, parties), partition=zeros(i64, classes),
+        reach=zeros(i64, classes), freed_at=zeros(i64, classes),
     )  # fmt: skip
 
 
@@ -37,11 +38,26 @@ def grown_accounts(f: col.Accounts, rows: int = 0, tenants: int = 0, classes: in
         used=grown(f.used, both, 0), last=grown(f.last, both, 0), competed=grown(f.competed, both, -2),
         turn=grown(f.turn, (rows,), 0), slots=grown(f.slots, (rows,), 0), critical=grown(f.critical, (rows,), 0),
         waiting=grown(f.waiting, both[1:], 0), partition=grown(f.partition, (classes,), 0),
+        reach=grown(f.reach, (classes,), 0), freed_at=grown(f.freed_at, (classes,), 0),
     )  # fmt: skip
 
 
+def _connected(able: col.I8, slots: col.I64) -> list[tuple[list[int], int]]:
+    """Returns each partition's columns in `able`, and its number of slots."""
+    members_by_agents: dict[int, list[int]] = {}
+    for position, bits in enumerate(np.packbits(able, axis=0).T):
+        agents = int.from_bytes(bits.tobytes())
+        members = [position]
+        for others in [others for others in members_by_agents if others & agents]:
+            agents |= others
+            members += members_by_agents.pop(others)
+        if agents:
+            members_by_agents[agents] = members
+    return [(members, int(slots[able[:, members].any(axis=1)].sum())) for members in members_by_agents.values()]
+
+
 class Partitions:
-    """Keeps `Accounts.partition` up to date. The view owns this object."""
+    """Keeps `Accounts.partition` and `Accounts.reach` up to date. The view owns this object."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -72,7 +88,13 @@ class Partitions:
         was_known = np.pad(self._is_known, (0, form_of.size - self._is_known.size))
         self._is_known = examples[form_of] >= 0
         self._has_too_many_forms = forms.size > FORMS_MAX
-        found = [] if self._has_too_many_forms else self._connected(examples[forms])
+        found = []
+        reach_of_form = np.zeros(examples.size, np.int64)
+        if not self._has_too_many_forms:
+            able, slots_of_agent = self._able_agents(examples[forms])
+            found = _connected(able, slots_of_agent)
+            reach_of_form[forms] = slots_of_agent @ able
+        f.reach[: form_of.size] = reach_of_form[form_of]
         if len(found) < 2 and f.turn.size == 1:
             return f  # The cluster has never been divided, so its own accounts suffice.
         f = grown_accounts(f, rows=min(len(found), PARTITIONS_MAX) + 1)
@@ -95,24 +117,13 @@ class Partitions:
             self._count_critical_slots(f, t)
         return f
 
-    def _connected(self, classes: col.I64) -> list[tuple[list[int], int]]:
-        """Returns each partition's positions in `classes`, and its number of slots."""
+    def _able_agents(self, classes: col.I64) -> tuple[col.I8, col.I64]:
+        """Returns whether each live agent can run each class (u8[agents, classes]), and the agents' slots."""
         fleet = self._fleet
         able = np.zeros((fleet.agents.epoch.size, classes.size), np.uint8)
         match_mix(fleet.classes, fleet.agents, fleet.agent_count, classes, able)
         live = fleet.live_agents()
-        able = able[live]
-        members_by_agents: dict[int, list[int]] = {}
-        for position, bits in enumerate(np.packbits(able, axis=0).T):
-            agents = int.from_bytes(bits.tobytes())
-            members = [position]
-            for others in [others for others in members_by_agents if others & agents]:
-                agents |= others
-                members += members_by_agents.pop(others)
-            if agents:
-                members_by_agents[agents] = members
-        slots = fleet.agents.total[live, 0]
-        return [(members, int(slots[able[:, members].any(axis=1)].sum())) for members in members_by_agents.values()]
+        return able[live], fleet.agents.total[live, 0]
 
     def _count_critical_slots(self, f: col.Accounts, t: col.Tasks) -> None:
         f.critical[1:] = 0

@@ -18,11 +18,13 @@ from taskquorum_server.scheduling.kernels import (
     group_kernels,
     queue_kernels,
     slack_kernels,
+    speed_kernels,
 )
 from taskquorum_server.scheduling.last_agents import LastAgents
 from taskquorum_server.scheduling.movement import Clones, Movement, Revocations
 from taskquorum_server.scheduling.prefetch import Prefetch
 from taskquorum_server.scheduling.slice_optimizer import optimize_slice
+from taskquorum_server.scheduling.trials import Trials
 from taskquorum_server.scheduling.unmatched_classes import UnmatchedClasses
 from taskquorum_server.scheduling.view import View
 
@@ -58,16 +60,28 @@ class Policy:
         plans: Whether to search for the best order of a small graph's tasks, instead of running the critical path first.
         moves: Whether running attempts may be moved or cloned.
         matches: Whether to optimise the placement of a batch of tasks together, instead of one task at a time.
+        speeds: Whether tasks prefer faster agents.
+        direct: Whether the state machine may assign tasks by itself.
     """
 
-    def __init__(self, order: int = col.BY_AREA, plans: bool = True, moves: bool = True, matches: bool = True) -> None:
+    def __init__(
+        self,
+        order: int = col.BY_AREA,
+        plans: bool = True,
+        moves: bool = True,
+        matches: bool = True,
+        speeds: bool = True,
+        direct: bool = True,
+    ) -> None:
         self.view = View(order, plans)
         self._movement = Movement(self.view) if moves else None
         self._prefetcher = Prefetch(self.view)
         self._last_agents = LastAgents(self.view)
         self._deadlines = DeadlineForecast(self.view)
         self._unmatched = UnmatchedClasses(self.view)
-        self.direct = DirectAssignment(self.view)
+        self._trials = Trials(self.view)
+        self.direct = DirectAssignment(self.view, self._trials, direct)
+        self._speeds = speeds
         self.order = order
         self._matches = matches
         self._slice = self._allocate_slice(np.zeros(0, np.int64))
@@ -92,6 +106,7 @@ class Policy:
             other=np.zeros(tasks, i64), other_terms=np.zeros((tasks, k.TERMS), np.int16), values=np.zeros(groups),
             places=np.zeros((groups, 3), i64), heaps=np.zeros(groups, i64),
             flows=np.zeros((min(groups, partitions * col.LANES * self.view.shares.weight.size), 5), i64),
+            job_at=np.zeros(groups, i64), job_running=np.zeros(groups, i64),
             spread=np.zeros(agents.node_total.size, i64), reservations=reservations,
         )  # fmt: skip
 
@@ -103,12 +118,13 @@ class Policy:
                 self._movement = Movement(self.view)
             self._movement.apply(batch, now_us)
         self._prefetcher.apply(batch)
-        self._last_agents.apply(batch)
+        self._last_agents.apply(batch, now_us)
         self._deadlines.apply(batch, now_us)
         if batch.reset or self.view.have_matches_changed:
             self._unmatched.forget()
         if batch.reset:
-            self.direct.clear()
+            self._trials.clear()
+        self.direct.apply(batch)
         self._resize_slice()
 
     def _resize_slice(self) -> None:
@@ -132,6 +148,9 @@ class Policy:
         """
         view = self.view
         view.refresh(now_us)
+        self._last_agents.end_patience(now_us)
+        if self._speeds:
+            self._trials.review(now_us)
         if self._movement is not None and self._movement.has_reservations:
             rows, agents, terms = self._movement.place_reserved(now_us)
             self._resize_slice()
@@ -145,7 +164,7 @@ class Policy:
         if 0 < view.queue.cell[col.SLACK_AT] <= now_us:
             view.ensure_tasks(k.PROMOTED_MAX)
             self._resize_slice()
-            slack_kernels.promote(view.tasks, view.queue, view.groups, view.shares, now_us)
+            slack_kernels.promote(view.tasks, view.queue, view.groups, view.fleet.classes, view.shares, now_us)
         requeued = self._prefetcher.requeue_first()
         if view.queued == 0:
             view.end_reservations()
@@ -160,9 +179,21 @@ class Policy:
         if self._matches and view.queue.cell[col.SETTLED] == 0:
             self._rematch(found, (count - 1) // k.SLICE_TASKS * k.SLICE_TASKS, count)
         self._last_agents.prefer(found, count)
+        if self._speeds and view.speeds.ranking.klass.size:
+            self._prefer_faster(found, count)
+        if self._trials.due:
+            self._trials.give(found, count, now_us)
         decisions = self._decisions(found.task[:count].copy(), found.agent[:count], found.terms[:count])
         others = found.other[:count].astype(np.uint32).tobytes()
         return replace(decisions, others=others, other_terms=found.other_terms[:count].tobytes())
+
+    def _prefer_faster(self, found: col.Slice, count: int) -> None:
+        view = self.view
+        fleet = view.fleet
+        speed_kernels.prefer_faster(
+            view.tasks, view.queue, fleet.classes, fleet.agents, fleet.match, fleet.scores, view.speeds.ranking, found, count,
+            view.weights, fleet.agent_count,
+        )  # fmt: skip
 
     def _rematch(self, found: col.Slice, first: int, end: int) -> None:
         """Reassigns the placed tasks from index `first` to `end` among the agents, if that improves their total score.
@@ -230,6 +261,8 @@ class Policy:
         self._resize_slice()
         with self._prefetcher.tentatively_freed(ending):
             count = self._place(now_us)
+            if self._speeds:
+                self._prefer_faster(self._slice, count)
         found = self._slice
         rows = found.task[:count].copy()
         agents = found.agent[:count].copy()
@@ -255,6 +288,8 @@ class Policy:
         none = np.zeros(0, np.int64)
         group_kernels.reorder(view.tasks, view.queue, view.groups, none, none)
         self._prefetcher.warm_up()
+        self._slice.agent[0] = 0
+        view.move_placed(self._slice, 0, 0)
         if self._movement is not None:
             self._movement.warm_up()
             self._resize_slice()

@@ -1,4 +1,4 @@
-"""Predicts how long tasks will run, based on both finished and running attempts.
+"""Predicts how long tasks will run, based on successful tasks and running attempts.
 
 Durations within a class are modelled as log-normal: ln t = μ + β (ln size − mean ln size) + σ · noise. Each class keeps
 exponentially decayed moments of ln t and ln size.
@@ -19,6 +19,7 @@ the log.
 from __future__ import annotations
 
 import math
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,6 +47,20 @@ from taskquorum_server.scheduling.kernels.prediction_kernels import (
 )
 
 
+class Runs(NamedTuple):
+    """Measured durations, with one array per field as `prediction_kernels.learn` describes them."""
+
+    klass: I64
+    run_us: I64
+    size: F64
+    expected: I64
+    bound: I64
+    held: I64
+
+    def select(self, which: NDArray[np.bool_]) -> Runs:
+        return Runs._make(field[which] for field in self)
+
+
 class Predictor:
     """Keeps duration statistics per class, per task type and overall. Only the policy thread uses it."""
 
@@ -55,10 +70,10 @@ class Predictor:
         self._overall = trackers(1)[0]
         self._seen = np.zeros(SEEN)
 
-    def learn(self, kind: I64, times: Times, klass: I64, run_us: I64, size: F64, expected: I64, bound: I64, held: I64) -> None:
-        """Adds finished attempts (see `prediction_kernels.learn`). `kind` holds the task type index of each class."""
+    def learn(self, kind: I64, times: Times, runs: Runs, are_whole: bool = True) -> None:
+        """Adds durations (see `prediction_kernels.learn`). `kind` holds the task type index of each class."""
         self._ensure_trackers(kind)
-        learn(self._classes, self._types, self._overall, self._seen, kind, times, klass, run_us, size, expected, bound, held)
+        learn(self._classes, self._types, self._overall, self._seen, kind, times, *runs, are_whole)
 
     def settle(self, kind: I64, count: int, median: F64, late: F64, times: Times, now_us: int) -> None:
         """Writes the predictions of `count` classes to `median` (p50 in µs), `late` (p90 in µs) and `times`."""

@@ -89,8 +89,8 @@ class Prefetch:
             more = np.zeros((classes + 1 - len(self._ended), k.AHEAD_BINS))
             self._ended = np.vstack((self._ended[:-1], more, self._ended[-1:]))
             self._rates = np.vstack((self._rates[:-1], more, self._rates[-1:]))
-        for klass, _, run_us in view.ended:
-            prefetch_kernels.learn(self._ended, self._rates, klass, run_us)
+        for attempts in view.ended:
+            prefetch_kernels.learn(self._ended, self._rates, attempts.klass, attempts.run_us)
 
     def requeue_first(self) -> tuple[int, int] | None:
         """Finds the longest-waiting prefetched task that could start on a free agent now, and puts it back in the queue.

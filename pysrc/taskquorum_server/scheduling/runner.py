@@ -167,13 +167,7 @@ def run_policy(
             columns_checked_us = now_us
             if policy.view.would_gain_from_reset():
                 return
-        decide_again = _propose_slice(policy, node, term, now_us, busy, stats, stop.wait)
-        if not decide_again:
-            stats.placements.on_idle()
-            _propose_direct_agents(policy, node, term, now_us, busy)
-            _propose_revocations(policy, node, term, now_us, busy, stats)
-            _propose_prefetches(policy, node, term, now_us, busy, stats)
-        _report_late_deadlines(policy, node, term, now_us, busy)
+        decide_again = propose(policy, node, term, now_us, busy, stats, stop.wait)
         predictor = policy.view.predictor
         stats.judged = predictor.judged
         stats.covered = predictor.covered
@@ -182,6 +176,20 @@ def run_policy(
         stats.pending = policy.view.pending
         stats.held = policy.view.held
         stats.caches = policy.view.caches
+
+
+def propose(
+    policy: Policy, node: Feed, term: int, now_us: int, busy: type[Exception], stats: Stats, pause: Callable[[float], bool]
+) -> bool:
+    """Makes the decisions that are due and proposes them to the log. Returns whether it should be called again immediately."""
+    has_placed = _propose_slice(policy, node, term, now_us, busy, stats, pause)
+    if not has_placed:
+        stats.placements.on_idle()
+        _propose_direct_agents(policy, node, term, now_us, busy)
+        _propose_revocations(policy, node, term, now_us, busy, stats)
+        _propose_prefetches(policy, node, term, now_us, busy, stats)
+    _report_late_deadlines(policy, node, term, now_us, busy)
+    return has_placed
 
 
 def _propose_slice(

@@ -22,6 +22,7 @@ from taskquorum_server.scheduling.columns import (
     Times,
     UnitCosts,
 )
+from taskquorum_server.scheduling.earlier_work import EarlierWork
 from taskquorum_server.scheduling.feed import (
     Batch,
     GraphUpdate,
@@ -35,9 +36,10 @@ from taskquorum_server.scheduling.feed import (
 from taskquorum_server.scheduling.feedback import Feedback
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.fleet_arrays import filled, zeros
-from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels
+from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels, speed_kernels
 from taskquorum_server.scheduling.partitions import Partitions, grown_accounts, no_accounts
-from taskquorum_server.scheduling.prediction import Predictor
+from taskquorum_server.scheduling.prediction import Predictor, Runs
+from taskquorum_server.scheduling.speeds import Speeds
 from taskquorum_server.scheduling.start_limits import (
     limit_specs,
     no_gangs,
@@ -53,7 +55,7 @@ _EXCLUDED = msgspec.json.Decoder(list[tuple[str, list[str]]])
 
 _TASK_COLUMNS: dict[str, tuple[DTypeLike, int]] = {
     "hi": (np.uint64, 0), "lo": (np.uint64, 0), "klass": (np.int64, 0), "priority": (np.int64, 0), "tenant": (np.int64, 0),
-    "limit": (np.int64, 0), "gang": (np.int64, 0), "flags": (np.uint8, 0),
+    "limit": (np.int64, 0), "gang": (np.int64, 0), "job": (np.int64, 0), "flags": (np.uint16, 0), "patient_until": (np.int64, 0),
     "deadline": (np.int64, 0), "path": (np.int64, 0),
     "unit": (np.int64, -1), "group": (np.int64, -1), "first": (np.int64, 0), "second": (np.int64, 0), "ready": (np.int64, 0),
     "expected": (np.int64, 0), "size": (np.float64, 0), "bound": (np.int64, 0), "epoch": (np.int64, 0), "state": (np.uint8, 0),
@@ -70,7 +72,7 @@ def _groups(rows: int) -> Groups:
     return Groups(
         table=filled(i64, -1, 2 * rows), unit=zeros(i64, rows), tenant=zeros(i64, rows), klass=zeros(i64, rows),
         priority=zeros(i64, rows), limit=zeros(i64, rows), expected=zeros(np.int64, rows), root=filled(i64, -1, rows),
-        active=zeros(i64, rows), active_at=filled(i64, -1, rows), beside=zeros(i64, rows),
+        active=zeros(i64, rows), active_at=filled(i64, -1, rows), beside=zeros(i64, rows), job=zeros(i64, rows),
     )  # fmt: skip
 
 
@@ -83,8 +85,6 @@ class View:
     """
 
     def __init__(self, order: int = col.BY_AREA, plans: bool = True) -> None:
-        self.predictor = Predictor()
-        self.feedback = Feedback()
         self.order = order
         self.plans = plans
         self.weights = np.array(k.WEIGHTS, np.int64)
@@ -120,10 +120,10 @@ class View:
         )  # fmt: skip
         self.graphs = TaskGraphs(self.plans)
         self.units = UnitCosts(area=np.zeros(4), since=zeros(i64, 4))
-        self.ended: list[tuple[col.I64, col.I64, col.I64]] = []
-        """Classes, agents and durations (µs) of the attempts that finished in the latest batch."""
-        self.has_failures = False
-        """Whether an attempt failed in the latest batch."""
+        self.ended: list[Runs] = []
+        """The attempts that finished in the latest batch."""
+        self.failures: list[tuple[bytes, int]] = []
+        """The task and the agent of each attempt that failed in the latest batch."""
         self.have_matches_changed = False
         """Whether the latest batch may have changed which agents can run an existing class."""
         self.kept_places: dict[int, tuple[int, tuple[str, ...]]] = {}
@@ -133,6 +133,8 @@ class View:
         """Sum and count of ln(input size) for each class, collected until its first task finishes."""
         self.predictor = Predictor()
         self.feedback = Feedback()
+        self.speeds = Speeds()
+        self._earlier_work = EarlierWork()
 
     # ---- read by the runner ---------------------------------------------------------------------------------------
 
@@ -168,12 +170,13 @@ class View:
         if batch.reset:
             self.clear()
         self.ended.clear()
-        self.has_failures = False
+        self.failures.clear()
         self._apply_settings(batch, now_us)
         op = column(batch, "op")
         klass = column(batch, "klass").astype(np.int64)
         if op.size == 0:
             self._update_partitions(op, klass, now_us)
+            self._apply_steps(batch)
             return
         agent = column(batch, "agent")
         run_us = column(batch, "run_us")
@@ -200,7 +203,8 @@ class View:
             op=op, ids=column(batch, "task").reshape(-1, 2), epoch=column(batch, "epoch"), klass=klass,
             agent=agent, priority=column(batch, "priority"), tenant=tenant, unit=unit,
             limit=column(batch, "limit").astype(np.int64), gang=column(batch, "gang").astype(np.int64),
-            flags=column(batch, "flags"), deadline=deadline, path=path, first=first, second=second,
+            job=column(batch, "job").copy(), devices=column(batch, "devices").copy(),
+            flags=column(batch, "flags").astype(np.uint16), deadline=deadline, path=path, first=first, second=second,
             ready=column(batch, "ready_us"), expected=expected_us(batch, size),
             success=column(batch, "success"), run_us=run_us.copy(), size=size, bound=np.zeros(op.size, np.int64),
             since=np.full(op.size, now_us),
@@ -215,6 +219,12 @@ class View:
         if self.graphs:
             self._update_graphs(deltas)
         self._apply_excluded(batch.objects("excluded"))
+        self._apply_steps(batch)
+
+    def _apply_steps(self, batch: Batch) -> None:
+        if has_rows(batch, "stepped_flags"):
+            ids = column(batch, "stepped_task").reshape(-1, 2)
+            queue_kernels.note_steps(self.tasks, self.queue, ids, column(batch, "stepped_flags"))
 
     def _update_partitions(self, op: col.I8, klass: col.I64, now_us: int) -> None:
         if self.fleet.form_count < 2:
@@ -229,7 +239,9 @@ class View:
             self.shares = s._replace(accounts=self._partitions.divide(s.accounts, self.tasks, in_use, now_us))
 
     def refresh(self, now_us: int) -> None:
-        """Applies the changes that come with time: late heartbeats, cordons, and the pauses of failing agents."""
+        """Applies the changes that come with time: late heartbeats, cordons, the pauses of failing agents, and speeds."""
+        self.speeds.review(self.fleet, now_us)
+        self.feedback.fold_if_due(self.fleet, now_us)
         if self.fleet.refresh_placeable(now_us) | self.feedback.apply_failures(self.fleet, now_us):
             self.queue.cell[col.CAPACITY] += 1
 
@@ -244,24 +256,52 @@ class View:
         return int(queue_kernels.find(self.tasks, self.queue.table, hi, lo))
 
     def excluded_agents(self, row: int) -> list[int]:
-        start = int(self.tasks.excluded[row])
+        return self.agents_listed_at(int(self.tasks.excluded[row]))
+
+    def agents_listed_at(self, start: int) -> list[int]:
+        """Returns the list of agents at an offset in `Queue.pool`. An offset of −1 is an empty list."""
         return [] if start < 0 else list(takewhile(lambda agent: agent >= 0, map(int, self.queue.pool[start:])))
 
-    def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
-        """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`."""
-        klass = deltas.klass[ended]
-        agent = deltas.agent[ended].astype(np.int64)
-        run_us = deltas.run_us[ended].astype(np.int64)
-        expected = deltas.expected[ended]
-        self.has_failures = 0 in deltas.success[ended].tobytes()
-        self.ended.append((klass, agent, run_us))
-        self.predictor.learn(
-            self.fleet.class_kind, self.shares.times, klass, run_us, deltas.size[ended], expected, deltas.bound[ended],
-            now_us - deltas.since[ended],
+    def move_placed(self, found: col.Slice, at: int, agent: int, must_suit: bool = False) -> bool:
+        """Moves a task that was just placed to another agent (see `speed_kernels.move_to`)."""
+        fleet = self.fleet
+        return speed_kernels.move_to(
+            self.tasks, self.queue, fleet.classes, fleet.agents, fleet.match, fleet.scores, found, at, agent, self.weights,
+            fleet.agent_count, must_suit,
         )  # fmt: skip
+
+    def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
+        """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`.
+
+        Durations are learned only from successful work. A task's attempts before and after its waits count as one.
+        """
+        fleet = self.fleet
+        attempts = Runs(
+            deltas.klass[ended], deltas.run_us[ended].astype(np.int64), deltas.size[ended], deltas.expected[ended],
+            deltas.bound[ended], now_us - deltas.since[ended],
+        )  # fmt: skip
+        agent = deltas.agent[ended].astype(np.int64)
+        success = deltas.success[ended]
+        flags = deltas.flags[ended]
+        ids = deltas.ids[ended]
+        self.ended.append(attempts)
+        are_plain_successes = 0 not in success.tobytes() and not np.count_nonzero(flags & (col.RESUMES | col.HAS_STEPS))
+        if are_plain_successes:
+            self.feedback.observe(fleet, attempts.klass, agent, success, quality_bp, flags, ids, now_us)
+            self._learn_durations(attempts, agent, now_us)
+            return
+        tasks, main_agent, continued = self._earlier_work.combine(attempts, agent, ids, flags, success)
+        self.predictor.learn(fleet.class_kind, self.shares.times, attempts.select(continued), are_whole=False)
+        judged = flags & col.SUSPENDED == 0
+        self.failures += [(ids[at].tobytes(), int(agent[at])) for at in np.flatnonzero(judged & (success == 0))]
         self.feedback.observe(
-            self.fleet, klass, agent, deltas.success[ended], quality_bp, run_us, expected, deltas.ids[ended], now_us
+            fleet, tasks.klass[judged], agent[judged], success[judged], quality_bp[judged], flags[judged], ids[judged], now_us
         )
+        self._learn_durations(tasks.select(success != 0), main_agent[success != 0], now_us)
+
+    def _learn_durations(self, tasks: Runs, agent: col.I64, now_us: int) -> None:
+        self.predictor.learn(self.fleet.class_kind, self.shares.times, tasks)
+        self.speeds.add(tasks.klass, agent, tasks.run_us, self.fleet.class_count)
         self._predict(now_us)
 
     def _apply_settings(self, batch: Batch, now_us: int) -> None:
@@ -281,7 +321,7 @@ class View:
         if has_objects(batch, "gangs"):
             self.queue = self.queue._replace(gangs=with_new_gangs(self.queue.gangs, batch))
         if self.have_matches_changed:
-            self.feedback.apply_resets(self.fleet)
+            self.feedback.apply_resets(self.fleet, self.speeds)
             self._update_shares()
             self.queue.cell[col.CAPACITY] += 1
         if self.fleet.apply_loads(batch, now_us):
@@ -471,31 +511,29 @@ class View:
         for task_id, agent_ids in _EXCLUDED.decode(encoded) if encoded else ():
             row = self.row_of(bytes.fromhex(task_id.replace("-", "")))
             agents = [at for agent_id in agent_ids if (at := self.fleet.agent_at(agent_id)) is not None]
-            if row < 0 or not agents:
-                continue
-            if self._pool + len(agents) + 1 > self.queue.pool.size:
-                self._compact_pool(len(agents) + 1)
-            pool = self.queue.pool
-            pool[self._pool : self._pool + len(agents)] = agents
-            pool[self._pool + len(agents)] = -1
-            self.tasks.excluded[row] = self._pool
-            self._pool += len(agents) + 1
+            if row >= 0 and agents:
+                self.tasks.excluded[row] = self.list_agents(agents)
+
+    def list_agents(self, agents: list[int]) -> int:
+        """Adds a list of agents to `Queue.pool`, and returns its offset."""
+        if self._pool + len(agents) + 1 > self.queue.pool.size:
+            self._compact_pool(len(agents) + 1)
+        start = self._pool
+        self._pool += len(agents) + 1
+        self.queue.pool[start : self._pool] = [*agents, -1]
+        return start
 
     def _compact_pool(self, more: int) -> None:
-        """Rebuilds the array of excluded agents without the lists of finished tasks, leaving room for `more` entries."""
+        """Rebuilds `Queue.pool` without the lists of finished tasks, leaving room for `more` entries."""
         t = self.tasks
-        old = self.queue.pool
-        live = np.flatnonzero((t.excluded >= 0) & (t.state != col.FREE) & (t.state != col.DEAD))
         kept: list[int] = []
-        starts: list[int] = []
-        for row in live:
-            start = int(t.excluded[row])
-            end = start + int(np.argmax(old[start:] < 0)) + 1
-            starts.append(len(kept))
-            kept.extend(old[start:end].tolist())
-        pool = np.full(max(64, 2 * (len(kept) + more)), -1, np.int64)
+        for offsets in (t.excluded, t.failed_on):
+            offsets[(t.state == col.FREE) | (t.state == col.DEAD)] = -1
+            for row in np.flatnonzero(offsets >= 0):
+                agents = self.agents_listed_at(int(offsets[row]))
+                offsets[row] = len(kept)
+                kept += [*agents, -1]
+        pool = np.full(max(64, t.state.size // 8, 2 * (len(kept) + more)), -1, np.int64)
         pool[: len(kept)] = kept
-        t.excluded[:] = -1
-        t.excluded[live] = starts
         self._pool = len(kept)
         self.queue = self.queue._replace(pool=pool)

@@ -16,7 +16,16 @@ from taskquorum.common.process import end_with_parent
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.explain import explain
 from taskquorum_server.scheduling.feed import ArrayBatch, column
-from taskquorum_server.scheduling.kernels import flow_kernels, gang_kernels, group_kernels, library, limit_kernels, prebuilt
+from taskquorum_server.scheduling.kernels import (
+    feedback_kernels,
+    flow_kernels,
+    gang_kernels,
+    group_kernels,
+    library,
+    limit_kernels,
+    pace_kernels,
+    prebuilt,
+)
 from taskquorum_server.scheduling.kernels.jit import use_machine_code
 from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.slice_optimizer import by_sizes
@@ -44,7 +53,9 @@ class _WarmupBatch(ArrayBatch):
     unit = np.array([0, 1, 0, 0], np.uint32)
     deadline_us = np.array([0, 9, 0, 0], np.uint64)
     limit = gang = np.zeros(4, np.uint32)
-    flags = np.zeros(4, np.uint8)
+    flags = np.zeros(4, np.uint16)
+    stepped_task = _ids(3)
+    stepped_flags = np.zeros(1, np.uint16)
     limits = gangs = b""
     expected_us = np.zeros(4, np.uint64)
     run_us = np.array([0, 0, 0, 1000], np.uint64)
@@ -102,7 +113,7 @@ class _FullAgentsBatch(_WarmupBatch):
     op = np.array([3, 3, 1, 1], np.uint8)
     task = _ids(1, 2, 3, 4)
     agent = np.array([0, 1, 0, 0], np.uint32)
-    flags = np.array([0, 0, 12, 4], np.uint8)
+    flags = np.array([0, 0, 12, 4], np.uint16)
     unit = np.zeros(4, np.uint32)
     deadline_us = run_us = np.zeros(4, np.uint64)
     progress_task = _ids()
@@ -125,7 +136,8 @@ class _FreedAgentBatch(_FullAgentsBatch):
     epoch = klass = agent = position = tenant = unit = limit = gang = np.zeros(1, np.uint32)
     priority = np.zeros(1, np.int32)
     order = ready_us = deadline_us = expected_us = run_us = size_hint = np.zeros(1, np.uint64)
-    flags = success = np.zeros(1, np.uint8)
+    flags = np.zeros(1, np.uint16)
+    success = np.zeros(1, np.uint8)
     quality_bp = np.full(1, -1, np.int16)
     classes = agents = b""
 
@@ -161,6 +173,8 @@ def call_all_kernels() -> None:
     assert decisions is not None and len(decisions) == 3, "kernel warm-up should place three tasks; please report this bug"
     agents = np.frombuffer(decisions.agents, np.uint32).astype(np.int64)
     picks = np.arange(3)
+    view = policy.view
+    pace_kernels.would_make_room(view.tasks, view.fleet.classes, view.fleet.agents, 0, decisions.rows[:1])
     by_sizes(policy.view, decisions.rows, picks, 3, agents, np.zeros((3, k.TERMS), np.int16))
     policy.view.predictor.forecast(0, 0)
     policy = Policy()
@@ -178,6 +192,7 @@ def _call_remaining_kernels(policy: Policy) -> None:
     def ones(*shape: int) -> NDArray[np.int64]:
         return np.ones(shape, np.int64)
 
+    feedback_kernels.pair_row(-ones(1), 0, False, ones(1))
     group_kernels.stepped(ones(1), k.ESTIMATE_STEPS)
     limit_kernels.opens_at(policy.view.shares.limits, 0, 0)
     gang_kernels.list_members(policy.view.tasks, policy.view.queue, 0, ones(1))

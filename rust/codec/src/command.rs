@@ -320,6 +320,7 @@ impl Body {
         let is_new = match self {
             Self::CallTasks(call) => call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()),
             Self::Txn(txn) => txn.settles_reads,
+            Self::Assign(assign) => assign.direct.iter().any(DirectType::is_ranked),
             Self::AcquireLock(acquire) => acquire.gives_way || !acquire.enclosing_owners.is_empty(),
             _ => false,
         };
@@ -453,6 +454,7 @@ impl Body {
             Self::AcquireLock(acquire) if machine_version < 7 => {
                 (acquire.keep, acquire.yields) = (LockKeep::Attempt as i32, false)
             }
+            Self::Assign(assign) if machine_version < 14 => assign.direct.iter_mut().for_each(DirectType::keep_equals),
             Self::Submit(submit) if machine_version < 13 => submit.tasks.iter_mut().for_each(|task| task.warnings.clear()),
             Self::ReleaseLock(release) if machine_version < 7 => release.keep = false,
             Self::BeginStep(begin) if machine_version < 7 => begin.borrows = false,

@@ -135,7 +135,11 @@ fn graphs(run: &mut Run, first: u64, nodes: u64, agent_id: &str, agent_epoch: u6
 
 /// Prints the cost of tasks that are assigned directly at submission, without the scheduler.
 fn direct(run: &mut Run, first: u64, tasks: u64, agents: &BTreeMap<String, u64>) {
-    let named = agents.iter().map(|(agent_id, epoch)| DirectAgent { agent_id: agent_id.clone(), agent_epoch: *epoch });
+    let named = agents.iter().map(|(agent_id, epoch)| DirectAgent {
+        agent_id: agent_id.clone(),
+        agent_epoch: *epoch,
+        ..DirectAgent::default()
+    });
     let direct = vec![DirectType { task_type: "summarize".into(), agents: named.collect(), ..DirectType::default() }];
     run.entry(vec![Body::Assign(Assign { direct, ..Assign::default() })]);
     let mut costs = [Cost::default(); 2];

@@ -18,6 +18,7 @@ mod outcome;
 mod policy;
 mod reads;
 mod state_reader;
+mod virtual_node;
 
 use std::borrow::Cow;
 
@@ -94,5 +95,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<outcome::Outcome>()?;
     module.add_class::<state_reader::StateReader>()?;
     module.add_class::<node::Node>()?;
+    module.add_class::<virtual_node::VirtualNode>()?;
     module.add_class::<policy::PolicyBatch>()
 }

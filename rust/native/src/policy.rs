@@ -133,12 +133,14 @@ pub fn assignments(
     Ok(items)
 }
 
-/// A task type, the agents that may receive its tasks as (agent number, agent epoch), and the cluster time until which the
-/// scheduler treats all waiting tasks of that type as equivalent.
-type TypeSpec = (String, Vec<(u32, u64)>, u64);
+/// An agent's number, followed by the `agent_epoch`, `score`, `full_cost` and `yields_to` of a [`DirectAgent`].
+type AgentSpec = (u32, u64, u32, u32, u32);
+/// A task type, the agents that may receive its tasks, and the cluster time until which the scheduler treats all waiting tasks of
+/// that type as equivalent.
+type TypeSpec = (String, Vec<AgentSpec>, u64);
 
 /// Parses the list of agents that may be given tasks of each type without waiting for the scheduling policy (see `DirectRow`).
-/// The JSON has the form `[["task type", [[agent number, agent epoch], …], alike_until_cluster_us], …]`.
+/// The JSON is an array of [`TypeSpec`].
 ///
 /// # Errors
 /// Raises `ValueError` if the JSON has a different form.
@@ -148,13 +150,13 @@ pub fn direct_types(feed: &Feed, json: &[u8]) -> PyResult<Vec<DirectType>> {
     }
     let types: Vec<TypeSpec> = serde_json::from_slice(json).map_err(invalid)?;
     let named = |(task_type, agents, alike_until_cluster_us): TypeSpec| {
-        let numbers: Vec<u32> = agents.iter().map(|(number, _)| *number).collect();
-        let agents = feed
-            .agent_ids(&numbers)
-            .into_iter()
-            .zip(agents)
-            .filter_map(|(agent_id, (_, agent_epoch))| Some(DirectAgent { agent_id: agent_id?.to_string(), agent_epoch }));
-        DirectType { task_type, agents: agents.collect(), alike_until_cluster_us }
+        let numbers: Vec<u32> = agents.iter().map(|agent| agent.0).collect();
+        let ranked = feed.agent_ids(&numbers).into_iter().zip(agents).map(|(agent_id, agent)| {
+            let (_, agent_epoch, score, full_cost, yields_to) = agent;
+            Some(DirectAgent { agent_id: agent_id?.to_string(), agent_epoch, score, full_cost, yields_to })
+        });
+        // An outdated number withdraws the whole list, because the agents refer to each other by position.
+        DirectType { task_type, agents: ranked.collect::<Option<_>>().unwrap_or_default(), alike_until_cluster_us }
     };
     Ok(types.into_iter().map(named).collect())
 }

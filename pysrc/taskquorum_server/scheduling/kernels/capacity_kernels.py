@@ -81,6 +81,17 @@ def unlink(t: Tasks, a: Agents, row: int) -> None:
 
 
 @inlined
+def set_devices(t: Tasks, c: Classes, a: Agents, row: int, devices: int) -> None:
+    """Changes the devices that a task leases on its agent."""
+    if devices != t.devices[row]:
+        demand = c.demand[t.klass[row]]
+        hold_devices(a, demand, t.agent[row], t.devices[row], -1)
+        hold_devices(a, demand, t.agent[row], devices, 1)
+        t.devices[row] = devices
+        a.changed[t.agent[row]] += 1
+
+
+@inlined
 def begin_turn(t: Tasks, s: Shares, row: int) -> None:
     """Records that a task's service class and tenant are being served. Call it before `lease` charges them."""
     partition = s.accounts.partition[t.klass[row]]
@@ -99,12 +110,10 @@ def lease(t: Tasks, c: Classes, a: Agents, s: Shares, row: int, agent: int, now_
     """
     klass = t.klass[row]
     book(c, a, klass, agent, 1)
-    if a.device_leased.shape[1] > 0:
-        # An assignment that this scheduler did not make itself may not fit on the devices as they are tracked here. The task then
-        # gets no particular device, but its demand still counts towards the agent's total.
-        t.devices[row] = max(0, choose_devices(a, c.demand[klass], agent))
-        hold_devices(a, c.demand[klass], agent, t.devices[row], 1)
     link(t, a, row, agent)
+    if a.device_leased.shape[1] > 0:
+        # This predicts the state machine's choice, which replaces it once the assignment is committed.
+        set_devices(t, c, a, row, max(0, choose_devices(a, c.demand[klass], agent)))
     duration = duration_of(t, s, row)
     t.since[row] = now_us
     t.ends[row] = now_us + int(duration)
@@ -141,9 +150,7 @@ def release(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, row: int, run_
     klass = t.klass[row]
     agent = t.agent[row]
     book(c, a, klass, agent, -1)
-    if t.devices[row] > 0:
-        hold_devices(a, c.demand[klass], agent, t.devices[row], -1)
-        t.devices[row] = 0
+    set_devices(t, c, a, row, 0)
     unlink(t, a, row)
     charge(t, s, row, s.share[klass] * run_us)
     s.times.running[klass] -= 1

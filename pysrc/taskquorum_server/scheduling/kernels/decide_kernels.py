@@ -6,6 +6,7 @@ later task, unless the capacity is reserved for an earlier task that does not fi
 
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import (
+    BY_AREA,
     CAPACITY,
     I64,
     PENDING,
@@ -55,6 +56,7 @@ from taskquorum_server.scheduling.kernels.score_kernels import (
     row_of,
 )
 from taskquorum_server.scheduling.kernels.seat_kernels import place_gang
+from taskquorum_server.scheduling.kernels.turn_kernels import count_running, count_start, take_turns
 
 
 @kernel
@@ -85,6 +87,8 @@ def decide(
     r = out.reservations
     renew(t, q, c, a, m, s, r, agents, now_us)
     flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
+    has_jobs, has_scarce = count_running(t, q, g, a, s, out, agents, now_us) if order == BY_AREA else (False, False)
+    turn_work = 0
     follow(c, a, m, v, weights, agents, spread)
     free_choice = q.cell[RESERVED_COUNT] == 0
     searched = -1
@@ -95,6 +99,8 @@ def decide(
         flow = next_flow(g, s.accounts, out, flow_count)
         if flow < 0:
             break
+        if (has_jobs or has_scarce) and turn_work < k.TURN_WORK:
+            turn_work += take_turns(t, q, g, c, s, out, flow, has_jobs, has_scarce, now_us)
         group = heaps[flows[flow, 2]]
         klass = g.klass[group]
         row = g.root[group]
@@ -124,7 +130,7 @@ def decide(
                 searched = c.form[klass] if t.excluded[row] < 0 else -1
                 reserve(t, q, c, a, m, s, r, row, agents, now_us)
                 work += agents
-            if t.excluded[row] >= 0:
+            if t.excluded[row] >= 0 or now_us < t.patient_until[row]:
                 _stall(t, q, g, group, row)
                 _advance(t, q, g, s, u, out, flow, now_us, order)
             else:
@@ -133,6 +139,8 @@ def decide(
         serve(t, s, flows, flow_count, row)
         _assign(t, q, g, c, a, m, s, v, out, group, agent, other, placed, now_us)
         placed += 1
+        if has_jobs:
+            count_start(out, group)
         if q.cell[RESERVED_COUNT] > 0:
             note_placement(t, q, c, a, r, row)
             searched = -1
@@ -155,10 +163,14 @@ def _choose_agent(
     if q.blocked[klass] == q.cell[CAPACITY]:
         return -1, -1, 0
     close_reserved(q, a, r, row, c.demand[klass], now_us + duration_of(t, s, row))
-    agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], r.closed)
-    if other >= 0 and agent == t.failed_on[row]:
-        agent, other = other, agent
-    if agent < 0 and t.excluded[row] < 0:
+    is_patient = now_us < t.patient_until[row]
+    avoided = t.failed_on[row]
+    while True:
+        agent, other = choose(q, c, a, m, v, agents, klass, t.excluded[row], avoided, r.closed)
+        if agent >= 0 or avoided < 0 or is_patient:
+            break
+        avoided = -1
+    if agent < 0 and t.excluded[row] < 0 and not is_patient:
         at = 0
         while r.closed[at] >= 0 and v.value[row_of(v, c.form[klass]), r.closed[at]] < 0:
             at += 1
@@ -196,7 +208,7 @@ def _assign(
 
 @inlined
 def _stall(t: Tasks, q: Queue, g: Groups, group: int, row: int) -> None:
-    """Sets the first task of a group aside as STALLED, because every agent that has room is on the task's exclusion list."""
+    """Sets the first task of a group aside as STALLED, because it excludes or avoids every agent that has room."""
     pop(t, g, group)
     q.cell[QUEUED_COUNT] -= 1
     t.state[row] = STALLED

@@ -1,8 +1,8 @@
 """Allocates resources that are divided into devices, such as GPUs, and measures the fragmentation that a placement causes.
 
-A demand of at most one device shares the fullest device that can hold it. A larger demand takes whole free devices. An agent that
-allocates its devices by the same rule ends up with the same allocation. `Agents.device_leased` always equals the total demand of
-the agent's tasks that list the device in `Tasks.devices`.
+A demand of at most one device shares the fullest device that can hold it. A larger demand takes whole free devices. The state
+machine makes the binding choice by the same rule (`rust/machine/src/agents/devices.rs`). `Agents.device_leased` always equals the
+total demand of the agent's tasks that list the device in `Tasks.devices`.
 """
 
 import numpy as np

@@ -22,7 +22,7 @@ from taskquorum_server.scheduling.columns import (
     UnitCosts,
 )
 from taskquorum_server.scheduling.kernels.group_kernels import before, lane_of
-from taskquorum_server.scheduling.kernels.jit import allocating, kernel
+from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 from taskquorum_server.scheduling.kernels.match_kernels import (
     evaluate,
     fit_now,
@@ -78,7 +78,7 @@ def place_of(
     t: Tasks, q: Queue, g: Groups, s: Shares, u: UnitCosts, row: int, now_us: int, order: int, values: F64
 ) -> tuple[int, int]:
     """Returns two counts for a queued task: the tasks ahead of it with the same tenant and service class, and all queued tasks
-    that have a different tenant or service class.
+    that take turns with it, because they have a different tenant, service class or job.
 
     `values` (f64[group rows]) is scratch space.
     """
@@ -93,10 +93,18 @@ def place_of(
         group = t.group[other]
         if group == own:
             ahead += before(t, other, row)
-        elif g.tenant[group] != g.tenant[own] or lane_of(g.priority[group]) != lane_of(g.priority[own]):
+        elif _takes_turns(g, group, own):
             others += 1
         elif values[group] != values[own]:
             ahead += values[group] < values[own]
         else:
             ahead += t.ready[other] < t.ready[row]
     return ahead, others
+
+
+@inlined
+def _takes_turns(g: Groups, group: int, other: int) -> bool:
+    if g.tenant[group] != g.tenant[other] or lane_of(g.priority[group]) != lane_of(g.priority[other]):
+        return True
+    are_graphs = g.unit[group] >= 0 and g.unit[other] >= 0
+    return bool(g.job[group] != g.job[other] and g.priority[group] == g.priority[other] and not are_graphs)

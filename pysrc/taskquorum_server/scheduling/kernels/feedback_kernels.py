@@ -4,8 +4,6 @@ A learned level only affects scores, never which agents are eligible, and it sta
 Only `fold` changes the levels in use (`Agents.learned`), so that matches can be cached between its calls.
 """
 
-import math
-
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
@@ -22,9 +20,7 @@ from taskquorum_server.scheduling.kernels.jit import kernel
 # Columns of the statistics for a (class, agent) pair.
 SUCCEEDED = 0
 FAILED = 1
-PACE = 2
-"""Mean of ln(actual / predicted duration) over successful attempts. It measures how much slower the agent is than others."""
-PAIR_CELLS = 3
+PAIR_CELLS = 2
 
 
 @kernel
@@ -32,7 +28,7 @@ def pair_row(keys: I64, key: int, insert: bool, room: I64) -> int:
     """Returns the row of a (class, agent) pair, or −1 if the pair is missing and either `insert` is false or
     the table is full.
     """
-    at = (key * 0x9E3779B1) & (keys.size - 1)
+    at = ((key >> 32) * 0x85EBCA6B + (key & 0xFFFFFFFF) * 0x9E3779B1) & (keys.size - 1)
     while keys[at] != -1:
         if keys[at] == key:
             return at
@@ -45,17 +41,13 @@ def pair_row(keys: I64, key: int, insert: bool, room: I64) -> int:
 
 
 @kernel
-def observe(
-    c: Classes, a: Agents, pairs: F64, keys: I64, room: I64, klass: I64, agent: I64, success: I8, quality: I16, run_us: I64,
-    expected: I64,
-) -> None:  # fmt: skip
+def observe(c: Classes, a: Agents, pairs: F64, keys: I64, room: I64, klass: I64, agent: I64, success: I8, quality: I16) -> None:
     """Updates the statistics with finished attempts.
 
-    The value of an outcome is its reported quality in basis points. If none was reported (−1), success counts as 1 and failure as
-    0. Each capability is updated in proportion to the weight that the class gives it.
+    The value of an outcome is its reported quality in basis points. If none was reported (−1), a success counts as the declared
+    level and a failure as 0. Each capability is updated in proportion to the weight that the class gives it.
     """
     for i in range(klass.size):
-        worth = quality[i] / k.SCALE if quality[i] >= 0 else float(success[i])
         needs = range(c.need_from[klass[i]], c.need_from[klass[i]] + c.need_count[klass[i]])
         weights = 0
         for need in needs:
@@ -64,15 +56,14 @@ def observe(
             for need in needs:
                 weight = c.need_weight[need] / weights
                 at = c.need_dimension[need]
+                unrated = max(a.capability[agent[i], at], 0) if success[i] else 0
+                worth = (quality[i] if quality[i] >= 0 else unrated) / k.SCALE
                 a.outcomes[agent[i], at] = k.LEARNED_MEMORY * a.outcomes[agent[i], at] + weight
                 if weight > 0.0:
                     a.worth[agent[i], at] += weight / a.outcomes[agent[i], at] * (worth - a.worth[agent[i], at])
         row = pair_row(keys, (klass[i] << 32) | agent[i], True, room)
         if row >= 0:
             pairs[row, SUCCEEDED if success[i] else FAILED] += 1
-            if success[i] and expected[i] > 0:
-                off = math.log(run_us[i] / expected[i])
-                pairs[row, PACE] += (off - pairs[row, PACE]) / min(pairs[row, SUCCEEDED], k.PACE_SAMPLES)
 
 
 @kernel

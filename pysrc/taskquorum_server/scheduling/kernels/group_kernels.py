@@ -7,6 +7,7 @@ Pairing heaps (Fredman, Sedgewick, Sleator and Tarjan, 1986) push in O(1) and po
 
 import numpy as np
 
+from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.columns import (
     ACTIVE_COUNT,
     BATCH,
@@ -35,6 +36,7 @@ from taskquorum_server.scheduling.kernels.share_kernels import count_waiting
 
 _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 _SHIFT = np.uint64(32)
+_JOB_BITS = (1 << 62) - 1
 
 
 @inlined
@@ -212,16 +214,25 @@ def uncount_queued(t: Tasks, s: Shares, row: int) -> None:
 
 
 @inlined
-def _home(table: I64, unit: int, tenant: int, klass: int, priority: int, limit: int, expected: int) -> int:
+def _home(table: I64, unit: int, job: int, tenant: int, klass: int, priority: int, limit: int, expected: int) -> int:
     mixed = np.uint64(klass) | (np.uint64(priority + 10) << np.uint64(32)) | (np.uint64(tenant) << np.uint64(40))
-    mixed = (mixed ^ (np.uint64(unit + 1) * _MULTIPLIER)) * _MULTIPLIER
+    mixed = (mixed ^ (np.uint64(unit + 1) * _MULTIPLIER) ^ np.uint64(job & _JOB_BITS)) * _MULTIPLIER
     mixed = (mixed ^ np.uint64(expected) ^ (np.uint64(limit) << np.uint64(32))) * _MULTIPLIER
     return int(np.int64(mixed >> _SHIFT) & (table.size - 1))
 
 
 @inlined
 def _home_of(g: Groups, group: int) -> int:
-    return _home(g.table, g.unit[group], g.tenant[group], g.klass[group], g.priority[group], g.limit[group], g.expected[group])
+    return _home(
+        g.table,
+        g.unit[group],
+        g.job[group],
+        g.tenant[group],
+        g.klass[group],
+        g.priority[group],
+        g.limit[group],
+        g.expected[group],
+    )
 
 
 @inlined
@@ -239,14 +250,18 @@ def _group_row(t: Tasks, q: Queue, g: Groups, row: int) -> int:
         # Give each gang a queue group of its own, so that a gang that does not fit blocks no other task. The offset of −64 avoids
         # the small negative values of `expected` that encode input sizes.
         expected = -64 - t.gang[row]
+    if unit < 0 and t.job[row] != 0 and q.cell[ACTIVE_COUNT] + q.cell[BESIDE_COUNT] >= k.JOB_GROUPS_MAX:
+        t.job[row] = k.JOB_BUCKETS + t.job[row] % k.JOB_BUCKETS
+    job = t.job[row]
     table = g.table
-    at = _home(table, unit, tenant, klass, priority, limit, expected)
+    at = _home(table, unit, job, tenant, klass, priority, limit, expected)
     while table[at] >= 0:
         group = table[at]
         if (
             g.klass[group] == klass
             and g.tenant[group] == tenant
             and g.unit[group] == unit
+            and g.job[group] == job
             and g.priority[group] == priority
             and g.limit[group] == limit
             and g.expected[group] == expected
@@ -261,6 +276,7 @@ def _group_row(t: Tasks, q: Queue, g: Groups, row: int) -> int:
         q.cell[GROUPS_USED] += 1
     table[at] = group
     g.unit[group] = unit
+    g.job[group] = job
     g.tenant[group] = tenant
     g.klass[group] = klass
     g.priority[group] = priority

@@ -214,18 +214,18 @@ def match_mix(c: Classes, a: Agents, agents: int, mix: I64, able: I8) -> None:
 def stand(a: Agents, first: int, end: int, standings: I64) -> None:
     """Computes the score terms that do not depend on the class, for agents `first` to `end`.
 
-    Column 2 receives 1 − load, where load is the larger of the reported load and the fraction of slots leased, so that equal
-    agents fill evenly. Column 6 receives the tie-breaker, which is the sum of the free fractions of all resources. A lower sum
-    means a tighter fit.
+    Column 2 receives the fraction that the reported load leaves free, times the fraction of free slots, so that equal agents fill
+    evenly. Column 6 receives the tie-breaker, which is the sum of the free fractions of all resources. A lower sum means a
+    tighter fit.
     """
     load = a.load
     total = a.total
     leased = a.leased
     for agent in range(first, end):
-        busy = max(load[agent, 0], load[agent, 1], load[agent, 2])
+        unloaded = _SCALE - min(max(load[agent, 0], load[agent, 1], load[agent, 2]), k.LOAD_MAX)
         if total[agent, 0] > 0:
-            busy = max(busy, leased[agent, 0] * _SCALE // total[agent, 0])
-        standings[agent, 2] = (_SCALE - min(max(busy, 0), _SCALE)) // _QUANTUM * _QUANTUM
+            unloaded = unloaded * max(total[agent, 0] - leased[agent, 0], 0) // total[agent, 0]
+        standings[agent, 2] = unloaded // _QUANTUM * _QUANTUM
         free = 0
         for r in range(total.shape[1]):
             if total[agent, r] > 0:
@@ -274,7 +274,7 @@ def fit_in_devices(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> i
 @kernel
 def fit_now(c: Classes, a: Agents, m: Match, klass: int, agent: int) -> int:
     """Returns the current `fit` term of a class on an agent, or −1 if it does not fit. The class must be in the `Match` cache."""
-    fitting = fit(a.total, a.leased, a.load, a.measured, c.demand[klass], agent)
+    fitting = fit(a.total, a.leased, a.in_use, a.measured, c.demand[klass], agent)
     if fitting >= 0 and a.device_leased.shape[1] > 0:
         fitting = fit_in_devices(c, a, m, klass, agent)
     return fitting
@@ -319,7 +319,7 @@ def evaluate(
     changed = a.changed
     total = a.total
     leased = a.leased
-    load = a.load
+    load = a.in_use
     measured = a.measured
     placeable = a.placeable
     constant = weights[k.DATA] * _NEUTRAL

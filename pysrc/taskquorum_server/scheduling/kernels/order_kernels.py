@@ -2,7 +2,7 @@
 
 The choice has four steps. It picks the service class, and then the tenant, that has used the least of its fair share. It then
 picks that tenant's group of tasks with the least predicted work, discounted by waiting time, and finally the first task of that
-group.
+group. A group of the same priority can take that turn instead (see turn_kernels.py).
 
 Each partition makes this choice with its own accounts. The accounts of the whole cluster then pick one of the partitions, which
 matters only if their tasks share a concurrency or rate limit.
@@ -90,7 +90,7 @@ def put(t: Tasks, g: Groups, s: Shares, u: UnitCosts, group: int, now_us: int, o
 
 
 @inlined
-def _less(g: Groups, values: F64, places: I64, a: int, b: int) -> bool:
+def is_before(g: Groups, values: F64, places: I64, a: int, b: int) -> bool:
     """Returns whether task group `a` is served before group `b`, which has the same tenant and service class.
 
     If their sort values are equal, the group whose first task became ready earlier wins, unless both belong to the same graph.
@@ -113,7 +113,7 @@ def sift_down(g: Groups, values: F64, places: I64, heaps: I64, start: int, size:
     while True:
         first = at
         for child in (2 * at + 1, 2 * at + 2):
-            if child < size and _less(g, values, places, heaps[start + child], heaps[start + first]):
+            if child < size and is_before(g, values, places, heaps[start + child], heaps[start + first]):
                 first = child
         if first == at:
             return
@@ -189,7 +189,7 @@ def next_flow(g: Groups, f: Accounts, out: Slice, count: int) -> int:
         if at < 0 or best < 0:
             best = max(at, best)
         elif flows[at, 0] == flows[best, 0] and flows[at, 1] == flows[best, 1]:
-            if _less(g, out.values, out.places, out.heaps[flows[at, 2]], out.heaps[flows[best, 2]]):
+            if is_before(g, out.values, out.places, out.heaps[flows[at, 2]], out.heaps[flows[best, 2]]):
                 best = at
         elif _has_used_less(f.used[0], flows, at, best):
             best = at
@@ -198,13 +198,13 @@ def next_flow(g: Groups, f: Accounts, out: Slice, count: int) -> int:
 
 @inlined
 def _next_in_partition(f: Accounts, flows: I64, first: int, end: int) -> int:
-    """Picks among the flows `first` to `end`. Critical tasks that have reached their share of the slots come last."""
+    """Picks among the flows `first` to `end`. Critical tasks that must leave room for another tenant come last."""
     best = capped = -1
     used = f.used[flows[first, 4]]
     for at in range(first, end):
         if flows[at, 3] == 0:
             continue
-        if _is_capped(f, flows, at):
+        if _is_capped(f, flows, at, first, end):
             if capped < 0 or _has_used_less(used, flows, at, capped):
                 capped = at
         elif best < 0 or _has_used_less(used, flows, at, best):
@@ -213,8 +213,16 @@ def _next_in_partition(f: Accounts, flows: I64, first: int, end: int) -> int:
 
 
 @inlined
-def _is_capped(f: Accounts, flows: I64, at: int) -> bool:
-    return flows[at, 0] == CRITICAL and f.critical[flows[at, 4]] >= k.CRITICAL_SLOTS * f.slots[flows[at, 4]]
+def _is_capped(f: Accounts, flows: I64, at: int, first: int, end: int) -> bool:
+    """Returns whether a flow is critical and has its share of the slots, while another tenant waits in a lower service class."""
+    partition = flows[at, 4]
+    if flows[at, 0] != CRITICAL or f.critical[partition] < k.CRITICAL_SLOTS * f.slots[partition]:
+        return False
+    for other in range(end - 1, first - 1, -1):
+        is_lower = flows[other, 4] == partition and flows[other, 0] != CRITICAL
+        if is_lower and flows[other, 3] > 0 and flows[other, 1] != flows[at, 1]:
+            return True
+    return False
 
 
 @inlined
@@ -234,7 +242,7 @@ def serve(t: Tasks, s: Shares, flows: I64, count: int, row: int) -> None:
     f = s.accounts
     begin_turn(t, s, row)
     for at in range(count):
-        if flows[at, 3] > 0 and (lane_of(t.priority[row]) == CRITICAL or not _is_capped(f, flows, at)):
+        if flows[at, 3] > 0 and (lane_of(t.priority[row]) == CRITICAL or not _is_capped(f, flows, at, 0, count)):
             keep_competing(f, 0, flows[at, 0], flows[at, 1])
             if flows[at, 4] == f.partition[t.klass[row]]:
                 keep_competing(f, flows[at, 4], flows[at, 0], flows[at, 1])

@@ -26,9 +26,10 @@ from taskquorum_server.scheduling.columns import (
     Shares,
     Tasks,
 )
-from taskquorum_server.scheduling.kernels.capacity_kernels import lease
+from taskquorum_server.scheduling.kernels.capacity_kernels import book, lease
+from taskquorum_server.scheduling.kernels.device_kernels import choose_devices, hold_devices
 from taskquorum_server.scheduling.kernels.group_kernels import uncount_queued
-from taskquorum_server.scheduling.kernels.jit import allocating, kernel
+from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 from taskquorum_server.scheduling.kernels.limit_kernels import is_closed, start_with
 from taskquorum_server.scheduling.kernels.match_kernels import (
     match_row,
@@ -96,6 +97,40 @@ def note(t: Tasks, q: Queue, p: Paces, slow: F64, ids: U64, bp: I64, flags: I8, 
             p.usual[row] += k.USUAL_GAIN * (pace / slow[agent] - p.usual[row])
 
 
+@inlined
+def has_room(a: Agents, demand: I64, agent: int) -> bool:
+    """Returns whether a demand fits on an agent and its devices, regardless of the load that it reports."""
+    for r in range(demand.size):
+        if demand[r] > 0 and a.leased[agent, r] + demand[r] > a.total[agent, r]:
+            return False
+    return choose_devices(a, demand, agent) >= 0
+
+
+@kernel
+def keep_with_room(c: Classes, a: Agents, klass: int, fits: I8) -> None:
+    """Clears the entries of `fits` (u8[agents]) for the agents that have no room for a class."""
+    for agent in range(fits.size):
+        if fits[agent] and not has_room(a, c.demand[klass], agent):
+            fits[agent] = 0
+
+
+@kernel
+def would_make_room(t: Tasks, c: Classes, a: Agents, klass: int, victims: I64) -> bool:
+    """Returns whether a class would fit on the agent of the running tasks `victims` once they have stopped."""
+    agent = t.agent[victims[0]]
+    _hold(t, c, a, victims, -1)
+    fits = has_room(a, c.demand[klass], agent)
+    _hold(t, c, a, victims, 1)
+    return fits
+
+
+@inlined
+def _hold(t: Tasks, c: Classes, a: Agents, rows: I64, times: int) -> None:
+    for row in rows:
+        book(c, a, t.klass[row], t.agent[row], times)
+        hold_devices(a, c.demand[t.klass[row]], t.agent[row], t.devices[row], times)
+
+
 @allocating
 def place(
     t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, s: Shares, agents: int, row: int, agent: int, now_us: int, terms: I16
@@ -109,9 +144,8 @@ def place(
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
     if matches[agent] < 0 or not a.placeable[agent] or is_closed(q, s.limits, t.limit[row], now_us):
         return -1
-    for r in range(demand.size):
-        if a.leased[agent, r] + demand[r] > a.total[agent, r]:
-            return -1
+    if not has_room(a, demand, agent):
+        return -1
     new = twin(t, q, row)
     uncount_queued(t, s, new)
     standings = np.zeros((agents, k.TERMS + 1), np.int64)

@@ -181,9 +181,10 @@ def settle(
 @kernel
 def learn(
     classes: F64, types: F64, whole: F64, seen: F64, kind: I64, s: Times, klass: I64, run_us: I64, size: F64, expected: I64,
-    bound: I64, held: I64,
+    bound: I64, held: I64, are_whole: bool,
 ) -> None:  # fmt: skip
-    """Adds finished attempts to the duration statistics of their class, of their task type and of all tasks.
+    """Adds durations to the statistics of their class. If they are those of whole tasks, they also count for their task type and
+    for all tasks.
 
     `expected` and `bound` are the median and p90 that were predicted when each attempt started (µs, 0 if unknown). `held` is how
     long the attempt occupied its slot (µs). The difference between `held` and the run time is the transfer time, which is spent
@@ -206,6 +207,7 @@ def learn(
         row[USUAL] += (running - row[USUAL]) / (k.MEMORY_SAMPLES + k.USUAL_TURNS * max(running, row[USUAL]))
         transfer = float(min(k.TRANSFER_US_MAX, max(0, held[i] - run_us[i])))
         _take_in(row, log, size[i], transfer, memory)
-        _take_in(types[kind[klass[i]]], log, size[i], transfer, memory)
-        _take_in(whole, log, size[i], transfer, memory)
+        if are_whole:
+            _take_in(types[kind[klass[i]]], log, size[i], transfer, memory)
+            _take_in(whole, log, size[i], transfer, memory)
         s.moved[klass[i]] = 1

@@ -26,6 +26,7 @@ from taskquorum_server.scheduling.columns import (
     Tasks,
 )
 from taskquorum_server.scheduling.kernels.capacity_kernels import book, release
+from taskquorum_server.scheduling.kernels.device_kernels import choose_devices
 from taskquorum_server.scheduling.kernels.group_kernels import count_queued
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 from taskquorum_server.scheduling.kernels.match_kernels import (
@@ -148,13 +149,14 @@ def _fits_after_any(t: Tasks, c: Classes, a: Agents, new: int, agent: int) -> bo
 def lend(t: Tasks, q: Queue, c: Classes, a: Agents, s: Shares, rows: I64, agents: I64, lent: I64, now_us: int, kept: I8) -> None:
     """Turns PENDING tasks that were placed on capacity that is about to become free into prefetched tasks.
 
-    A task cannot be prefetched if it is not idempotent, belongs to a gang, or has a concurrency or rate limit, a deadline or a
-    high priority. Such a task stays PENDING, and its entry in `kept` (u8[n]) is set to 0.
+    A task cannot be prefetched if it is not idempotent, belongs to a gang, uses devices, or has a concurrency or rate limit, a
+    deadline or a high priority. Such a task stays PENDING, and its entry in `kept` (u8[n]) is set to 0.
     """
     for i in range(rows.size):
         row = rows[i]
         agent = agents[i]
         plain = t.limit[row] == 0 and t.gang[row] == 0 and t.deadline[row] == 0 and t.priority[row] < k.AHEAD_PRIORITY
+        plain = plain and t.devices[row] == 0
         kept[i] = 0
         if not plain or t.flags[row] & IDEMPOTENT == 0 or lent[agent] >= 0 or not _fits_after_any(t, c, a, row, agent):
             continue
@@ -177,6 +179,8 @@ def lend_elsewhere(
     """
     klass = t.klass[row]
     if m.value[match_row(c, a, m, q.cell, agents, klass), agent] < 0 or is_excluded(q.pool, t.excluded[row], agent):
+        return False
+    if is_excluded(q.pool, t.failed_on[row], agent) or choose_devices(a, c.demand[klass], agent) != 0:
         return False
     other = a.tasks[agent]
     while other >= 0:
@@ -223,6 +227,6 @@ def first_in_line(t: Tasks, q: Queue, c: Classes, a: Agents, m: Match, agents: i
             fits = m.value[match_row(c, a, m, q.cell, agents, klass), free] >= 0
             for r in range(c.demand.shape[1]):
                 fits = fits and a.leased[free, r] + c.demand[klass, r] <= a.total[free, r]
-            if fits and not is_excluded(q.pool, t.excluded[row], free):
+            if fits and not is_excluded(q.pool, t.excluded[row], free) and not is_excluded(q.pool, t.failed_on[row], free):
                 best = row
     return best

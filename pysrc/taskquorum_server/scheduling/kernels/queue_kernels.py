@@ -14,9 +14,11 @@ from taskquorum_server.scheduling.columns import (
     FREE,
     FREE_HEAD,
     GATHERED,
+    HAS_STEPS,
     HELD,
     HELD_COUNT,
     I64,
+    IN_EFFECT,
     OP_FREED,
     OP_GONE,
     OP_READY,
@@ -29,6 +31,9 @@ from taskquorum_server.scheduling.columns import (
     STALLED,
     STALLED_AT,
     STALLED_COUNT,
+    SUSPENDED,
+    U16,
+    U64,
     USED,
     Agents,
     Classes,
@@ -39,7 +44,7 @@ from taskquorum_server.scheduling.columns import (
     Tasks,
     UnitCosts,
 )
-from taskquorum_server.scheduling.kernels.capacity_kernels import begin_turn, learn_mean, lease, release
+from taskquorum_server.scheduling.kernels.capacity_kernels import begin_turn, learn_mean, lease, release, set_devices
 from taskquorum_server.scheduling.kernels.gang_kernels import gather, lead, part
 from taskquorum_server.scheduling.kernels.group_kernels import (
     count_queued,
@@ -113,6 +118,7 @@ def new_row(t: Tasks, q: Queue) -> int:
         row = q.cell[USED]
         q.cell[USED] += 1
     t.excluded[row] = t.failed_on[row] = -1
+    t.patient_until[row] = 0
     t.agent[row] = -1
     t.since[row] = 0
     return row
@@ -131,6 +137,7 @@ def twin(t: Tasks, q: Queue, row: int) -> int:
     t.tenant[new] = t.tenant[row]
     t.limit[new] = t.limit[row]
     t.gang[new] = t.gang[row]
+    t.job[new] = t.job[row]
     t.flags[new] = t.flags[row]
     t.deadline[new] = t.deadline[row]
     t.path[new] = t.path[row]
@@ -143,6 +150,7 @@ def twin(t: Tasks, q: Queue, row: int) -> int:
     t.excluded[new] = t.excluded[row]
     t.size[new] = t.size[row]
     t.failed_on[new] = t.failed_on[row]
+    t.patient_until[new] = t.patient_until[row]
     table_remove(t, q.table, row)
     table_insert(t, q.table, new)
     t.state[row] = DEAD
@@ -237,6 +245,8 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 q.cell[HELD_COUNT] += 1
                 begin_turn(t, s, row)
                 lease(t, c, a, s, row, int(np.int64(d.agent[i])), now_us)
+            if d.devices[i] > 0:
+                set_devices(t, c, a, row, d.devices[i])
         elif d.op[i] == OP_FREED:
             d.klass[i] = -1
             if row >= 0:
@@ -244,8 +254,10 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 d.unit[i] = t.unit[row]
                 d.second[i] = t.second[row]
                 d.size[i] = t.size[row]
+                d.flags[i] |= t.flags[row]
                 if t.state[row] == HELD or t.state[row] == PENDING:
                     d.expected[i] = max(1, t.ends[row] - t.since[row])
+                    s.accounts.freed_at[t.klass[row]] = now_us
                     d.bound[i] = t.bound[row]
                     d.since[i] = t.since[row]
                     # An attempt that ends before its start is reported arrives with a run time of 1 µs. Use the time for which
@@ -256,7 +268,7 @@ def apply_deltas(t: Tasks, q: Queue, g: Groups, c: Classes, a: Agents, s: Shares
                 learn_mean(s, int(np.int64(d.run_us[i])))
                 if d.success[i]:
                     a.succeeded[d.agent[i]] += 1
-                else:
+                elif d.flags[i] & SUSPENDED == 0:
                     a.failed[d.agent[i]] += 1
             # Only free the capacity if the task still holds it on this agent. A task that is back in the queue has already freed
             # it.
@@ -275,6 +287,7 @@ def _enter(t: Tasks, q: Queue, u: UnitCosts, d: Deltas, i: int) -> int:
     t.tenant[row] = d.tenant[i]
     t.limit[row] = d.limit[i]
     t.gang[row] = d.gang[i]
+    t.job[row] = d.job[i]
     t.flags[row] = d.flags[i]
     t.deadline[row] = d.deadline[i]
     t.path[row] = d.path[i]
@@ -292,6 +305,15 @@ def _enter(t: Tasks, q: Queue, u: UnitCosts, d: Deltas, i: int) -> int:
         u.since[d.unit[i]] = d.ready[i]
     table_insert(t, q.table, row)
     return row
+
+
+@kernel
+def note_steps(t: Tasks, q: Queue, ids: U64, flags: U16) -> None:
+    """Updates HAS_STEPS and IN_EFFECT for the running tasks in `ids` (u64[n, 2])."""
+    for i in range(flags.size):
+        row = find(t, q.table, ids[i, 0], ids[i, 1])
+        if row >= 0 and t.state[row] == HELD:
+            t.flags[row] ^= (t.flags[row] ^ flags[i]) & (HAS_STEPS | IN_EFFECT)
 
 
 @kernel

@@ -119,29 +119,38 @@ def _score_form(c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: 
 
 @inlined
 def choose(
-    q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, closed: I64
+    q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int, excluded: int, avoided: int, closed: I64
 ) -> tuple[int, int]:
     """Returns the best and second-best agent for a class, each −1 if there is none. Ties go to the tightest fit, then the lowest
     id.
 
-    `excluded` is the offset of a list of excluded agents in `Queue.pool`, or −1. `closed` lists more agents to skip, and
-    ends with −1.
+    `excluded` and `avoided` are the offsets in `Queue.pool` of lists of agents to skip, or −1. `closed` lists more agents to
+    skip, and ends with −1.
     """
+    total_scores(q, c, a, m, v, agents, klass)
+    strike(v.total, closed, 0)
+    strike(v.total, q.pool, excluded)
+    strike(v.total, q.pool, avoided)
+    return _best_two(v.total, v.top, v.standings, a.rank, agents)
+
+
+@inlined
+def total_scores(q: Queue, c: Classes, a: Agents, m: Match, v: Scores, agents: int, klass: int) -> None:
+    """Writes each agent's score for a class to `Scores.total`, with −1 where the class does not fit now."""
     matches = m.value[match_row(c, a, m, q.cell, agents, klass)]
     row = row_of(v, c.form[klass])
     if row < 0:
         row = _score_form(c, a, m, v, agents, klass)
     v.klass[row] = klass
     _add_up(v.value[row], matches, v.spread, np.int32(v.weights[k.MATCH]), agents, v.total)
-    for agent in closed:
-        if agent < 0:
-            break
-        v.total[agent] = -1
-    if excluded >= 0:
-        while q.pool[excluded] >= 0:
-            v.total[q.pool[excluded]] = -1
-            excluded += 1
-    return _best_two(v.total, v.top, v.standings, a.rank, agents)
+
+
+@inlined
+def strike(total: I32, lists: I64, start: int) -> None:
+    """Sets the scores of the agents in the list at offset `start` to −1. An offset of −1 is an empty list."""
+    while start >= 0 and lists[start] >= 0:
+        total[lists[start]] = -1
+        start += 1
 
 
 @kernel
@@ -190,7 +199,7 @@ def _first(total: I32, top: I32, blocks: int, standings: I64, rank: I64) -> int:
                     best = found
                 else:
                     for agent in range(start, start + BLOCK):
-                        if total[agent] == highest and (best < 0 or _yields(standings, rank, best, agent)):
+                        if total[agent] == highest and (best < 0 or loses_tie(standings, rank, best, agent)):
                             best = agent
     return best
 
@@ -210,7 +219,7 @@ def _find(total: I32, start: int, score: int) -> tuple[int, int]:
 
 
 @inlined
-def _yields(standings: I64, rank: I64, agent: int, other: int) -> bool:
+def loses_tie(standings: I64, rank: I64, agent: int, other: int) -> bool:
     """Returns whether `agent` loses the tie-break against `other`, which has the same score."""
     if standings[agent, 6] != standings[other, 6]:
         return standings[agent, 6] > standings[other, 6]

@@ -312,7 +312,9 @@ def _seat(
         agent = seats[seated]
         if agent < 0:
             close_reserved(queue, fleet, reservations, row, classes.demand[klass], np.inf)
-            agent, _ = choose(queue, classes, fleet, matching, scores, agents, klass, tasks.excluded[row], reservations.closed)
+            agent, _ = choose(
+                queue, classes, fleet, matching, scores, agents, klass, tasks.excluded[row], -1, reservations.closed
+            )
         match_row(classes, fleet, matching, queue.cell, agents, klass)
         if agent < 0 or fit_now(classes, fleet, matching, klass, agent) < 0:
             break

@@ -33,6 +33,32 @@ pub struct DirectAgent {
     /// The epoch of the agent's registration when the scheduler read it.
     #[prost(uint64, tag = "2")]
     pub agent_epoch: u64,
+    /// The agent's score while all its slots are free. This and the next two fields were added in machine version 14.
+    #[prost(uint32, tag = "3")]
+    pub score: u32,
+    /// By how much the score falls as the agent's slots fill up.
+    #[prost(uint32, tag = "4")]
+    pub full_cost: u32,
+    /// The positions in the list, as a bit set, of the faster agents that get a task instead of this one if they have room.
+    #[prost(uint32, tag = "5")]
+    pub yields_to: u32,
+}
+
+impl DirectType {
+    pub(super) fn is_ranked(&self) -> bool {
+        self.agents.iter().any(|agent| agent.score > 0 || agent.full_cost > 0 || agent.yields_to > 0)
+    }
+
+    /// Reduces the list to the best agents, because machine versions before 14 compare only the agents' free slots.
+    pub(super) fn keep_equals(&mut self) {
+        self.agents.retain(|agent| agent.yields_to == 0);
+        let best = self.agents.iter().map(|agent| agent.score).max().unwrap_or(0);
+        self.agents.retain(|agent| best - agent.score <= agent.full_cost / 3);
+        for agent in &mut self.agents {
+            agent.score = 0;
+            agent.full_cost = 0;
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]

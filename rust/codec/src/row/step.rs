@@ -229,6 +229,9 @@ pub struct Steps {
     pub restarted_after: u32,
     #[prost(message, repeated, tag = "29")]
     pub reads: Vec<TrackedRead>,
+    /// Number of effects that the current attempt has begun and that have no outcome yet. Added in machine version 14.
+    #[prost(uint32, tag = "30")]
+    pub open_effects: u32,
 }
 
 /// A task's latest read of one key.

@@ -400,6 +400,9 @@ pub struct TaskRow {
     /// Number of times that a stale read has queued the task again without a failure. Added in machine version 14.
     #[prost(uint32, tag = "219")]
     pub stale_reruns: u32,
+    /// The devices of its agent that the current attempt uses, as a bit set. Added in machine version 14.
+    #[prost(uint64, tag = "220")]
+    pub devices: u64,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -1,6 +1,6 @@
 //! Tests the machine version that each command requires, and the fields that may be dropped for an older version.
 
-use codec::command::{Assign, Assignment, Body, DirectType, Progress, PutBudget, RegisterAgent, Retry};
+use codec::command::{Assign, Assignment, Body, DirectAgent, DirectType, Progress, PutBudget, RegisterAgent, Retry};
 
 use crate::common;
 
@@ -151,6 +151,19 @@ fn protected_claims_need_version_14_and_the_hints_of_a_lock_request_are_dropped_
     assert_eq!(request.machine_version(), 14);
     request.adapt_to(13);
     assert_eq!(request.machine_version(), 2);
+}
+
+#[test]
+fn older_versions_get_only_the_best_agents_for_direct_assignment() {
+    let agent =
+        |name: &str, score, yields_to| DirectAgent { agent_id: name.into(), agent_epoch: 1, score, full_cost: 30, yields_to };
+    let agents = vec![agent("best", 100, 0), agent("near", 95, 0), agent("weak", 50, 0), agent("slow", 100, 1)];
+    let mut body = Body::Assign(Assign { direct: vec![DirectType { agents, ..DirectType::default() }], ..Assign::default() });
+    assert_eq!(body.machine_version(), 14);
+    body.adapt_to(13);
+    assert!(body.machine_version() <= 13);
+    let Body::Assign(assign) = body else { panic!("the command has changed its kind") };
+    assert_eq!(assign.direct[0].agents.iter().map(|agent| &*agent.agent_id).collect::<Vec<_>>(), ["best", "near"]);
 }
 
 #[test]

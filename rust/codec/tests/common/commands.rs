@@ -467,7 +467,7 @@ pub fn grown_commands() -> Vec<Sample> {
     let register = Body::RegisterAgent(RegisterAgent { agent_id: text("agent"), prefetch: 1, ..RegisterAgent::default() });
     let process = Body::RegisterAgent(RegisterAgent { process: id(101), request: id(102), ..RegisterAgent::default() });
     let sequence = Body::Progress(Progress { task_id: id(1), epoch: 2, sequence: 8, ..Progress::default() });
-    let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 9 }];
+    let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 9, ..DirectAgent::default() }];
     let direct = vec![DirectType { task_type: text("summarize"), agents, ..DirectType::default() }];
     let reads = vec![KeyRead { key: text("k"), revision: 20 }];
     let complete = Body::Complete(Complete { task_id: id(1), epoch: 2, agent_id: text("agent"), reads, ..Complete::default() });

@@ -25,6 +25,15 @@ pub fn settling_txn() -> Body {
     Body::Txn(Txn { settles_reads: true, ..Txn::default() })
 }
 
+pub fn ranked_agents() -> Body {
+    let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 9, score: 7, full_cost: 3, yields_to: 2 }];
+    Body::Assign(Assign { direct: vec![DirectType { agents, ..DirectType::default() }], ..Assign::default() })
+}
+
+fn task_on_devices() -> TaskRow {
+    TaskRow { devices: 6, steps: Some(Steps { open_effects: 1, ..Steps::default() }.into()), ..TaskRow::default() }
+}
+
 fn task_with_reads() -> TaskRow {
     let read = TrackedRead {
         key: text("k"),
@@ -62,6 +71,8 @@ pub fn samples() -> Vec<Sample> {
         frame_sample("command_acquire_lock_enclosed", FrameKind::EntryPayload, entry(enclosed_lock_request())),
         frame_sample("command_txn_settles_reads", FrameKind::EntryPayload, entry(settling_txn())),
         row_sample("task_tracked_reads", task_with_reads()),
+        frame_sample("command_assign_ranked", FrameKind::EntryPayload, entry(ranked_agents())),
+        row_sample("task_on_devices", task_on_devices()),
         row_sample("lost_claims", lost_claims()),
         row_sample("lock_placeholder", LockRow { waiting: vec![wait], ..LockRow::default() }),
         frame_sample("command_call_tasks_effects_in_doubt", FrameKind::EntryPayload, entry(call_with_doubts())),

@@ -383,7 +383,7 @@ fn shared_samples() -> Vec<Sample> {
         row_sample("crowd", AdmissionBacklogRow { since_cluster_us: 1 }),
         row_sample("dependents", DependentsRow { ended_cluster_us: 1, ended_revision: 2, next: id(3) }),
         row_sample("direct", {
-            let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 3 }];
+            let agents = vec![DirectAgent { agent_id: text("agent"), agent_epoch: 3, ..DirectAgent::default() }];
             DirectRow { term: 1, seen_cluster_us: 2, agents, alike_until_cluster_us: 4 }
         }),
         row_sample("session", proposer),

@@ -159,6 +159,13 @@ pub(crate) trait Tenures {
     }
 }
 
+impl Machine {
+    /// Returns the topmost unfinished ancestor of a task, or `None` if the task has no parent.
+    pub fn root_of(&self, id: TaskId) -> Option<TaskId> {
+        self.ancestors(id).last()
+    }
+}
+
 impl Tenures for Machine {
     fn tenure(&self, id: TaskId) -> Option<Cow<'_, Tenure>> {
         self.tasks.get(&id)?.tenure().map(Cow::Borrowed)

@@ -28,6 +28,7 @@ use crate::admission::session_room::stop_waiting_for_room;
 use crate::admission::start_limits::StartCounts;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::ADMITTED_MAX;
+use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 use crate::state::entities::Entity;
 use crate::tasks::task::status_of;
@@ -464,10 +465,26 @@ impl ApplyContext<'_> {
     }
 }
 
+impl Machine {
+    /// Returns the highest priority among the tasks that wait for the claims of the task `holder`.
+    pub fn priority_of_waiters(&self, tenant: &str, holder: TaskId) -> Option<i32> {
+        let obstacle = obstacle_key(tenant, HeldBack::Claim, &holder.to_string());
+        let (key, (Reverse(priority), ..)) = self.waiting.range((obstacle.clone(), FIRST)..).next()?;
+        (*key == obstacle).then_some(*priority)
+    }
+}
+
 impl StateContext<'_> {
-    /// Counts the tasks that wait for a budget, up to `most`. If `after` is given, only tasks behind that queue position count.
-    pub(super) fn waiting_for_budget(&self, tenant: &str, budget: &str, after: Option<QueuePosition>, most: usize) -> usize {
-        let obstacle = obstacle_key(tenant, HeldBack::Budget, budget);
+    /// Counts the tasks that wait for a resource, up to `most`. If `after` is given, only tasks behind that queue position count.
+    pub(crate) fn count_waiting(
+        &self,
+        tenant: &str,
+        why: HeldBack,
+        name: &str,
+        after: Option<QueuePosition>,
+        most: usize,
+    ) -> usize {
+        let obstacle = obstacle_key(tenant, why, name);
         let from = Bound::Excluded((obstacle.clone(), after.unwrap_or(FIRST)));
         self.machine.waiting.range((from, Bound::Unbounded)).take(most).take_while(|(key, _)| *key == obstacle).count()
     }

@@ -58,7 +58,7 @@ impl StateContext<'_> {
                 if free < least {
                     return Ok(false);
                 }
-                let tasks = 1 + self.waiting_for_budget(&row.tenant, id, position, SHARERS_MAX) as i128;
+                let tasks = 1 + self.count_waiting(&row.tenant, HeldBack::Budget, id, position, SHARERS_MAX) as i128;
                 let part = ((free + own) / tasks - of(&share.spared)) / (1 + i128::from(share.siblings));
                 most = most.min(free).min(part.max(least));
             }

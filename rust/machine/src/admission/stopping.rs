@@ -28,7 +28,7 @@ impl Entity for StoppingRow {
     }
 }
 
-fn occupant(row: &TaskRow, agent: &str) -> TaskRow {
+fn occupant(row: &TaskRow, agent: &str, devices: u64) -> TaskRow {
     let concurrency = row.start.as_ref().and_then(|rules| rules.concurrency.clone());
     let claims =
         |sharing: &Sharing| Sharing { reads: sharing.reads.clone(), writes: sharing.writes.clone(), ..Sharing::default() };
@@ -41,6 +41,7 @@ fn occupant(row: &TaskRow, agent: &str) -> TaskRow {
         start: concurrency.is_some().then(|| StartRules { concurrency, ..StartRules::default() }.into()),
         sharing: row.sharing.as_deref().map(claims).map(Box::new),
         run: row.run.clone(),
+        devices,
         epoch: StoppingRow::OCCUPANT_EPOCH,
         ..TaskRow::default()
     }
@@ -48,7 +49,7 @@ fn occupant(row: &TaskRow, agent: &str) -> TaskRow {
 
 impl ApplyContext<'_> {
     /// Occupies the resources of a revoked attempt again. Call this after releasing them, and before raising the task's epoch.
-    pub(crate) fn begin_stopping(&mut self, id: TaskId, agent: &Arc<str>) -> ApplyResult {
+    pub(crate) fn begin_stopping(&mut self, id: TaskId, agent: &Arc<str>, devices: u64) -> ApplyResult {
         let agent_row = self.agents.row(agent);
         let label = agent_row.labels.iter().find(|label| label.key == STOP_LABEL);
         let stop_ms = label.and_then(|label| label.value.parse().ok()).unwrap_or(0).min(STOP_MS_MAX);
@@ -57,7 +58,8 @@ impl ApplyContext<'_> {
         }
         let until_cluster_us = self.state.cluster_us + stop_ms * 1_000;
         let (task, edit) = self.task_and_agent(id, agent)?;
-        let row = StoppingRow { task_id: id.to_vec(), epoch: task.epoch, until_cluster_us, occupant: occupant(task, agent) };
+        let row =
+            StoppingRow { task_id: id.to_vec(), epoch: task.epoch, until_cluster_us, occupant: occupant(task, agent, devices) };
         if !take_capacity(&agent_row.resources, &mut edit.used, needs_of(task)) {
             return broken(format!("agent {agent}: no capacity for the stopping task {id}"));
         }

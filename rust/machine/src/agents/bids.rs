@@ -1,6 +1,7 @@
 //! Selects the best bid, weighting each bid by how reliably its agent has met earlier ones. Uses only integer arithmetic.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use codec::command::Matter;
 use codec::row::{BidRow, NegotiationRow};
@@ -11,6 +12,9 @@ const WHOLE_BP: u64 = 10_000;
 pub(super) const NANOS: u32 = 1_000_000_000;
 /// Time that is allowed for passing an award on to the next bidder.
 const HANDOVER_MS: u64 = 1_000;
+
+/// A count for each bidder, by agent id. See [`best`].
+pub(super) type Turns = BTreeMap<String, u64>;
 
 /// The best valid bid of the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +47,15 @@ fn stands(bid: &BidRow, round: u32, cluster_us: u64) -> bool {
 
 /// Returns the best valid bid. Bids that meet the deadline come first, then the cheapest (or the fastest, in a write conflict),
 /// then the lowest agent id. `left_ms` is the time until the task's deadline, or `None` if it has no deadline.
-pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> Option<Best> {
+///
+/// `turns` gives the number of times that a bidder must fill all its slots before it can start the task. A bidder that would be
+/// late for that reason loses to any that would finish sooner.
+pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, cluster_us: u64, turns: &Turns) -> Option<Best> {
     let late = |bid: &BidRow| left_ms.is_some_and(|left| expected_end_ms(bid) > left);
+    let overrun_ms = |bid: &BidRow| match turns.get(&bid.agent_id).zip(left_ms) {
+        Some((turns, left_ms)) if !late(bid) => bid.p90_ms.saturating_mul(turns + 1).saturating_sub(left_ms),
+        _ => 0,
+    };
     // Logs from before machine version 11 have only whole prices, and must keep their rounding.
     let has_fractions = row.bids.iter().any(|bid| bid.cost_nanos > 0);
     let cost_of = |bid: &BidRow| if has_fractions { expected_cost_nanos(bid) } else { expected(bid.cost, bid.trust_bp).into() };
@@ -52,7 +63,8 @@ pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, c
         let cost = cost_of(a).cmp(&cost_of(b));
         let end = expected_end_ms(a).cmp(&expected_end_ms(b));
         let terms = if matter == Matter::Writes { end.then(cost) } else { cost.then(end) };
-        (a.is_outranked, late(a)).cmp(&(b.is_outranked, late(b))).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
+        let faults = |bid: &BidRow| (bid.is_outranked, late(bid), overrun_ms(bid));
+        faults(a).cmp(&faults(b)).then(terms).then_with(|| a.agent_id.cmp(&b.agent_id))
     };
     let standing = row.bids.iter().enumerate().filter(|(_, bid)| stands(bid, row.round, cluster_us));
     let (at, bid) = standing.min_by(|(_, a), (_, b)| order(a, b))?;
@@ -64,7 +76,7 @@ pub(super) fn best(row: &NegotiationRow, matter: Matter, left_ms: Option<u64>, c
 pub(super) fn award_until(row: &NegotiationRow, at: usize, matter: Matter, left_ms: Option<u64>, cluster_us: u64) -> u64 {
     let mut others = row.clone();
     let winner = others.bids.remove(at);
-    let next = best(&others, matter, left_ms, cluster_us).filter(|next| next.keeps_deadline);
+    let next = best(&others, matter, left_ms, cluster_us, &Turns::new()).filter(|next| next.keeps_deadline);
     let Some((next, left_ms)) = next.map(|next| &others.bids[next.at]).zip(left_ms) else { return winner.valid_until_cluster_us };
     let latest_start_us = cluster_us.saturating_add(left_ms.saturating_sub(expected_end_ms(next).max(winner.p90_ms)) * 1_000);
     let until = latest_start_us.min(next.valid_until_cluster_us).saturating_sub(HANDOVER_MS * 1_000);
@@ -117,7 +129,7 @@ mod tests {
 
     fn winner(bids: &[BidRow], matter: Matter, left_ms: Option<u64>) -> Option<(String, bool)> {
         let row = NegotiationRow { round: 1, bids: bids.to_vec(), ..NegotiationRow::default() };
-        best(&row, matter, left_ms, 50).map(|best| (row.bids[best.at].agent_id.clone(), best.keeps_deadline))
+        best(&row, matter, left_ms, 50, &Turns::new()).map(|best| (row.bids[best.at].agent_id.clone(), best.keeps_deadline))
     }
 
     #[test]

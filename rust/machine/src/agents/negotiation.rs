@@ -107,6 +107,11 @@ impl ApplyContext<'_> {
         Ok(self.state.entity::<NegotiationRow>(&name).map(|row| NegotiationRow::clone(&row)))
     }
 
+    /// Returns whether a task is being negotiated, or runs under an award.
+    pub(super) fn has_negotiation(&self, id: TaskId) -> bool {
+        self.machine.row(id).is_some_and(|task| self.state.entity::<NegotiationRow>(&name_of(&task.tenant, id)).is_some())
+    }
+
     /// Stores a negotiation record, along with the index rows that agents use to find open calls for bids.
     fn save_negotiation(&mut self, id: TaskId, row: Option<NegotiationRow>) -> ApplyResult {
         let name = name_of(&self.task(id)?.tenant, id);
@@ -283,7 +288,8 @@ impl ApplyContext<'_> {
         let deadline = self.task(id)?.deadline_wall_us;
         let left_ms = (deadline > 0).then(|| deadline.saturating_sub(wall_us) / 1_000);
         let matter = Matter::try_from(terms(&row).matter).unwrap_or(Matter::Deadline);
-        let Some(best) = best(&row, matter, left_ms, cluster_us) else {
+        let turns = left_ms.map(|_| self.turns_of_bidders(&row)).unwrap_or_default();
+        let Some(best) = best(&row, matter, left_ms, cluster_us, &turns) else {
             if self.state.keeps_constraints() && row.bids.iter().any(|bid| bid.forfeited == NO_ROOM) {
                 self.queue_for_bidders(id, row, "the bids expired before the task could start: it goes through the queue")?;
             } else if let Some(Blocked::Fails(error)) = self.end_without_bids(id, row, "nobody bids")? {
@@ -310,6 +316,7 @@ impl ApplyContext<'_> {
         }
         .into();
         row.awarded = best.at as u32 + 1;
+        self.count_award(&row.bids[best.at].agent_id);
         row.until_cluster_us = award_until(&row, best.at, matter, left_ms.filter(|_| self.state.keeps_constraints()), cluster_us);
         self.save_negotiation(id, Some(row))?;
         self.emit_negotiation_event(id, EventKind::TaskAwarded)?;

@@ -7,6 +7,7 @@ use codec::TaskId;
 use codec::row::AgentRow;
 
 use crate::agents::agent::AgentState;
+use crate::agents::devices::ReservedDevices;
 use crate::core::apply_context::ApplyResult;
 use crate::core::invariant;
 use crate::core::sorted::SortedMap;
@@ -58,12 +59,23 @@ pub(crate) struct AgentEdits<'a> {
     prefetch_due: BTreeMap<Arc<str>, bool>,
     /// Draining nodes whose agents have released a task, and which may therefore have finished draining.
     idle_nodes: BTreeSet<String>,
+    pub(crate) reserved_devices: ReservedDevices,
+    /// Number of tasks that the command has awarded to each bidder.
+    pub(crate) awards: BTreeMap<String, u64>,
 }
 
 impl<'a> AgentEdits<'a> {
     /// `touched` must be empty.
     pub(crate) fn new(known: &'a BTreeMap<Arc<str>, AgentState>, touched: AgentMap) -> Self {
-        Self { known, touched, forgotten: BTreeSet::new(), prefetch_due: BTreeMap::new(), idle_nodes: BTreeSet::new() }
+        Self {
+            known,
+            touched,
+            forgotten: BTreeSet::new(),
+            prefetch_due: BTreeMap::new(),
+            idle_nodes: BTreeSet::new(),
+            reserved_devices: Vec::new(),
+            awards: BTreeMap::new(),
+        }
     }
 
     /// Returns an agent if the command has touched it.

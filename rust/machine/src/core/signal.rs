@@ -13,6 +13,17 @@ use crate::TaskKind;
 // A task causes about ten signals, and each receiver reads all of them, so the large fields of rare signals are boxed.
 const _: () = assert!(size_of::<Signal>() <= 72);
 
+/// What the scheduler needs to know about the end of an attempt, besides whether it succeeded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EndCause {
+    #[default]
+    Other,
+    /// The task's function waits, and will continue in a later attempt.
+    Suspended,
+    /// The attempt failed with an error that rules out a retry, which usually means bad input.
+    NotRetryable,
+}
+
 /// A notification that part of the state has changed. A command's signals are delivered after its changes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Signal {
@@ -39,6 +50,7 @@ pub enum Signal {
         started: bool,
         run_us: u64,
         success: Option<bool>,
+        cause: EndCause,
         kind: Arc<TaskKind>,
         size_hint: u64,
         quality_bp: Option<u32>,
@@ -55,6 +67,10 @@ pub enum Signal {
         task: TaskId,
         progress_bp: u16,
         checkpoint: bool,
+    },
+    /// The running task has got its first step, has begun an effect, or has no open effect any more.
+    Stepped {
+        task: TaskId,
     },
     /// An assignment was skipped because the scheduler based it on outdated state. The rest of its command was applied.
     Stale {

@@ -55,6 +55,7 @@ const CUSTOMERS_VERSION: u32 = 13;
 /// session has been created again.
 ///
 /// It notices lost claims and can protect them, settles reads of keys, and keeps the order of lock waiters that have no slot.
+/// It chooses a task's devices, moves no attempt during an effect, and counts a bidder's outstanding awards.
 const FLEET_VERSION: u32 = 14;
 
 impl Machine {
@@ -155,6 +156,18 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn keeps_lock_order(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn chooses_devices(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn counts_open_effects(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn counts_awards(&self) -> bool {
         self.machine.meta().machine_version >= FLEET_VERSION
     }
 

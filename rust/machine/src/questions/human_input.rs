@@ -110,7 +110,7 @@ impl ApplyContext<'_> {
         self.task(id)?.cost.clone_from(&command.cost);
         self.measure_cost(id, &command.cost)?;
         self.hold_across_wait(id)?;
-        self.end_attempt(id, None, None, false)?;
+        self.suspend_attempt(id)?;
         let asked_wall_us = self.state.wall_us;
         let row = self.task(id)?;
         row.epoch += 1;

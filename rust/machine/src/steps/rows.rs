@@ -87,11 +87,11 @@ pub(super) fn in_state(row: StepRow, state: StepState) -> StepRow {
 impl ApplyContext<'_> {
     /// Returns the task's step counters for modification. The first call restricts the task to agents that support steps.
     pub(crate) fn steps_of(&mut self, id: TaskId) -> ApplyResult<&mut Steps> {
-        let revision = self.state.revision;
-        let row = self.task(id)?;
-        row.revision = revision;
+        let (row, state) = self.task_and_state(id)?;
+        row.revision = state.revision;
         if row.steps.is_none() {
             require_label(row, STEPS_LABEL);
+            state.signals.push(crate::Signal::Stepped { task: id });
         }
         Ok(row.steps.get_or_insert_default())
     }
@@ -134,6 +134,9 @@ impl ApplyContext<'_> {
     /// steps finished.
     pub(super) fn put_step(&mut self, id: TaskId, before: Option<StepIndexRow>, mut step: StepRow) -> ApplyResult {
         let number = self.next_number(id)?;
+        if step.state() == StepState::Begun {
+            self.count_open_effect(id, 1)?;
+        }
         if let Some(before) = before {
             let mut reads = self.delete_row(id, before.number)?.reads;
             reads.retain(|read| !self.state.knows_journal() || !step.reads.contains(read));
@@ -185,7 +188,25 @@ impl ApplyContext<'_> {
         let steps = self.steps_of(id)?;
         steps.count -= 1;
         steps.bytes -= value.len() as u64;
-        Ok(decoded(&value)?)
+        let step: StepRow = decoded(&value)?;
+        if step.state() == StepState::Begun && step.epoch == self.task(id)?.epoch {
+            self.count_open_effect(id, -1)?;
+        }
+        Ok(step)
+    }
+
+    /// Changes the number of effects that the running attempt has begun and not finished.
+    fn count_open_effect(&mut self, id: TaskId, change: i32) -> ApplyResult {
+        if !self.state.counts_open_effects() || !self.task(id)?.status().held() {
+            return Ok(());
+        }
+        let steps = self.steps_of(id)?;
+        let was_open = steps.open_effects > 0;
+        steps.open_effects = steps.open_effects.saturating_add_signed(change);
+        if was_open != (steps.open_effects > 0) {
+            self.state.signals.push(crate::Signal::Stepped { task: id });
+        }
+        Ok(())
     }
 
     pub(super) fn delete_step(&mut self, id: TaskId, index: StepIndexRow) -> ApplyResult<StepRow> {

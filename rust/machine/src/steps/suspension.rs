@@ -51,7 +51,7 @@ impl ApplyContext<'_> {
         self.measure_cost(id, &command.cost)?;
         self.forget_losses(id)?;
         self.hold_across_wait(id)?;
-        self.end_attempt(id, None, None, false)?;
+        self.suspend_attempt(id)?;
         self.task(id)?.epoch += 1;
         if let Some(reason) = &command.hand_back {
             self.hand_back(id, &command.agent_id, reason)?;

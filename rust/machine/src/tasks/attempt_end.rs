@@ -1,6 +1,6 @@
 //! Ends attempts that fail, are revoked, lose their lease or are killed, and decides what happens to their tasks.
 //!
-//! Every attempt ends through exactly one call to [`ApplyContext::end_attempt`], so its agent's capacity is released exactly
+//! Every attempt ends through exactly one call to [`ApplyContext::end_attempt_for`], so its agent's capacity is released exactly
 //! once.
 
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use codec::row::{DrainState, EventKind, Status, TaskError};
 use codec::{Outcome, TaskId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::Signal;
 use crate::admission::budget::waive_cost;
 use crate::admission::start_limits::concurrency_of;
 use crate::agents::agent::free_capacity;
@@ -21,6 +20,7 @@ use crate::core::state_context::StateContext;
 use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, cut, task_outcome};
 use crate::tasks::task::{backoff_ms, default_retry, needs_of, status_of};
+use crate::{EndCause, Signal};
 
 impl ApplyContext<'_> {
     /// Handles a failure reported by an agent. For a task that is being cancelled, this is how the agent confirms that it
@@ -85,7 +85,10 @@ impl ApplyContext<'_> {
         retry_after_ms: Option<u64>,
         tell_agent: bool,
     ) -> ApplyResult {
-        self.end_attempt(id, Some(false), None, tell_agent)?;
+        let is_ruled_out = self.task(id)?.retry.as_ref().is_some_and(|policy| policy.non_retryable.contains(&error.code));
+        let is_retryable = error.retryable && !is_ruled_out;
+        let cause = if is_retryable { EndCause::Other } else { EndCause::NotRetryable };
+        self.end_attempt_for(cause, id, Some(false), None, tell_agent)?;
         let (row, state) = self.task_and_state(id)?;
         let keeps_backoff = state.keeps_constraints();
         row.epoch += 1;
@@ -97,7 +100,7 @@ impl ApplyContext<'_> {
         }
         row.retry_count += 1;
         let policy = row.retry.clone().unwrap_or_else(default_retry);
-        let again = error.retryable && !policy.non_retryable.contains(&error.code) && row.failures < policy.max_attempts;
+        let again = is_retryable && row.failures < policy.max_attempts;
         let code = error.code.clone();
         row.error = Some(error.into());
         if !again {
@@ -115,6 +118,22 @@ impl ApplyContext<'_> {
     /// Releases the agent capacity and other resources that an attempt was using. The caller must then change the task's status.
     pub(crate) fn end_attempt(
         &mut self,
+        id: TaskId,
+        success: Option<bool>,
+        quality_bp: Option<u32>,
+        tell_agent: bool,
+    ) -> ApplyResult {
+        self.end_attempt_for(EndCause::Other, id, success, quality_bp, tell_agent)
+    }
+
+    /// Ends an attempt whose function waits.
+    pub(crate) fn suspend_attempt(&mut self, id: TaskId) -> ApplyResult {
+        self.end_attempt_for(EndCause::Suspended, id, None, None, false)
+    }
+
+    fn end_attempt_for(
+        &mut self,
+        cause: EndCause,
         id: TaskId,
         success: Option<bool>,
         quality_bp: Option<u32>,
@@ -143,6 +162,7 @@ impl ApplyContext<'_> {
             started: started > 0,
             run_us,
             success,
+            cause,
             kind: state.kinds.of(row),
             size_hint: row.size_hint,
             quality_bp,
@@ -150,6 +170,10 @@ impl ApplyContext<'_> {
         let clone = TaskId::from_slice(&std::mem::take(&mut row.clone_id));
         row.assigned_agent_epoch = 0;
         row.assigned_cluster_us = 0;
+        let devices = std::mem::take(&mut row.devices);
+        if let Some(steps) = &mut row.steps {
+            steps.open_effects = 0;
+        }
         if !row.cancel_requested {
             row.grace_until_cluster_us = 0;
         }
@@ -175,7 +199,7 @@ impl ApplyContext<'_> {
             self.measure(id, crate::Measure::Ran { us: run_us })?;
         }
         if tell_agent {
-            self.begin_stopping(id, &agent_id)?;
+            self.begin_stopping(id, &agent_id, devices)?;
             self.state.signals.push(Signal::Command { task: Some(id), agent: agent_id.clone() });
         }
         if self.state.node_drain(&resources.node_id) == DrainState::Draining {

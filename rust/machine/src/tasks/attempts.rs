@@ -157,12 +157,19 @@ impl ApplyContext<'_> {
             self.return_key_place(id)?;
             return Ok(None);
         }
-        Ok(Some(SlotReservation { task: id, agent: agent_id }))
+        let place = SlotReservation { task: id, agent: agent_id };
+        if !self.reserve_devices(id, &place.agent)? {
+            self.free_slots(&place)?;
+            return Ok(None);
+        }
+        Ok(Some(place))
     }
 
     /// Undoes [`ApplyContext::reserve_slots`].
     pub(crate) fn free_slots(&mut self, place: &SlotReservation) -> ApplyResult {
         self.return_key_place(place.task)?;
+        self.end_device_reservation(place.task);
+        self.task(place.task)?.devices = 0;
         let (row, agent) = self.task_and_agent(place.task, &place.agent)?;
         free_capacity(&agent.row.resources, &mut agent.used, needs_of(row));
         Ok(())
@@ -174,6 +181,7 @@ impl ApplyContext<'_> {
         self.cancel_prefetch(id, "assigned")?;
         self.readmit_losers(id)?;
         self.agents.edit(&agent_id).hold(id);
+        self.end_device_reservation(id);
         let (cluster_us, keeps_past_cost) = (self.state.cluster_us, self.state.knows_cost_limits());
         let agent = self.agents.row(&agent_id);
         let row = self.task(id)?;

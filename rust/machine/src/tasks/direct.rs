@@ -2,7 +2,7 @@
 //! waiting for the scheduler.
 //!
 //! Invariants:
-//! * The scheduler publishes, for each task type, an ordered list of the agents that may be given tasks directly (see
+//! * The scheduler publishes, for each task type, the agents that may be given tasks directly, and how it ranks them (see
 //!   [`DirectRow`]). The list expires when the leader changes, and an agent drops out of it when it registers again.
 //! * A new task never overtakes a waiting task, unless the scheduler has found that the listed agents cannot run that task.
 //! * A task that is already queued is assigned directly only if the scheduler has found all queued tasks to be interchangeable.
@@ -10,6 +10,7 @@
 //!   scheduler may choose among them.
 //! * A task that has run before, or that needs shared resources or has start conditions, always waits for the scheduler.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use codec::TaskId;
@@ -49,8 +50,30 @@ fn fullness(resources: &[Amount], used: &[u64]) -> u64 {
 }
 
 fn item_for(id: TaskId, epoch: u32, agent: &DirectAgent) -> Assignment {
-    let DirectAgent { agent_id, agent_epoch } = agent.clone();
+    let DirectAgent { agent_id, agent_epoch, .. } = agent.clone();
     Assignment { task_id: id.to_vec(), epoch, agent_id, agent_epoch, ..Assignment::default() }
+}
+
+/// An agent with a free slot. Candidates sort from the best to the worst.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    score: Reverse<u64>,
+    fullness: u64,
+    is_not_reporter: bool,
+    /// The agent's position in the scheduler's list.
+    at: usize,
+}
+
+/// Returns the index of the candidate that gets a task: the first, unless it yields to a faster one.
+fn first_choice(candidates: &[Candidate], agents: &[DirectAgent]) -> usize {
+    let mut chosen = 0;
+    // The bound keeps a malformed list with a cycle from stopping the node.
+    for _ in candidates {
+        let faster = agents[candidates[chosen].at].yields_to;
+        let Some(next) = candidates.iter().position(|other| faster >> other.at & 1 == 1) else { break };
+        chosen = next;
+    }
+    chosen
 }
 
 /// Information that is collected while a command runs. At the end of the command, it is used to assign tasks to agents without
@@ -131,8 +154,8 @@ impl ApplyContext<'_> {
         places.into_iter().try_for_each(|(place, item)| self.assign_reserved(place, &item))
     }
 
-    /// Reserves capacity for a task on the least loaded eligible agent. Ties go to the agent whose result made the task ready,
-    /// and then to the scheduler's preference.
+    /// Reserves capacity for a task on the agent that the scheduler ranks highest at the agents' current occupancy. Of two equal
+    /// agents, the one whose result made the task ready wins.
     fn reserve_direct(&mut self, id: TaskId) -> ApplyResult<Option<(SlotReservation, Assignment)>> {
         let epoch = self.task(id)?.epoch;
         let Some(row) = self.tasks.get(&id).map(|edit| &edit.row) else { return Ok(None) };
@@ -143,22 +166,23 @@ impl ApplyContext<'_> {
         if direct.term != self.machine.meta().applied_term || overtakes {
             return Ok(None);
         }
-        // Candidate agents are sorted by load. On a tie, the agent that has just reported a result comes first, and then the
-        // scheduler's order of preference decides.
-        let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(direct.agents.len());
+        let mut candidates = Vec::with_capacity(direct.agents.len());
         for (at, named) in direct.agents.iter().enumerate() {
             let Some(known) = self.machine.agents.get(&*named.agent_id) else { continue };
             let for_tenant = known.row.only_tenant().is_none_or(|only| only == row.tenant);
             if for_tenant && known.row.agent_epoch == named.agent_epoch {
                 let used = self.agents.get(&named.agent_id).map_or(&known.used, |edit| &edit.used);
-                let is_other = self.direct.reporter.as_deref() != Some(&*named.agent_id);
-                order.push((fullness(&known.row.resources, used), is_other, at));
+                let fullness = fullness(&known.row.resources, used);
+                let score = u64::from(named.score).saturating_sub(u64::from(named.full_cost) * fullness / FULL);
+                let is_not_reporter = self.direct.reporter.as_deref() != Some(&*named.agent_id);
+                candidates.push(Candidate { score: Reverse(score), fullness, is_not_reporter, at });
             }
         }
-        order.retain(|(fullness, ..)| *fullness < FULL);
-        order.sort_unstable();
-        for (.., at) in order {
-            let named = &direct.agents[at];
+        candidates.retain(|candidate| candidate.fullness < FULL);
+        candidates.sort_unstable();
+        while !candidates.is_empty() {
+            let chosen = candidates.remove(first_choice(&candidates, &direct.agents));
+            let named = &direct.agents[chosen.at];
             let item = item_for(id, epoch, named);
             if let Some(place) = self.reserve_agent(id, &item)? {
                 return Ok(Some((place, item)));

@@ -18,6 +18,7 @@ use codec::command::{Assignment, StartRules};
 use codec::row::{EventKind, Status, TaskRow};
 
 use crate::Signal;
+use crate::agents::devices::needs_devices;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::tasks::task::status_of;
 use crate::tasks::type_defaults::apply_defaults;
@@ -46,6 +47,10 @@ impl ApplyContext<'_> {
         }
         let Some(agent) = self.placeable_agent(id, item)? else { return Ok(false) };
         if self.agents.row(&agent).prefetch == 0 || self.agents.held_by(&agent).is_empty() {
+            return Ok(false);
+        }
+        // The agent would start the task before its devices are known.
+        if self.state.chooses_devices() && needs_devices(&self.agents.row(&agent).resources, self.task(id)?) {
             return Ok(false);
         }
         self.cancel_prefetch_of(&agent, "another_task")?;

@@ -1,8 +1,8 @@
 //! Revokes attempts at the scheduler's request, for preemption, rebalancing or draining.
 //!
 //! The scheduler decides whether a revocation is worthwhile. Regardless of the leader, the state machine ensures that the request
-//! names the task's current attempt and that no task is revoked twice within a minute. The checkpoint is kept, and no failure is
-//! counted.
+//! names the task's current attempt, that the attempt is not inside an effect, and that no task is revoked twice within a minute.
+//! The checkpoint is kept, and no failure is counted.
 
 use codec::command::{Revocation, Revoke, RevokeReason};
 use codec::row::Status;
@@ -33,7 +33,8 @@ impl ApplyContext<'_> {
         // Never move a task that has added children, because revoking its attempt would cancel them.
         let held = matches!(status_of(row), Status::Assigned | Status::Running) && row.join.is_none();
         let rested = row.moved_cluster_us == 0 || cluster_us >= row.moved_cluster_us + MOVE_PAUSE_US;
-        if !held || !rested || row.epoch != item.epoch || row.assigned_agent_id != item.agent_id {
+        let is_in_effect = row.steps.as_ref().is_some_and(|steps| steps.open_effects > 0);
+        if !held || !rested || is_in_effect || row.epoch != item.epoch || row.assigned_agent_id != item.agent_id {
             return Ok(false);
         }
         row.moved_cluster_us = cluster_us.max(1);

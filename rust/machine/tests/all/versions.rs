@@ -371,3 +371,20 @@ fn an_old_log_fails_a_stale_replay_and_never_pauses_a_rerun() {
         assert_eq!(last_output(version, &reruns).contains("t delayed"), version == 14);
     }
 }
+
+#[test]
+fn an_old_log_ignores_devices_open_effects_and_earlier_awards() {
+    let devices = "agent a slots=3 gpus=2 | submit t gpu=6 | submit u gpu=6 | submit v gpu=6 | assign t a u a | assign v a";
+    let effect = "agent a | submit t | assign t a | record t ; pay begun | revoke t preempted";
+    let offer = |task: &str| {
+        format!(
+            "submit {task} negotiate=deadline deadline_ms=1500 | bid cheap {task} cost=1 p90=1000 | bid dear {task} cost=2 p90=1000"
+        )
+    };
+    let awards = format!("agent cheap | agent dear | {} | {} | wait 1", offer("t"), offer("u"));
+    for version in [13, 14] {
+        assert_eq!(last_output(version, devices).contains("v assigned"), version == 13);
+        assert_eq!(last_output(version, effect).contains("t revoked"), version == 13);
+        assert_eq!(last_output(version, &awards).contains("agent=dear"), version == 14);
+    }
+}

@@ -9,7 +9,7 @@ use codec::row::{AgentRow, AgentStatus, TaskRow, encode};
 use codec::{Message, TaskId};
 use serde::Serialize;
 
-use super::Live;
+use super::{Live, flags};
 
 /// A change to a task, as the policy sees it. The values match `PolicyBatch.op`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,17 +24,6 @@ pub enum Op {
     /// The agent no longer holds the task.
     Freed = 4,
 }
-
-/// The client allows the task to be preempted by a more urgent task.
-pub const PREEMPTIBLE: u8 = 1;
-/// An attempt saved a checkpoint, from which the next attempt resumes.
-pub const CHECKPOINTED: u8 = 2;
-/// Two attempts of the task can safely run at the same time.
-pub const IDEMPOTENT: u8 = 4;
-/// The task has been sent in advance to the agent in the `agent` column, which starts it when it has a free slot.
-pub const AHEAD: u8 = 8;
-/// Used with [`Op::Ready`]: the task resumes after a wait, and the `agent` column holds the agent that ran it last.
-pub const RESUMES: u8 = 32;
 
 /// The columns of a batch, each a little-endian buffer. All columns of one group have the same number of rows.
 #[derive(Clone, Debug, Default)]
@@ -58,8 +47,11 @@ pub struct Columns {
     pub success: Vec<u8>,
     pub limit: Vec<u8>,
     pub gang: Vec<u8>,
-    /// Bit set of [`PREEMPTIBLE`], [`CHECKPOINTED`], [`IDEMPOTENT`], [`AHEAD`] and [`RESUMES`].
+    /// Bit set of the constants in [`flags`].
     pub flags: Vec<u8>,
+    /// A number that is the same for all descendants of one task, or 0 for a task that belongs to no job.
+    pub job: Vec<u8>,
+    pub devices: Vec<u8>,
     pub quality_bp: Vec<u8>,
     /// For each assignment that the state machine made directly, the time from its log entry's creation until it was applied.
     pub direct_us: Vec<u8>,
@@ -71,6 +63,9 @@ pub struct Columns {
     pub progress_task: Vec<u8>,
     pub progress_bp: Vec<u8>,
     pub progress_flags: Vec<u8>,
+    /// Running tasks whose steps have changed their flags, in two columns: task id and flags.
+    pub stepped_task: Vec<u8>,
+    pub stepped_flags: Vec<u8>,
     /// The weight of each component of an agent's score for a task. Empty if the weights did not change.
     pub weights: Vec<u8>,
     pub share_tenant: Vec<u8>,
@@ -101,7 +96,11 @@ pub struct Row<'a> {
     pub limit: u32,
     pub gang: u32,
     pub agent: u32,
-    pub resumes: bool,
+    pub job: u64,
+    /// The flags that do not follow from the task's row.
+    pub flags: u16,
+    /// The priority of a more urgent task that waits for this one.
+    pub borrowed_priority: Option<i32>,
     pub run_us: u64,
     pub size_hint: u64,
     pub success: bool,
@@ -136,7 +135,9 @@ impl Columns {
             "success" => ("<u1", &self.success),
             "limit" => ("<u4", &self.limit),
             "gang" => ("<u4", &self.gang),
-            "flags" => ("<u1", &self.flags),
+            "flags" => ("<u2", &self.flags),
+            "job" => ("<i8", &self.job),
+            "devices" => ("<i8", &self.devices),
             "quality_bp" => ("<i2", &self.quality_bp),
             "direct_us" => ("<u8", &self.direct_us),
             "load_agent" => ("<u4", &self.load_agent),
@@ -145,6 +146,8 @@ impl Columns {
             "progress_task" => ("<u8", &self.progress_task),
             "progress_bp" => ("<u2", &self.progress_bp),
             "progress_flags" => ("<u1", &self.progress_flags),
+            "stepped_task" => ("<u8", &self.stepped_task),
+            "stepped_flags" => ("<u2", &self.stepped_flags),
             "weights" => ("<u2", &self.weights),
             "share_tenant" => ("<u4", &self.share_tenant),
             "share_weight" => ("<u4", &self.share_weight),
@@ -179,7 +182,7 @@ impl Columns {
         self.epoch.extend_from_slice(&task.epoch.to_le_bytes());
         self.class.extend_from_slice(&row.class.to_le_bytes());
         self.agent.extend_from_slice(&row.agent.to_le_bytes());
-        self.priority.extend_from_slice(&task.priority.to_le_bytes());
+        self.priority.extend_from_slice(&row.borrowed_priority.unwrap_or(task.priority).to_le_bytes());
         self.tenant.extend_from_slice(&row.tenant.to_le_bytes());
         self.unit.extend_from_slice(&row.unit.to_le_bytes());
         self.order.extend_from_slice(&task.submit_revision.to_le_bytes());
@@ -193,18 +196,10 @@ impl Columns {
         self.success.push(row.success.into());
         self.limit.extend_from_slice(&row.limit.to_le_bytes());
         self.gang.extend_from_slice(&row.gang.to_le_bytes());
-        let flag = |holds: bool, flag: u8| if holds { flag } else { 0 };
-        let may_be_doubled = task.idempotent
-            && !task.confirm_start
-            && !task.has_claims()
-            && task.session().is_none()
-            && task.steps.is_none()
-            && task.clone_id.is_empty()
-            && task.reservation.is_none()
-            && task.quota.is_empty();
-        let kept = flag(task.has_checkpoint, CHECKPOINTED) | flag(may_be_doubled, IDEMPOTENT);
-        let ahead = flag(!task.ahead_agent_id.is_empty(), AHEAD);
-        self.flags.push(flag(task.preemptible, PREEMPTIBLE) | kept | ahead | flag(row.resumes, RESUMES));
+        let borrows = if row.borrowed_priority.is_some() { flags::BORROWS_PRIORITY } else { 0 };
+        self.flags.extend_from_slice(&(flags::of(task) | row.flags | borrows).to_le_bytes());
+        self.job.extend_from_slice(&row.job.to_le_bytes());
+        self.devices.extend_from_slice(&task.devices.to_le_bytes());
         let quality_bp = row.quality_bp.map_or(-1, |bp| bp.min(10_000) as i16);
         self.quality_bp.extend_from_slice(&quality_bp.to_le_bytes());
         if op == Op::Ready && !task.excluded_agents.is_empty() {
@@ -217,7 +212,12 @@ impl Columns {
     pub fn push_progress(&mut self, id: TaskId, progress_bp: u16, checkpoint: bool) {
         self.progress_task.extend_from_slice(&id.0);
         self.progress_bp.extend_from_slice(&progress_bp.to_le_bytes());
-        self.progress_flags.push(if checkpoint { CHECKPOINTED } else { 0 });
+        self.progress_flags.push(if checkpoint { flags::CHECKPOINTED as u8 } else { 0 });
+    }
+
+    pub fn push_stepped(&mut self, id: TaskId, task: &TaskRow) {
+        self.stepped_task.extend_from_slice(&id.0);
+        self.stepped_flags.extend_from_slice(&flags::of(task).to_le_bytes());
     }
 
     pub fn set_weights(&mut self, weights: [u16; 6]) {

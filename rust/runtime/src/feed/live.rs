@@ -27,6 +27,10 @@ pub trait Live {
     fn key_places(&self, key: &[u8]) -> Option<KeyPlaces>;
     /// Returns the related tasks, such as suspended ancestors, whose concurrency slot this task may reuse.
     fn key_user(&self, id: TaskId) -> KeyUser;
+    /// Returns the topmost ancestor of a task, or `None` if it has no parent.
+    fn root_of(&self, id: TaskId) -> Option<TaskId>;
+    /// Returns the highest priority among the tasks that wait for this task's claims.
+    fn priority_of_waiters(&self, tenant: &str, holder: TaskId) -> Option<i32>;
     /// Returns true if any task is waiting for an agent. In that case any change may allow a task to start.
     fn any_waits(&self) -> bool;
     /// Returns the weight of each component of an agent's score for a task, in basis points.
@@ -83,6 +87,14 @@ impl Live for Machine {
 
     fn key_user(&self, id: TaskId) -> KeyUser {
         Machine::key_user(self, id)
+    }
+
+    fn root_of(&self, id: TaskId) -> Option<TaskId> {
+        Machine::root_of(self, id)
+    }
+
+    fn priority_of_waiters(&self, tenant: &str, holder: TaskId) -> Option<i32> {
+        Machine::priority_of_waiters(self, tenant, holder)
     }
 
     fn any_waits(&self) -> bool {

@@ -10,6 +10,7 @@
 //! * On a node that is not the leader, an applied batch costs one atomic load.
 
 mod columns;
+mod flags;
 mod live;
 mod start;
 
@@ -18,9 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use codec::row::{AgentStatus, Status, TaskRow};
+use codec::row::{AgentStatus, HeldBack, Status, TaskRow};
 use codec::{Message, TaskId};
-use machine::Signal;
+use machine::{EndCause, Signal};
 use parking_lot::{Condvar, Mutex};
 
 use columns::{Agents, Classes, Row, TaskGraphs, Tenants};
@@ -273,7 +274,8 @@ impl Inside {
 
     /// Returns true if any non-urgent data is pending: operations, load reports or progress reports.
     fn has_riders(&self) -> bool {
-        !self.columns.is_empty() || !self.columns.load_agent.is_empty() || !self.columns.progress_task.is_empty()
+        let reports = [&self.columns.load_agent, &self.columns.progress_task, &self.columns.stepped_task];
+        !self.columns.is_empty() || reports.iter().any(|column| !column.is_empty())
     }
 
     fn take(&mut self) -> Batch {
@@ -345,6 +347,7 @@ impl Inside {
             Signal::Ready { task } => {
                 if let Some(row) = live.task(*task).filter(|row| !row.status().held()) {
                     self.ready(*task, &row, live);
+                    self.lend_priority(&row, live);
                 }
             }
             // The policy may have reserved capacity for this task, which other tasks can now use.
@@ -360,10 +363,17 @@ impl Inside {
                 // The task finished in the same batch, so the policy only needs to know that it left the queue.
                 None => self.columns.push(Op::Gone, *task, &Row::default()),
             },
-            Signal::Freed { task, agent, run_us, success, size_hint, quality_bp, .. } => {
+            Signal::Freed { task, agent, run_us, success, cause, size_hint, quality_bp, .. } => {
+                let flags = match cause {
+                    EndCause::Other => 0,
+                    EndCause::Suspended => flags::SUSPENDED,
+                    EndCause::NotRetryable => flags::NOT_RETRYABLE,
+                };
+                let is_reported = success.is_some() || *cause == EndCause::Suspended;
                 let row = Row {
+                    flags,
                     agent: self.agents.number(agent),
-                    run_us: if success.is_some() { (*run_us).max(1) } else { 0 },
+                    run_us: if is_reported { (*run_us).max(1) } else { 0 },
                     size_hint: *size_hint,
                     success: success.unwrap_or(false),
                     quality_bp: *quality_bp,
@@ -380,6 +390,11 @@ impl Inside {
             }
             Signal::Progressed { task, progress_bp, checkpoint } if self.columns.progress_flags.len() < PENDING_MAX => {
                 self.columns.push_progress(*task, *progress_bp, *checkpoint);
+            }
+            Signal::Stepped { task } if self.columns.stepped_flags.len() < PENDING_MAX => {
+                if let Some(row) = live.task(*task).filter(|row| row.status().held()) {
+                    self.columns.push_stepped(*task, &row);
+                }
             }
             Signal::Expanded { task } => self.task_graphs.expanded(*task, live, &mut self.classes, &mut self.columns),
             Signal::Status { task, status } if status.ended() => {
@@ -413,9 +428,24 @@ impl Inside {
         let ahead = (!task.ahead_agent_id.is_empty()).then(|| self.agents.number(&task.ahead_agent_id));
         let last =
             task.holding.as_ref().and_then(|holding| self.agents.known(&holding.last_agent_id)).filter(|_| ahead.is_none());
-        let row = Row { agent: ahead.or(last).unwrap_or(0), resumes: last.is_some(), ..self.row(id, task, live) };
+        let flags = if last.is_some() { flags::RESUMES } else { 0 };
+        let waiters = if task.has_claims() { live.priority_of_waiters(&task.tenant, id) } else { None };
+        let borrowed_priority = waiters.filter(|priority| *priority > task.priority);
+        let row = Row { agent: ahead.or(last).unwrap_or(0), flags, borrowed_priority, ..self.row(id, task, live) };
         self.columns.push(Op::Ready, id, &row);
         self.may_start = self.may_start || self.may_have_agent(task, live);
+    }
+
+    /// If a task waits for the claims of a less urgent task that is queued, queues that task again with the higher priority.
+    fn lend_priority(&mut self, waiter: &TaskRow, live: &dyn Live) {
+        if waiter.held_back() != HeldBack::Claim {
+            return;
+        }
+        let Some(id) = TaskId::parse(&waiter.held_back_by) else { return };
+        let Some(holder) = live.task(id) else { return };
+        if holder.status() == Status::Ready && holder.priority < waiter.priority {
+            self.ready(id, &holder, live);
+        }
     }
 
     /// Returns false if no agent could run the task, even if it were idle. The task then needs no decision until an agent
@@ -459,7 +489,7 @@ impl Inside {
         let tenant = self.tenants.of(task, live, &mut self.columns);
         let unit = self.task_graphs.of(task, live, &mut self.classes, &mut self.columns);
         let (limit, gang) = (self.limits.of(id, task, live, &mut self.columns), self.gangs.of(task, &mut self.columns));
-        Row { task: Some(task), class, tenant, unit, limit, gang, ..Row::default() }
+        Row { task: Some(task), class, tenant, unit, limit, gang, job: job_of(id, task, live), ..Row::default() }
     }
 
     /// Handles an assignment that the state machine rejected. The scheduling policy is sent the task's current state and releases
@@ -484,6 +514,17 @@ impl Inside {
             self.agents.describe(agent_id, &row, live.drain_until(&row.node_id), &mut self.columns);
         }
     }
+}
+
+/// Returns a number that identifies the topmost ancestor of a task. Tasks without a parent get 0, and so do tasks with a
+/// concurrency key, because the tasks of one key start in order.
+fn job_of(id: TaskId, task: &TaskRow, live: &dyn Live) -> u64 {
+    let has_key = task.start.as_ref().is_some_and(|rules| rules.concurrency.is_some());
+    if task.parent_id.is_empty() || has_key {
+        return 0;
+    }
+    let root = live.root_of(id).map_or(0, |root| u128::from_le_bytes(root.0));
+    (root >> 64) as u64 ^ (root as u64).rotate_left(17)
 }
 
 #[cfg(test)]

@@ -52,6 +52,12 @@ impl Live for State {
     fn key_user(&self, _: TaskId) -> machine::KeyUser {
         machine::KeyUser::default()
     }
+    fn root_of(&self, _: TaskId) -> Option<TaskId> {
+        None
+    }
+    fn priority_of_waiters(&self, _: &str, _: TaskId) -> Option<i32> {
+        None
+    }
     fn any_waits(&self) -> bool {
         self.tasks.values().any(|row| row.status() == Status::Ready)
     }
@@ -134,7 +140,7 @@ fn a_prefetched_task_is_sent_with_its_agent() {
     state.tasks.insert(id(1), TaskRow { ahead_agent_id: "b".into(), ..task(Status::Ready, "") });
     feed.role(true, 5, &state);
     let batch = now(&feed).expect("a batch");
-    assert_eq!((batch.columns.flags[0], batch.columns.agent[0]), (columns::AHEAD, 1));
+    assert_eq!((u16::from(batch.columns.flags[0]), batch.columns.agent[0]), (flags::AHEAD, 1));
     let told = objects(&batch.columns.agents);
     assert_eq!((&told[0]["prefetch"], &told[1]["prefetch"]), (&json!(0), &json!(1)));
 }
@@ -147,6 +153,7 @@ fn changes_are_sent_in_log_order() {
     state.tasks.insert(id(1), task(Status::Assigned, "a"));
     state.tasks.insert(id(4), TaskRow { excluded_agents: vec!["b".into()], ..task(Status::Ready, "") });
     let freed = Signal::Freed {
+        cause: machine::EndCause::Other,
         task: id(2),
         agent: "a".into(),
         started: true,
@@ -360,6 +367,7 @@ fn changes_that_need_no_decision_are_delayed() {
     let (feed, mut state) = (Feed::default(), state());
     feed.role(true, 5, &state);
     let freed = Signal::Freed {
+        cause: machine::EndCause::Other,
         task: id(2),
         agent: "a".into(),
         started: true,

@@ -1,5 +1,7 @@
 //! Encodes an agent's assignments and commands as JSON, and parses its list of held attempts.
 
+use std::collections::BTreeMap;
+
 use codec::TaskId;
 use codec::document::Currency;
 use codec::row::{StateRead, TaskRow, ValueKind};
@@ -47,6 +49,9 @@ pub(super) fn write_assignment(
     if task.confirm_start {
         object.boolean("confirm_start", true);
     }
+    if task.devices != 0 {
+        devices(object.value("devices"), rows, task)?;
+    }
     if task.steps.is_some() {
         object.boolean("has_steps", true);
     }
@@ -81,6 +86,13 @@ pub(super) fn write_assignment(
     super::cost::accounting(&mut object, rows, task, currency)?;
     object.end();
     Ok(())
+}
+
+/// Writes the numbers of the attempt's devices as a JSON object with one array for each divided resource.
+fn devices(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
+    let agent = super::agent_row(rows, &task.assigned_agent_id)?.unwrap_or_default();
+    let by_resource: BTreeMap<_, _> = machine::devices_by_resource(&agent.resources, task.devices).into_iter().collect();
+    serde_json::to_writer(out, &by_resource).map_err(|error| QueryError::Query(error.to_string()))
 }
 
 /// Writes the effects as a JSON array of `{name, key, digest}`. A missing field matches any value, so `[{}]` means all effects.

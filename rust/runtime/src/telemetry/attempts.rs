@@ -54,6 +54,7 @@ mod tests {
         let id = |number| TaskId([number; 16]);
         let taken = |task, waited_us| Signal::Taken { task, agent: "a".into(), waited_us };
         let freed = |task, started| Signal::Freed {
+            cause: machine::EndCause::Other,
             task,
             agent: "a".into(),
             started,

@@ -84,6 +84,7 @@ mod tests {
     /// Records a finished attempt. The first byte of the task id serves as the tenant.
     fn end(failures: &Failures, tenant: u8, task_type: &str, success: Option<bool>) {
         let signal = Signal::Freed {
+            cause: machine::EndCause::Other,
             task: TaskId([tenant; 16]),
             agent: "a".into(),
             started: true,

@@ -75,8 +75,13 @@ fn direct_types(machine: &Machine, items: &[Assignment], rng: &mut Rng) -> Vec<D
     let first = items.first().and_then(|item| TaskId::from_slice(&item.task_id).ok());
     let Some(task) = first.and_then(|id| machine.task(id)) else { return Vec::new() };
     let named = machine.agents().filter(|_| rng.chance(7_000));
-    let agents =
-        named.map(|(id, agent)| DirectAgent { agent_id: id.to_string(), agent_epoch: agent.row().agent_epoch }).collect();
+    let agents = named
+        .map(|(id, agent)| DirectAgent {
+            agent_id: id.to_string(),
+            agent_epoch: agent.row().agent_epoch,
+            ..DirectAgent::default()
+        })
+        .collect();
     // Use either 0 or the current time instead of computing this timestamp properly. It affects only the order in which tasks are
     // assigned, not correctness.
     let alike_until_cluster_us = machine.cluster_us() * rng.below(2);

@@ -32,9 +32,9 @@ impl History {
         let named = |agent: u8| {
             let agent_id = agent_name(agent);
             let agent_epoch = self.cluster.machine.agent(&agent_id).map_or(0, |a| a.row().agent_epoch);
-            DirectAgent { agent_id, agent_epoch }
+            DirectAgent { agent_id, agent_epoch, ..DirectAgent::default() }
         };
-        let (task, DirectAgent { agent_id, agent_epoch }) = (self.pick(task), named(agent));
+        let (task, DirectAgent { agent_id, agent_epoch, .. }) = (self.pick(task), named(agent));
         let (task_id, epoch) = (task.to_vec(), self.holder(task, false).0);
         let item = Assignment { task_id, epoch, agent_id, agent_epoch, ..Assignment::default() };
         let agents = (0..agents).map(named).collect();

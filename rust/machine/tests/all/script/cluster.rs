@@ -29,7 +29,10 @@ impl Scenario {
                 let run_ms = words.number("run_ms").unwrap_or(0);
                 let has_defaults = retry.is_some() || run_ms > 0;
                 let defaults = Vec::from_iter(has_defaults.then_some(TypeDefaults { task_type: spec.task_type, retry, run_ms }));
-                Body::RegisterAgent(RegisterAgent { prefetch, labels, process, request, defaults, ..agent })
+                let gpus = words.number("gpus").into_iter().flat_map(|gpus| [("gpu", gpus * 10), ("gpu/device", 10)]);
+                let gpus = gpus.map(|(name, amount)| codec::command::Amount { name: name.into(), amount });
+                let resources = gpus.chain(agent.resources.iter().cloned()).collect();
+                Body::RegisterAgent(RegisterAgent { resources, prefetch, labels, process, request, defaults, ..agent })
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
             "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),

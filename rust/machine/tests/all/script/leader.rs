@@ -67,7 +67,7 @@ impl Scenario {
     pub(crate) fn direct(&self, agents: &[&str], alike: bool) -> Vec<DirectType> {
         let named = |agent: &&str| {
             let agent_epoch = self.cluster.machine.agent(agent).map_or(0, |a| a.row().agent_epoch);
-            DirectAgent { agent_id: (*agent).into(), agent_epoch }
+            DirectAgent { agent_id: (*agent).into(), agent_epoch, ..DirectAgent::default() }
         };
         let alike_until_cluster_us = if alike { self.cluster.cluster_us.max(1) } else { 0 };
         vec![DirectType { task_type: "work".into(), agents: agents.iter().map(named).collect(), alike_until_cluster_us }]

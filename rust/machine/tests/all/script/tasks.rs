@@ -83,6 +83,7 @@ impl Scenario {
         let dependencies = words.list("after").into_iter().map(|d| self.task(d).to_vec()).collect();
         let not_before_wall_us = words.number("wait_ms").map_or(0, |ms| self.cluster.wall_us + ms * 1_000);
         let slots = Amount { name: "slots".into(), amount: words.number("slots").unwrap_or(1) };
+        let gpu = words.number("gpu").map(|amount| Amount { name: "gpu".into(), amount });
         TaskSpec {
             name: name.into(),
             dependencies,
@@ -107,7 +108,7 @@ impl Scenario {
                 max_backoff_ms: 60_000,
                 non_retryable: vec!["fatal".into()],
             }),
-            requirements: Some(Requirements { resources: vec![slots], ..Requirements::default() }),
+            requirements: Some(Requirements { resources: gpu.into_iter().chain([slots]).collect(), ..Requirements::default() }),
             start: Self::start_rules(words),
             cost_estimate: cost(words),
             sharing: Self::sharing(words),

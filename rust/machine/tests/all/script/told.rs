@@ -20,6 +20,11 @@ impl Scenario {
                 let task = self.task(words.at(1));
                 Some(self.show_task(task))
             }
+            // `devices TASK` prints the task's devices as a bit set. An agent's `gpus=` have the size 10.
+            "devices" => {
+                let task = self.task(words.at(1));
+                Some(format!("{:b}", self.cluster.row(task).unwrap_or_default().devices))
+            }
             // `answers TASK` prints the answers that the task's next attempt will receive.
             "answers" => {
                 let key = row::key::value(self.task(words.at(1)), ValueKind::Answers, 0);
