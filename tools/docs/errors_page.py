@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from taskquorum import errors
+from taskquorum.common import protocol
 from tools.docs import ROOT
 from tools.docs.markdown import table, wrapped
 
@@ -615,7 +616,7 @@ WARNINGS: Final = {
 
 def _raised(source: ast.Module) -> Iterator[tuple[int, str]]:
     """Yields the status and the code of each problem that a module creates."""
-    variables: dict[str, list[str]] = {}
+    variables = {name: [value] for name, value in vars(protocol).items() if isinstance(value, str)}
     for node in ast.walk(source):
         if isinstance(node, ast.Assign) and isinstance(node.value, ast.IfExp) and isinstance(node.targets[0], ast.Name):
             variables[node.targets[0].id] = [
