@@ -148,6 +148,7 @@ class Candidate(TypedDict):
     lacks: list[Constraint | Any]
     score: NotRequired[float]
     terms: NotRequired[dict[str, float]]
+    p50_ms: NotRequired[float]
 
 class CapabilityNeed(TypedDict):
     min: NotRequired[float]
@@ -344,6 +345,7 @@ class Decision(TypedDict):
     agent_id: str
     terms: dict[str, float]
     instead_of: Weighed | Any
+    note: NotRequired[str]
 
 class Demand(TypedDict):
     ready: int

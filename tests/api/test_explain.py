@@ -44,6 +44,15 @@ async def test_a_finished_task_shows_the_chosen_agent_and_the_runner_up(api: Api
     assert (decision["instead_of"]["agent_id"], decision["instead_of"]["terms"]["match"]) == ("b", 0.7)
 
 
+@pytest.mark.parametrize(("match", "load", "has_note"), [(9000, 1000, False), (1000, 9000, True), (5000, 5000, False)])
+async def test_a_runner_up_with_the_higher_score_gets_a_note(api: Api, match: int, load: int, has_note: bool) -> None:
+    weights = {"match": match, "success": 0, "load": load, "fit": 0, "data": 0, "spread": 0}
+    assert (await api.call("PUT", "/settings", {"weights": weights})).status == 200
+    put(api, placement("completed", agent_id="a", instead_of="b", score_terms=[9000, 0, 7000, 0, 0, 0, 7000, 0, 9000, 0, 0, 0]))
+    decision = (await explained(api))["decision"]
+    assert ("has the lower score, but it is clearly faster" in decision.get("note", "")) is has_note
+
+
 async def test_a_directly_assigned_task_explains_why_it_has_no_scores(api: Api) -> None:
     put(api, placement("completed", agent_id="a"))
     told = await explained(api)

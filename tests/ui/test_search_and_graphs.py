@@ -225,6 +225,22 @@ def test_a_pause_is_created_and_ended(client: Client, page: Watched) -> None:
     assert client.wait(task, timeout_s=60).result == 0.5
 
 
+def test_a_task_shows_why_its_agent_was_chosen_and_what_other_agents_lack(client: Client, page: Watched) -> None:
+    task_id = client.wait(client.submit(Task("divide", 4)).id, timeout_s=60).id
+    explained = client.explain(task_id)
+    page.page.route("**/explain*", lambda route: route.fulfill(json=explained))
+    runner_up = {"agent_id": "slow", "terms": {"match": 1.0}}
+    explained["decision"] = {"agent_id": "fast", "terms": {"match": 0.9}, "instead_of": runner_up, "note": "It is faster."}
+    page.open(f"tasks/{task_id}")
+    page.see("It is faster.")
+    lack = {"constraint": "failed_before", "detail": "the task has failed on this agent"}
+    explained["candidates"] = [{"agent_id": "broken", "feasible": False, "lacks": [lack], "p50_ms": 42_000}]
+    explained["agents"] = {"known": 1, "feasible": 0, "blocked": [lack]}
+    page.page.reload()
+    page.see("the task has failed on this agent")
+    page.see("42 s")
+
+
 def test_every_link_of_the_menu_is_on_a_phones_screen_and_opens_its_view(client: Client, page: Watched) -> None:
     client.submit(Task("reject", ["long_" * 10, ODD_TEXT * 20], name="n" * 200))
     page.page.set_viewport_size({"width": 390, "height": 844})

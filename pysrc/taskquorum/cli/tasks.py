@@ -134,18 +134,21 @@ def explain(
     if json:
         print_json(explained)
         return
-    print_fields({name: explained[name] for name in ("id", "status", "why", "would_run", "predicted_start", "predicted_end")})
-    weighed = [explained["decision"], explained["decision"]["instead_of"]] if explained["decision"] else []
-    rows = [
-        [one["agent_id"], "chosen" if at == 0 else "next best", None, *one["terms"].values()]
-        for at, one in enumerate(weighed)
-        if one
-    ]
-    for one in explained["candidates"] or ():
-        lacks = "; ".join(phrase(lack) for lack in one["lacks"])
-        rows.append([one["agent_id"], lacks or "could take it", one.get("score"), *one.get("terms", {}).values()])
+    decision: Mapping[str, Any] = explained["decision"] or {}
+    fields = {name: explained[name] for name in ("id", "status", "why", "would_run", "predicted_start", "predicted_end")}
+    print_fields({**fields, "note": decision.get("note")})
+    weighed = {"chosen": decision, "next best": decision.get("instead_of")}
+    rows = [_agent_row(agent, standing) for standing, agent in weighed.items() if agent]
+    for candidate in explained["candidates"] or ():
+        lacks = "; ".join(phrase(lack) for lack in candidate["lacks"])
+        rows.append(_agent_row(candidate, lacks or "could take it"))
     if rows:
-        print_rows(("agent", "", "score", *SCORE_TERMS), [[*row, *[None] * (3 + len(SCORE_TERMS) - len(row))] for row in rows])
+        print_rows(("agent", "", "score", *SCORE_TERMS, "usual ms"), rows)
+
+
+def _agent_row(agent: Mapping[str, Any], standing: str) -> list[Any]:
+    terms = agent.get("terms", {})
+    return [agent["agent_id"], standing, agent.get("score"), *(terms.get(name) for name in SCORE_TERMS), agent.get("p50_ms")]
 
 
 @with_filters

@@ -7,18 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Final
 
 from taskquorum.common.money import format_money
 from taskquorum.common.protocol import BASIS_POINTS, SCORE_TERMS, VERSION_LABEL
 
 Document = Mapping[str, Any]
 
+_LOWER_SCORE_NOTE: Final = (
+    "The chosen agent has the lower score, but it is clearly faster, is being tried to measure its speed, or ran the task "
+    "before a wait."
+)
+
 
 def explanation(known: Document, found: Document | None, revision: int, now: datetime) -> dict[str, Any]:
     """Returns the response body.
 
     `known` comes from `Native.task_placement`, and its optional `pools` lists the problems of the pools that could run the task.
+    Its optional `weights` are those of the score terms, and `incomplete_gang` is the constraint that holds back a descendant.
     `found` comes from `scheduling.explain`, and its times are relative to `now`.
     """
     found = found or {}
@@ -55,6 +61,8 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
     awaited = [f"the signal {name!r}" for name in dict.fromkeys(known.get("awaited_signals", ()))]
     if awaited := ["an answer"] * known.get("awaits_answer", False) + awaited:
         shown["why"] = f"it waits for {' or '.join(awaited)}"
+    if gang := known.get("incomplete_gang"):
+        shown["why"] += f"; the gang {gang['name']!r} cannot start with only {gang['has']} of its {gang['needs']} tasks ready"
     if known["waits_for"] is not None and known["status"] != "ready":
         shown["why"] += f"; it {known['waits_for']['detail']}"
     if known.get("failure"):
@@ -124,8 +132,16 @@ def _decision(known: Document) -> dict[str, Any] | None:
         return None
     decision = {"agent_id": known["agent_id"], "terms": _terms(stored), "instead_of": None}
     if known["instead_of"] is not None:
-        decision["instead_of"] = {"agent_id": known["instead_of"], "terms": _terms(stored[len(SCORE_TERMS) :])}
+        runner_up = stored[len(SCORE_TERMS) :]
+        decision["instead_of"] = {"agent_id": known["instead_of"], "terms": _terms(runner_up)}
+        weights = known.get("weights") or {}
+        if _score(runner_up, weights) > _score(stored, weights):
+            decision["note"] = _LOWER_SCORE_NOTE
     return decision
+
+
+def _score(stored: list[int], weights: Mapping[str, int]) -> int:
+    return sum(weights.get(name, 0) * value for name, value in zip(SCORE_TERMS, stored, strict=False))
 
 
 def _terms(stored: list[int]) -> dict[str, float]:

@@ -357,8 +357,9 @@ class Constraint(Struct):
     """A reason why a task cannot run.
 
     For an agent, `constraint` is one of `status`, `task_type`, `label`, `capability`, `resource` (the agent is too small even
-    when idle), `excluded`, `busy`, `failing`, `reserved`, `devices` (its free capacity is spread over several devices) and
-    `too_many_names` (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`,
+    when idle), `excluded`, `busy`, `failing`, `failed_before` (the task's last attempt waits up to 30 s for an agent on which it
+    has not failed), `reserved`, `devices` (its free capacity is spread over several devices) and `too_many_names`
+    (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`,
     `gang`, `budget`, `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes), `stopping` (a
     revoked attempt still holds that resource), `lock` (another task holds the lock that it is waiting for) and `tenant_bytes`
     (the tenant's sessions are too large).
@@ -386,6 +387,8 @@ class Weighed(Struct):
 class Decision(Weighed):
     instead_of: Weighed | None
     """The next best agent, or null if no other agent could run the task."""
+    note: str | UnsetType = UNSET
+    """Lists the possible reasons for the choice. Present only if `instead_of` has the higher score under the current weights."""
 
 
 class Candidate(Struct):
@@ -394,6 +397,8 @@ class Candidate(Struct):
     lacks: list[Constraint]
     score: float | UnsetType = UNSET
     terms: dict[str, float] | UnsetType = UNSET
+    p50_ms: float | UnsetType = UNSET
+    """The agent's usual duration for such tasks. Absent until it has been measured, and for a token that has a tenant."""
 
 
 class AgentCounts(Struct):

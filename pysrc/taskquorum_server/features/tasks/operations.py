@@ -20,7 +20,7 @@ from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS, own_tenant
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.demand.pool_reports import PoolReports
 from taskquorum_server.features.human_input.questions import has_open_question
-from taskquorum_server.features.tasks import causes, client_warnings, normalize, preview, search
+from taskquorum_server.features.tasks import causes, child_gangs, client_warnings, normalize, preview, search
 from taskquorum_server.features.tasks.idempotency import checked_key
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import CancelBody
@@ -191,6 +191,9 @@ class TaskOperations:
             known = msgspec.json.decode(text)
             if known["status"] == "failed":
                 known["failure"] = causes.describe_failure(state, raw)
+            if known["instead_of"] is not None:
+                _, settings, _ = state.document("settings", "", "")
+                known["weights"] = msgspec.json.decode(settings or b"{}").get("weights")
             return revision, known
 
         revision, known = await reads.result(caller, read)
@@ -200,9 +203,22 @@ class TaskOperations:
             tenant = caller.tenancy.tenant_of_task(known["id"]) or ""
             found = await self._placement(caller, tenant, known, agents)
             known["pools"] = self._pools.troubles(tenant, known)
+            if known["status"] == "waiting":
+                known["incomplete_gang"] = await self._incomplete_gang(caller, tenant, known)
         else:
             return await leader_proxy.get_from_leader(caller, f"{API_BASE}/tasks/{known['id']}/explain?agents={agents}")
         return explanation(known, found, revision, datetime.now(UTC))
+
+    async def _incomplete_gang(self, caller: Caller, tenant: str, known: dict[str, Any]) -> dict[str, Any] | None:
+        """Returns the `gang` constraint of a ready descendant whose gang lacks members, with the gang's id as `name`."""
+        members = await reads.result(caller, lambda: child_gangs.ready_members(caller.state, known["tenant"], known["id"]))
+        for gang_id, member in members.items():
+            # Only the policy can count the ready members, because they may belong to other graphs.
+            found = await self._placement(caller, tenant, member, 0) or {}
+            for reason in found.get("held_back", ()):
+                if reason["constraint"] == "gang" and reason["has"] < reason["needs"]:
+                    return {**reason, "name": gang_id}
+        return None
 
     async def _placement(self, caller: Caller, tenant: str, known: dict[str, Any], agents: int) -> dict[str, Any] | None:
         """Returns the policy's view of a task, without the details that belong to other tenants."""
@@ -217,6 +233,8 @@ class TaskOperations:
         if found is not None and caller.tenant is not None:
             found["candidates"] = tenancy.visible_candidates(caller, found.get("candidates"))
             found.pop("predicted", None)  # Hide the predicted duration, because it is learned from other tenants' tasks too.
+            for candidate in found["candidates"]:
+                candidate.pop("p50_ms", None)
         return found
 
     async def list(

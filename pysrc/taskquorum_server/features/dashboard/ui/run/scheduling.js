@@ -30,10 +30,13 @@ export function drawCandidates(why) {
       : []),
     ...TERMS.map((name) => ({ name, num: true, from: "m", cell: (/** @type {Fields} */ row) => level(row.terms?.[name]) })),
   ];
+  if (rows.some((/** @type {Fields} */ row) => row.p50_ms !== undefined)) {
+    columns.push({ name: "Usual time", num: true, from: "s", cell: (row) => duration(row.p50_ms) });
+  }
   const note = why.candidates
     ? `${number(agents.feasible)} of ${plural(agents.known, "agent")} could run the task now. Each term is between 0 and 1.`
     : Object.keys(decision.terms).length
-      ? "Why it went there: the terms of the chosen agent's score, and those of the next best agent."
+      ? (decision.note ?? "Why it went there: the terms of the chosen agent's score, and those of the next best agent.")
       : "The task was assigned directly, because the agent had a free slot and no other agent is better suited.";
   const key = (/** @type {Fields} */ row) => row.agent_id ?? "unknown";
   return part("Agents", { note }, table({ caption: "Agents by score", columns, rows, key, empty: "" }));
@@ -47,6 +50,7 @@ function standing(row, why) {
 
 /** @param {Fields} one */
 function lack(one) {
+  if (one.constraint === "failed_before") return one.detail;
   const name = [one.constraint.replaceAll("_", " "), one.name].filter(Boolean).join(" ");
   return one.needs === null || one.needs === undefined ? name : `${name}: ${text(one.has)} of ${text(one.needs)}`;
 }
