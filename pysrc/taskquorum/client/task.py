@@ -198,7 +198,11 @@ class Task:
     idempotent: bool = False
     """Whether it is safe to run the task more than once."""
     preemptible: bool = False
-    """Whether the task may be interrupted for one with a higher priority."""
+    """Whether a much more urgent task may interrupt this one at any point outside an effect.
+
+    Without this option, the task can still be preempted after it has saved a checkpoint, or in the first tenth of its predicted
+    duration. A member of a gang is preempted only with this option. No attempt is ever moved inside an effect.
+    """
     size_hint: int = 0
     """The size of the task's input, which helps to estimate its duration."""
     expected_ms: Milliseconds = 0

@@ -140,6 +140,11 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     retry: RetryPolicy | UnsetType = UNSET
     idempotent: bool = False
     preemptible: bool = False
+    """Whether a much more urgent task may interrupt this one at any point outside an effect.
+
+    Without this option, the task can still be preempted after it has saved a checkpoint, or in the first tenth of its predicted
+    duration. A member of a gang is preempted only with this option. No attempt is ever moved inside an effect.
+    """
     size_hint: Amount = 0
     expected_ms: Milliseconds = 0
     cost_estimate: Costs = {}
