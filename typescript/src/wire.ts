@@ -61,6 +61,10 @@ export interface components {
             budget_units?: string[];
             /** @description The cluster's currency. Present only if it is not USD. */
             currency?: string;
+            /** @description The numbers of the attempt's devices for each divided resource, such as `{"gpu_milli": [0, 2]}`. Absent if it has none. */
+            devices?: {
+                [key: string]: number[];
+            };
             clone_of?: string;
             /** @description True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a report, and wait for the response, before it calls the task function. */
             confirm_start?: boolean;
@@ -1550,7 +1554,10 @@ export interface components {
             retry?: components["schemas"]["RetryPolicy"];
             /** @default false */
             idempotent?: boolean;
-            /** @default false */
+            /**
+             * @description Whether a much more urgent task may interrupt this one at any point outside an effect. Without this option, the task can still be preempted after it has saved a checkpoint, or in the first tenth of its predicted duration. A member of a gang is preempted only with this option. No attempt is ever moved inside an effect.
+             * @default false
+             */
             preemptible?: boolean;
             /** @default 0 */
             size_hint?: number;

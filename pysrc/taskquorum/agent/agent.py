@@ -99,6 +99,7 @@ class Agent:
         check_replay: bool | None = None,
         pin: bool = False,
         version_wait_s: float | timedelta = 86_400.0,
+        set_cuda_visible_devices: bool = False,
     ) -> None:
         """Creates an agent. It does not connect until `run` or `serve` is called.
 
@@ -137,6 +138,8 @@ class Agent:
                 difference. Code outside steps then runs one more time. Defaults to `TASKQUORUM_CHECK_REPLAY`.
             pin: Whether a task and its children stay with this `version`, from the first step or checkpoint on.
             version_wait_s: How many seconds a task that was handed back waits for another version before it fails.
+            set_cuda_visible_devices: Whether to set `CUDA_VISIBLE_DEVICES` so that each task sees only its own GPUs. All task
+                functions must then have `isolation="process"` (see docs/guides/agents.md).
 
         Raises:
             ValueError: An argument is invalid.
@@ -165,6 +168,7 @@ class Agent:
             max_idle_s=seconds(max_idle_s),
             publish=publish,
             record_inputs=record_inputs,
+            set_cuda_visible_devices=set_cuda_visible_devices,
         )
         self.config.validate()
         self.functions: dict[str, TaskFunction] = {}
@@ -528,6 +532,12 @@ class Agent:
             )
             for name, function in self.prepared_functions().items()
         }
+        shared_types = [name for name, kind in types.items() if not kind.isolated]
+        if self.config.set_cuda_visible_devices and shared_types:
+            raise ValueError(
+                f"CUDA_VISIBLE_DEVICES cannot be set for each task, because the tasks of the type {shared_types[0]!r} share the "
+                "agent's process. Use isolation='process' (--isolation process), or read ctx.devices instead."
+            )
         publications = self._publication_bodies()
         await AgentLoop(self.config, types, self.counts, self.bidders, retirement, publications, self._subscriptions).run(stop)
         return self.counts

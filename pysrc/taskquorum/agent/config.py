@@ -91,6 +91,8 @@ class AgentConfig:
     """Whether a task stays with this `version` once it has recorded a step or a checkpoint."""
     version_wait_s: float = 86_400.0
     """Seconds that a handed-back task waits for an agent of another version. With 0, tasks fail instead of being handed back."""
+    set_cuda_visible_devices: bool = False
+    """Whether each isolated process gets its task's devices in `CUDA_VISIBLE_DEVICES`."""
 
     def apply_to(self, context: Context) -> None:
         """Gives a new attempt the settings of its task type."""

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import math
+import numbers
 import os
 import random
 import sys
@@ -21,6 +22,7 @@ from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overloa
 from taskquorum.agent.attempt.emitting import custom_event
 from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.state import AttemptRequests, AttemptState, enforces_budget
+from taskquorum.agent.devices import devices_of
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Stage, Work, scope
@@ -179,6 +181,17 @@ class Context:
         if quota is not None:
             self._state.note_use_of_attempt()
         return None if quota is None else str(quota)
+
+    @property
+    def devices(self) -> list[int]:
+        """The numbers of the GPUs or other devices that this attempt may use, such as `[0, 2]`. Empty if it has none.
+
+        They can change after any wait, so read them inside a step's function instead of passing them as an argument.
+        """
+        devices = devices_of(self._state.assignment)
+        if devices:
+            self._state.note_use_of_attempt()
+        return devices
 
     @property
     def budget_units(self) -> frozenset[str]:
@@ -976,6 +989,31 @@ class Context:
         if not 0.0 <= fraction <= 1.0:
             raise ValueError(f"progress must be a fraction from 0 to 1, got {fraction!r}. Divide a percentage by 100.")
         self._state.progress.update(float(fraction), None if message is None else str(message))
+
+    def set_quality(self, value: float) -> None:
+        """Rates the task's result, which adjusts the agent's learned capability levels when the task completes.
+
+        Do not await this method. The last call wins. A checkpoint does not store the value.
+
+        Args:
+            value: The quality of the result, from 0 to 1.
+
+        Raises:
+            TypeError: `value` is not a number.
+            ValueError: `value` is not between 0 and 1.
+            RuntimeError: The method was called inside a step, where a replay would lose the value.
+        """
+        if isinstance(value, bool) or not isinstance(cast(object, value), numbers.Real):
+            raise TypeError(f"ctx.set_quality needs a number from 0 to 1, got {value!r:.100}. Convert it with float().")
+        if not 0 <= value <= 1:
+            remedy = ". Divide a percentage by 100." if value > 1 else ""
+            raise ValueError(f"ctx.set_quality needs a number from 0 to 1, got {value!r:.100}{remedy}")
+        if self._state.step is not None:
+            raise RuntimeError(
+                "ctx.set_quality was called inside a step, so a replay would lose it. Return the value from the step, and call "
+                "ctx.set_quality after it."
+            )
+        self._state.quality = float(value)
 
     @overload
     def save_checkpoint(self, checkpoint: Any, *, forget_steps: Literal[False] = False) -> Reply[None]: ...

@@ -24,6 +24,12 @@ SHARED: Final = (
     Option("--slots", int, "Number of tasks to run at the same time.", minimum=1),
     Option("--label", list[str], "A label of the agent, as KEY=VALUE. Can be repeated."),
     Option("--resource", list[str], "A resource of the agent, as NAME=AMOUNT. Can be repeated."),
+    Option(
+        "--set-cuda-visible-devices",
+        bool,
+        "Set CUDA_VISIBLE_DEVICES so that each task sees only its own GPUs. Python functions need --isolation process.",
+        False,
+    ),
     Option("--id", str, "The agent's id. Default: the host name, the process id and a random suffix.", field="agent_id"),
     Option("--node-id", str, "The node on the agent's machine. Default: the server if there is only one, and otherwise no node."),
     Option("--tasks", int, "Exit after running this many tasks.", minimum=1),
@@ -95,6 +101,7 @@ class SharedOptions:
     slots: int | None
     label: list[str] | None
     resource: list[str] | None
+    set_cuda_visible_devices: bool
     agent_id: str | None
     node_id: str | None
     publish: bool
@@ -138,6 +145,7 @@ def run_agent(options: AgentOptions) -> None:
     config.record_inputs = options.record_inputs or config.record_inputs
     config.fail_on_warnings = options.fail_on_warnings or config.fail_on_warnings
     config.check_replay = options.check_replay or config.check_replay
+    config.set_cuda_visible_devices = options.set_cuda_visible_devices or config.set_cuda_visible_devices
     configure(runner, options)
     runner.run()
     print_counts(runner, options)

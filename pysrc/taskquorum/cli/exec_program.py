@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NoReturn
 
 from taskquorum.agent.context import Context
+from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices
 from taskquorum.agent.exceptions import Suspended, TaskFailed
 from taskquorum.agent.worker import environment
 from taskquorum.cli.exec_result import OutputTail, result_in_file, result_in_output
@@ -40,8 +41,17 @@ STDERR_BYTES_SHOWN: Final = 1_000
 class Program:
     """A task function that runs a command. Each call runs in its own thread."""
 
-    def __init__(self, command: Sequence[str], *, slots: int, kill_after_s: float, no_retry_codes: Collection[int]) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        *,
+        slots: int,
+        kill_after_s: float,
+        no_retry_codes: Collection[int],
+        cuda: CudaDevices | None = None,
+    ) -> None:
         self._command = command
+        self._cuda = cuda
         self._kill_after_s = kill_after_s
         self._no_retry_codes = no_retry_codes
         self._slots = slots
@@ -71,10 +81,13 @@ class Program:
         stopping = context.stopping
         if stopping.is_set():
             context.check()
+        variables = _environment(context, folder)
+        if self._cuda is not None:
+            variables[CUDA_VARIABLE] = self._cuda.visible_to(context._state.assignment)
         job = BackgroundJob(folder)
         try:
             with (folder / "data.json").open("rb") as stdin:
-                pipes = job.start_with_pipes(self._command, _environment(context, folder), stdin, self._kill_after_s)
+                pipes = job.start_with_pipes(self._command, variables, stdin, self._kill_after_s)
         except OSError as error:
             raise TaskFailed(
                 "program_not_started", f"{self._command[0]} could not be started: {error}. Check the agent's machine."
@@ -129,6 +142,7 @@ def _environment(context: Context, folder: Path) -> dict[str, str]:
         "TASKQUORUM_TASK_TYPE": context.task_type,
         "TASKQUORUM_ATTEMPT": str(context.attempt),
         "TASKQUORUM_FENCE": str(context.fence),
+        "TASKQUORUM_DEVICES": ",".join(map(str, context.devices)),
     }
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 import orjson
 
 from taskquorum.agent.agent import Agent
+from taskquorum.agent.devices import CudaDevices
 from taskquorum.cli import agent_runner
 from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, set_up_logs
 from taskquorum.cli.exec_check import check_program
@@ -83,7 +84,9 @@ def run_exec(options: ExecOptions) -> None:
         stop_ms = max(STOP_MS, math.ceil((options.kill_after + KILL_MARGIN_S) * 1000))
         runner.config.labels = {STOP_LABEL: str(stop_ms), **runner.config.labels}
     os.environ[SERVER_VARIABLE] = options.server  # The program may call the cluster too.
-    program = Program(options.command, slots=runner.config.slots, kill_after_s=options.kill_after, no_retry_codes=codes)
+    cuda = CudaDevices(runner.config.resources) if options.set_cuda_visible_devices else None
+    slots = runner.config.slots
+    program = Program(options.command, slots=slots, kill_after_s=options.kill_after, no_retry_codes=codes, cuda=cuda)
     if options.publish or options.description is not None or options.schema is not None:
         schema = None if options.schema is None else _read_schema(options.schema)
         runner.add(options.task_type, program, description=options.description or _description_in(schema), input_schema=schema)

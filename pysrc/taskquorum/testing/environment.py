@@ -10,7 +10,7 @@ import asyncio
 import os
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from copy import deepcopy
 from datetime import timedelta
 from itertools import islice, tee
@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, cast, get_args
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.context import Context
+from taskquorum.agent.devices import GPU_RESOURCE
 from taskquorum.agent.runner import task_factory as exit_guard
 from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import running_loop, spawn
@@ -99,6 +100,7 @@ class TaskEnvironment:
         fail_on_warnings: bool = False,
         check_replay: bool = False,
         session: MemorySession | None = None,
+        devices: Sequence[int] = (),
     ) -> None:
         """Sets up the task's inputs and its simulated surroundings.
 
@@ -120,6 +122,7 @@ class TaskEnvironment:
             fail_on_warnings: Whether every replay warning fails the task, as in `Agent`.
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
             session: Makes the task a turn of this session. The turn's changes are applied to it when `run` completes.
+            devices: The value of `ctx.devices`. Child tasks have no devices.
         """
         self.inputs = dict(inputs or {})
         self.answers = dict(answers or {})
@@ -152,11 +155,14 @@ class TaskEnvironment:
         bytes.
         """
         self._options: dict[str, Any] = {"attempt": attempt, "quota": quota, "task_type": task_type, "typed": typed}
+        self._options["devices"] = list(devices)
         self._has_typed_children = typed and not isinstance(children, Agent)
         self._task = SimulatedTask(self, task_type, quota, attempt)
         self.session = session
         if session is not None:
             self._task.assigned = {"session": session.id}
+        if devices:
+            self._task.assigned = {**self._task.assigned, "devices": {GPU_RESOURCE: list(devices)}}
         self._signals: list[tuple[str, Any]] = []
         self._patience_s = 0.0
         self._history: TaskHistory | None = None
@@ -235,6 +241,12 @@ class TaskEnvironment:
         for child in self.calls:
             total.update(child.environment.cost)
         return dict(total)
+
+    @property
+    def quality(self) -> float | None:
+        """The value from `ctx.set_quality`. None if the function set none, or if its last attempt ended without a result."""
+        attempt = self._task.live_attempt
+        return self._task.quality if attempt is None else attempt.state.quality
 
     # ---- running the function ---------------------------------------------------------------------
 

@@ -59,6 +59,8 @@ class SimulatedTask:
         """The estimates charged to this task and its descendants for steps that did not report their cost."""
         self.settled_cost: Counter[str] = Counter()
         self.sleeps: list[float] = []
+        self.quality: float | None = None
+        """The rating that came with the last attempt's result."""
         self.assigned: Mapping[str, Any] = {}
         """Further fields of each assignment, such as the deadline of a task that comes from a history."""
         self._quota = quota
@@ -92,6 +94,7 @@ class SimulatedTask:
             self.settled_cost.update(self.attempt.context.cost)
         self.environment.attempts += 1
         self.attempts_in_run += 1
+        self.quality = None
         self.environment.expanded = []
         self.memory.checkpoint = decode(encode_wrapped(self.environment.checkpoint, "checkpoint"))
         units = sorted({unit for _, _, limits in self.limits() for unit in limits})
@@ -109,6 +112,7 @@ class SimulatedTask:
                 ended = await completed(attempt.state, result)
                 if ended.session is not None and self.environment.session is not None and not attempt.crashed:
                     memory_session.apply(self.environment.session, await load(self.environment.blobs, decode(ended.session)))
+                self.quality = None if attempt.crashed else ended.wire.get("quality")
                 return ended.result
             finally:
                 attempt.end()

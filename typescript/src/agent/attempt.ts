@@ -20,11 +20,9 @@ const LEASE_POLL_MS = 20;
 /** The maximum size of step records that are batched with other tasks' records. Larger ones get their own request. */
 const SHARED_CHARACTERS_MAX = 64 << 10;
 
-export type Assignment = wire.Assignment & { devices?: Record<string, number[]> };
-
 export class Attempt {
   readonly held: Held;
-  assignment: Assignment;
+  assignment: wire.Assignment;
   readonly channel: Channel;
   readonly clock: Clock;
   spans: AttemptSpans | undefined;
@@ -51,7 +49,7 @@ export class Attempt {
   #isWoken = false;
   #wake: (() => void) | undefined;
 
-  constructor(assignment: Assignment, channel: Channel, lease: Pick<Lease, "isValid">, clock: Clock = REAL_CLOCK) {
+  constructor(assignment: wire.Assignment, channel: Channel, lease: Pick<Lease, "isValid">, clock: Clock = REAL_CLOCK) {
     const { task_id, epoch, tenant } = assignment;
     this.held = { task_id, epoch };
     this.assignment = assignment;

@@ -1,7 +1,6 @@
 // The life of one task in memory: its attempts, waits, retries, children and cancellation.
 
 import { newId } from "../addresses.ts";
-import type { Assignment } from "../agent/attempt.ts";
 import type { Update } from "../agent/updates.ts";
 import { ProblemError } from "../errors.ts";
 import { type Amounts, addTo } from "../replay/call.ts";
@@ -16,7 +15,7 @@ const DEFAULT_RETRY = { max_attempts: 3, backoff_ms: 200, factor: 2 };
 const BACKOFF_MAX_MS = 60_000;
 const UNREAD_SIGNALS = { code: "signals_unread", message: "The task completed with unread signals." };
 
-export type Spec = Pick<Assignment, "task_type" | "task_data" | "session" | "due_at" | "devices"> & {
+export type Spec = Pick<wire.Assignment, "task_type" | "task_data" | "session" | "due_at" | "devices"> & {
   inputs?: Record<string, unknown>;
   retry?: wire.RetryPolicy;
 };
@@ -75,7 +74,7 @@ export class MemoryTask {
     return hasCalls || this.steps.lastAnswerNumber > seen_number || this.dueMs <= this.#clock.steadyMs();
   }
 
-  assign(): Assignment {
+  assign(): wire.Assignment {
     const { task_type, task_data, session, due_at, devices, inputs = {} } = this.spec;
     this.awaited = undefined;
     this.attempts++;
@@ -93,7 +92,7 @@ export class MemoryTask {
       checkpoint: this.#checkpoint,
       has_steps: this.steps.lastNumber > 0 || this.#generation > 0,
       cancel_requested: this.isCancelled,
-    } as Assignment;
+    } as wire.Assignment;
   }
 
   page(after: number): object {

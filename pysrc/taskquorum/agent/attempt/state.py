@@ -139,6 +139,8 @@ class AttemptState:
     has_done_io = False
     """True if the task function has awaited its own I/O or timer since it last received the outcome of a step or wait."""
     session_changes: SessionChanges | None = None
+    quality: float | None = None
+    """The function's rating of its result. It outlasts an attempt if the function is kept in memory."""
 
     lock = _OnFirstUse(threading.Lock)
     unawaited: _OnFirstUse[dict[DurableCall, int]] = _OnFirstUse(dict)

@@ -87,6 +87,7 @@ class _Child:
         import mmap
 
         from taskquorum.agent.attempt.requests import AgentRequests
+        from taskquorum.agent.devices import CUDA_VARIABLE
         from taskquorum.agent.isolation.output import ChildOutput
         from taskquorum.agent.isolation.parent import UNTIL
         from taskquorum.agent.runner.task_factory import guard
@@ -122,6 +123,8 @@ class _Child:
         self._log_level = log_level
         self._strict_replay: bool = config.strict_replay
         self._apply_settings = config.apply_to
+        self._fixed_variables = {CUDA_VARIABLE: os.environ[CUDA_VARIABLE]} if config.set_cuda_visible_devices else {}
+        """The variables that are restored for each attempt, because the program's import or an earlier task may change them."""
         guard(self._loop)
 
     def _load(self, pickled: bytes) -> Any:
@@ -172,6 +175,7 @@ class _Child:
         except BaseException as error:  # noqa: BLE001 — importing runs the user's code.
             self._on_end(attempt, ended_by(error))
             return
+        os.environ.update(self._fixed_variables)
         self._executor = self._executors[kind]
         self._executor.start(attempt)
 

@@ -4,6 +4,9 @@ With isolation, a crash in C code, running out of memory or holding the GIL affe
 child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
 agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
+CUDA reads `CUDA_VISIBLE_DEVICES` only once. If the agent sets that variable, a child therefore has one value for its whole life,
+and is reused only for attempts with the same devices.
+
 No child outlives the agent, and no program that a child has started outlives the child. Each child leads a process group, and has
 a watchdog that kills the group when the child exits or the agent dies.
 """
@@ -30,6 +33,7 @@ import orjson
 
 from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.agent.config import AgentConfig
+from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices
 from taskquorum.agent.runner.executor import TaskType
 from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
@@ -61,23 +65,24 @@ class Processes:
     """The child processes of one agent."""
 
     def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender) -> None:
-        """Raises ValueError if an isolated function cannot be imported by a child process."""
+        """Raises ValueError if an isolated function cannot be imported by a child process, or if the agent lacks GPUs."""
         self._config = config
         self._lease = lease
         self._output = output
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
+        self._cuda = CudaDevices(config.resources) if config.set_cuda_visible_devices else None
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
         self._is_grace_over = False
 
     async def run(self, attempt: Attempt) -> Ended:
-        """Runs the attempt in an idle child process, or in a new one if none is idle."""
-        child = next((child for child in iter(self._take_idle, None) if child.is_alive), None) or ChildProcess(
-            self._lease, self._output
-        )
+        """Runs the attempt in an idle child process, or in a new one if no suitable one is idle."""
+        visible_devices = None if self._cuda is None else self._cuda.visible_to(attempt.assignment)
+        child = self._take_idle(visible_devices) or ChildProcess(self._lease, self._output, visible_devices)
         self._children.add(child)
         try:
             if not child.is_alive:
+                await self._end_surplus()
                 await child.start(self._config, any(b"__main__" in function for function in self._functions.values()))
             ended = await child.run(attempt, self._functions[attempt.context.task_type])
             if not child.is_alive:
@@ -94,8 +99,24 @@ class Processes:
             await self._end(child)
         return ended
 
-    def _take_idle(self) -> ChildProcess | None:
-        return self._idle.pop() if self._idle else None
+    def _take_idle(self, visible_devices: str | None) -> ChildProcess | None:
+        for child in reversed(self._idle):
+            if child.is_alive and child.visible_devices == visible_devices:
+                self._idle.remove(child)
+                return child
+        return None
+
+    async def _end_surplus(self) -> None:
+        """Ends idle children that have died, and the longest idle ones while there are more children than slots."""
+        while (child := self._find_surplus()) is not None:
+            self._idle.remove(child)
+            await self._end(child)
+
+    def _find_surplus(self) -> ChildProcess | None:
+        surplus = [child for child in self._idle if not child.is_alive]
+        if len(self._children) > self._config.slots:
+            surplus += [child for child in self._idle if not child.effects]
+        return surplus[0] if surplus else None
 
     async def outlast_effects(self, timeout_s: float) -> list[str]:
         """Waits up to `timeout_s` for effect threads as the agent leaves. Returns a label for each that is still running."""
@@ -140,7 +161,9 @@ def _pickled(task_type: str, kind: TaskType) -> bytes:
 class ChildProcess:
     """The agent's handle for one child process."""
 
-    def __init__(self, lease: Lease, output: OutputSender) -> None:
+    def __init__(self, lease: Lease, output: OutputSender, visible_devices: str | None = None) -> None:
+        self.visible_devices = visible_devices
+        """The process's `CUDA_VISIBLE_DEVICES`, or None if it inherits the agent's."""
         self._lease = lease
         self._output = output
         self._loop = asyncio.get_running_loop()
@@ -189,6 +212,7 @@ class ChildProcess:
                 str(theirs.fileno()),
                 *(path or os.getcwd() for path in sys.path),
                 stdin=asyncio.subprocess.DEVNULL,
+                env=None if self.visible_devices is None else {**os.environ, CUDA_VARIABLE: self.visible_devices},
                 pass_fds=(theirs.fileno(), shared.fileno()),
                 start_new_session=True,  # Ctrl-C must reach only the agent, not its children.
             )

@@ -43,7 +43,7 @@ class Ended:
     """The outcome of an attempt."""
 
     wire: dict[str, Any] = field(default_factory=dict)
-    """The `status` field and, for a failure, the `error` field, in the API's format."""
+    """The `status` field, and a failure's `error` or a result's `quality`, in the API's format."""
     result: bytes | None = None
     """The result, encoded as JSON."""
     is_lost: bool = False

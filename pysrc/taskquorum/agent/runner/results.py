@@ -38,6 +38,8 @@ async def completed(state: AttemptState, result: Any) -> Ended:
     if loss := value_losses.of_json(value, raw, "the result"):
         await _warn(state, value_losses.CODE, loss)
     ended = Ended({"status": "completed"}, raw)
+    if state.quality is not None:
+        ended.wire["quality"] = state.quality
     if (changes := state.session_changes) is not None:
         if "session" in state.assignment:
             ended.session = await persist(state.hold, lambda: changes.encode(state.blobs))

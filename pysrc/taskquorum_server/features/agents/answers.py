@@ -75,6 +75,8 @@ class Assignment(Struct):
     """The units that the task's budgets and `max_cost` limit. Present only if there are any."""
     currency: str | UnsetType = UNSET
     """The cluster's currency. Present only if it is not USD."""
+    devices: dict[str, list[int]] | UnsetType = UNSET
+    """The numbers of the attempt's devices for each divided resource, such as `{"gpu_milli": [0, 2]}`. Absent if it has none."""
     clone_of: str | UnsetType = UNSET
     confirm_start: bool | UnsetType = UNSET
     """True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a
