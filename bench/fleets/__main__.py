@@ -34,6 +34,7 @@ def main() -> None:
     parser.add_argument("--virtual", action="store_true", help="run the policy and the state machine in virtual time")
     parser.add_argument("--parallel", type=int, default=4, help="the number of real fleets that run at once")
     options = parser.parse_args()
+    logging.basicConfig()
     logging.disable(logging.WARNING)
     fleets = [Fleet(int(seed), number, options.any_level) for seed in options.seeds.split(",") for number in range(FLEETS)]
     if options.virtual:
