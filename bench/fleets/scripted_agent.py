@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from bench.fleets.virtual import VirtualCluster
 
 MOMENT_S: Final = 0.002
-"""The time that a failure, a replay or a call of children takes."""
+"""The time that a replay or a call of children takes."""
+FAILURE_S: Final = 0.02
 
 
 @dataclass(eq=False)
@@ -102,8 +103,9 @@ class ScriptedAgent:
         identity = running.identity
         waits = sum(attempt.ending == "waits" for attempt in work.attempts)
         if self.worker.is_broken or work.is_invalid:
-            yield MOMENT_S
-            self._report(running, "failed", cmd.Fail(*identity, "error", "", retryable=not work.is_invalid))
+            yield FAILURE_S
+            is_final = work.is_invalid or self.worker.blames_input
+            self._report(running, "failed", cmd.Fail(*identity, "error", "", retryable=not is_final))
             return
         if work.is_effect:
             running.is_in_effect = self._record(running, f"pay-{len(work.attempts)}", "begun")

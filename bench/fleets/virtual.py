@@ -176,7 +176,8 @@ class VirtualCluster:
 
     def _deliver(self, name: str) -> None:
         self._deliveries -= 1
-        self.agents[name].poll()
+        if name in self.agents:
+            self.agents[name].poll()
 
     def _beat(self) -> None:
         workers = [agent.worker for agent in self.agents.values()]

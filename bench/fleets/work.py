@@ -21,6 +21,8 @@ class Worker:
     cpu: float = 0.0
     memory: float = 0.0
     is_broken: bool = False
+    blames_input: bool = False
+    """Whether a broken agent rules out retries."""
     prefetches: bool = False
 
     def places(self, work: Work) -> int:

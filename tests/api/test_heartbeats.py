@@ -58,23 +58,6 @@ async def test_an_idle_agent_is_reported_until_a_rare_heartbeat_is_due(api: Api,
     poll.cancel()
 
 
-async def test_the_scheduler_hears_of_an_agent_without_load_for_as_long_as_it_polls(api: Api) -> None:
-    """An agent that sends heartbeats only while it works must not be suspected during a long poll."""
-    now = 0.0
-    heartbeats = api.component(Heartbeats)
-    heartbeats.clock = lambda: now
-    api.native.agent_epochs["a"] = 3
-    await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3, "held": [{"task_id": ID, "epoch": 1}]})
-    assert api.native.beats == [("a", 3, (0, 0, 0))]
-    now = 2.0
-    poll = asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, "wait_ms": 30_000, "poll_seq": 1}))
-    await api.native.until(lambda: api.native.watched.get("a"))
-    now = 3.0
-    heartbeats.report_connected()
-    assert api.native.connected == [("a", 3, (0, 0, 0))]
-    poll.cancel()
-
-
 async def test_a_node_reports_idle_agents_that_are_connected(api: Api) -> None:
     """Of an idle, a busy and a disconnected agent, only the idle agent is reported, and only until its heartbeat is overdue."""
     now = 0.0

@@ -194,8 +194,8 @@ def test_work_for_other_agents_neither_reorders_nor_starves(seed):
             cluster.sleep(0.25)
         cluster.finish(history)
 
-        # Two priority classes or two tenants share the agents by their weights. A tenant also owes whatever it used here while the
-        # other tenant waited in a lower class, which is at most all that it has used here.
+        # Two priority classes or two tenants share the agents by their weights. A tenant also owes whatever it used here while
+        # the other tenant waited in a lower class, which is at most all that it has used here.
         parties = draw.choice([[(priority, "a") for priority in draw.sample(sorted(WEIGHTS), 2)], [(0, "a"), (0, "b")]])
         rivals = cluster.submit(*[text(2, priority=priority, tenant=tenant) for priority, tenant in parties for _ in range(16)])
         cluster.finish(rivals)

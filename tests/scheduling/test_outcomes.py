@@ -195,6 +195,15 @@ def test_a_gather_and_a_stream_of_single_tasks_share_the_agents():
     assert sorted(singles, key=lambda work: work.start) == singles
 
 
+@pytest.mark.parametrize(("task_type", "limit_s"), [("ping", 3), ("job", 6)])
+def test_one_long_task_does_not_hold_up_other_single_tasks(task_type, limit_s):
+    cluster = VirtualCluster([Worker("a", 4, ("job", "ping")), Worker("boss", 2, ("supervise",))])
+    cluster.submit(Work(100), *[gather(batch(30)) for _ in range(12)])
+    cluster.sleep(10)
+    works = cluster.submit(Work(0.01, task_type, is_announced=True))
+    assert cluster.finish(works) < limit_s
+
+
 def test_a_higher_priority_goes_first_although_its_job_has_more_tasks_running():
     cluster = VirtualCluster([Worker("a", 4, ("job",)), Worker("boss", 2, ("supervise",))])
     cluster.submit(*(urgent := batch(20, priority=3)))
@@ -314,6 +323,36 @@ def test_the_last_attempt_waits_a_while_for_an_untried_agent(busy_s, deadline_s,
     assert "failed_before" in [blocked["constraint"] for blocked in cluster.explain(work)["agents"]["blocked"]]
     assert cluster.finish([work]) < 32
     assert (work.status, len(work.attempts)) == (status, 3)
+
+
+def beside_a_busy_agent():
+    cluster = VirtualCluster([Worker("healthy", types=("job",)), Worker("boss", 2, ("supervise",))])
+    cluster.submit(Work(100))
+    cluster.sleep(0.1)
+    cluster.add(Worker("broken", types=("job",), is_broken=True))
+    return cluster
+
+
+def test_the_last_attempt_does_not_wait_with_a_concurrency_key_or_under_a_parents_deadline():
+    cluster = beside_a_busy_agent()
+    assert cluster.finish(cluster.submit(Work(key="k"))) < 2
+    cluster.submit(Work(task_type="supervise", deadline_s=15, gathers=[children := batch(1)]))
+    assert cluster.finish(children) < 2
+
+
+def test_the_last_attempt_stops_waiting_when_the_untried_agent_leaves():
+    cluster = beside_a_busy_agent()
+    works = cluster.submit(Work())
+    cluster.sleep(2)
+    cluster.agents.pop("healthy").leave()
+    assert cluster.finish(works) < 2
+
+
+def test_an_agent_that_blames_the_input_is_paused_beside_one_that_gets_further():
+    cluster = VirtualCluster([Worker("healthy"), Worker("broken", is_broken=True, blames_input=True)])
+    works = cluster.submit(*batch(30, 4))
+    cluster.sleep(4.5)
+    assert endings(works)["failed"] <= 8
 
 
 def test_bad_input_pauses_no_agent():

@@ -14,6 +14,7 @@ from model import FakeBatch, agent_told, class_told
 
 from taskquorum_server.scheduling import constants as k
 from taskquorum_server.scheduling.kernels.match_kernels import match_row
+from taskquorum_server.scheduling.learned import learned
 from taskquorum_server.scheduling.policy import Decisions, Policy
 
 
@@ -101,3 +102,17 @@ def test_a_long_decision_equals_consecutive_slices(slots: int, monkeypatch: pyte
         assert b"".join(getattr(one, name) for one in decided) == b"".join(getattr(one, name) for one in in_slices)
     assert max(map(len, in_slices)) == k.SLICE_TASKS
     assert (max(map(len, decided)) > k.SLICE_TASKS) == (slots > 1)
+
+
+def test_ratings_change_no_capability_whose_name_starts_with_fixed():
+    names = ("code", "fixed.cheap")
+    policy = Policy()
+    wants = class_told(0, capabilities=[[name, 0, 1000] for name in names])
+    offers = agent_told(0, capabilities=[[name, 9000] for name in names])
+    batch = FakeBatch(reset=True, told_classes=[wants], told_agents=[offers])
+    for task in range(50):
+        batch.add("taken", task)
+        batch.add("freed", task, run_us=1000, success=1, quality=1000)
+    policy.apply(batch, 0)
+    policy.decide(k.LEARNED_EVERY_US)
+    assert learned("agent-000")(policy, 0)["capabilities"] == {"code": 0.6, "fixed.cheap": 0.9}

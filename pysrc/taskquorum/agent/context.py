@@ -85,6 +85,8 @@ class Context:
     The return annotations describe async functions. To type-check a plain function, annotate its `ctx` as `SyncContext`.
     """
 
+    _own_devices: list[int] | None = None
+
     def __init__(
         self,
         assignment: Mapping[str, Any],
@@ -188,10 +190,17 @@ class Context:
 
         They can change after any wait, so read them inside a step's function instead of passing them as an argument.
         """
+        if self._own_devices is not None:
+            return self._own_devices
         devices = devices_of(self._state.assignment)
         if devices:
             self._state.note_use_of_attempt()
         return devices
+
+    @devices.setter
+    def devices(self, devices: list[int]) -> None:
+        """Programs that are older than this property may keep a value of their own under its name."""
+        self._own_devices = devices
 
     @property
     def budget_units(self) -> frozenset[str]:

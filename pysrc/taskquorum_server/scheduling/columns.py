@@ -59,7 +59,7 @@ IDEMPOTENT: Final = 4
 AHEAD: Final = 8
 """An agent has prefetched the task."""
 LAST_CHANCE: Final = 16
-"""The task has failed before, has one attempt left, and has no time limit apart from its deadline."""
+"""The task has one attempt left, and may wait for a good agent."""
 RESUMES: Final = 32
 """The task resumes after a wait. The batch's `agent` column then holds the agent that ran it last."""
 LATE: Final = 64

@@ -173,6 +173,8 @@ three times as long, the key is a tenth. Lower keys are served first.
 JOB_GROUPS_MAX: Final = 512
 JOB_BUCKETS: Final = 64
 """While JOB_GROUPS_MAX groups are queued, further jobs are hashed into JOB_BUCKETS jobs. That bounds the cost of a round."""
+TURN_DURATIONS: Final = 4.0
+"""A running task counts for its job during this many times its predicted duration, or as many seconds if that is longer."""
 TURN_WORK: Final = 200_000
 """Number of groups that one round may examine to take turns between jobs. The rest of the round ignores jobs."""
 MEAN_SAMPLES: Final = 4096

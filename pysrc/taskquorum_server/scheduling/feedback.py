@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
@@ -10,6 +12,9 @@ from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import feedback_kernels as kernels
 from taskquorum_server.scheduling.reliability import Reliability
 from taskquorum_server.scheduling.speeds import Speeds
+
+FIXED_PREFIX: Final = "fixed."
+"""A capability whose name starts with this keeps its declared level. It can stand for something that results do not change."""
 
 
 class Feedback:
@@ -48,6 +53,9 @@ class Feedback:
 
     def fold(self, fleet: Fleet) -> None:
         """Recomputes the agents' capability levels from task outcomes, and invalidates the `Match` cache if any level changed."""
+        for name, at in fleet.names.capabilities.at.items():
+            if name.startswith(FIXED_PREFIX):
+                fleet.agents.outcomes[:, at] = 0
         if kernels.fold(fleet.agents, fleet.agent_count):
             fleet.agents.version[0] += 1
 

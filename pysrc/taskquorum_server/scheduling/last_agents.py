@@ -11,7 +11,7 @@ import numpy as np
 
 from taskquorum_server.scheduling import columns as col
 from taskquorum_server.scheduling.feed import Batch, column, has_flags
-from taskquorum_server.scheduling.kernels import match_kernels
+from taskquorum_server.scheduling.preemption import eligible_agents
 from taskquorum_server.scheduling.view import View
 
 REMEMBERED_MAX: Final = 10_000
@@ -39,6 +39,8 @@ class LastAgents:
             self._agents.clear()
             self._failed_on.clear()
         self._note_failures(batch, now_us)
+        if self._patience_ends_us and self._view.have_matches_changed:
+            self._review_patience(now_us)
         if not has_flags(batch, col.RESUMES):
             return
         for at in np.flatnonzero(column(batch, "flags") & col.RESUMES)[-REMEMBERED_MAX:].tolist():
@@ -63,20 +65,29 @@ class LastAgents:
     def _avoid(self, row: int, failed_on: list[int], now_us: int) -> None:
         """Keeps a task off the agents on which it has failed. If it has tried them all, it avoids only the latest."""
         view = self._view
-        fleet = view.fleet
         t = view.tasks
-        count = fleet.agent_count
-        at = match_kernels.match_row(fleet.classes, fleet.agents, fleet.match, view.queue.cell, count, int(t.klass[row]))
-        is_untried = (fleet.match.value[at, :count] >= 0) & (fleet.agents.placeable[:count] != 0)
-        is_untried[[*failed_on, *view.excluded_agents(row)]] = False
-        t.failed_on[row] = view.list_agents(failed_on if is_untried.any() else failed_on[-1:])
-        if is_untried.any() and t.flags[row] & col.LAST_CHANCE:
+        has_untried = self._has_untried_agent(row, failed_on)
+        t.failed_on[row] = view.list_agents(failed_on if has_untried else failed_on[-1:])
+        if has_untried and t.flags[row] & col.LAST_CHANCE:
             until_us = int(t.ready[row]) + PATIENCE_US
             if t.deadline[row] > 0:
                 spare_us = int(t.deadline[row] - t.path[row] - view.shares.late[t.klass[row]]) - now_us
                 until_us = min(until_us, now_us + spare_us // 2)
             t.patient_until[row] = until_us
             heapq.heappush(self._patience_ends_us, until_us)
+
+    def _has_untried_agent(self, row: int, failed_on: list[int]) -> bool:
+        is_untried = eligible_agents(self._view, row)
+        is_untried[failed_on] = False
+        return bool(is_untried.any())
+
+    def _review_patience(self, now_us: int) -> None:
+        """Ends the waits for agents that have gone."""
+        view = self._view
+        t = view.tasks
+        for row in np.flatnonzero((t.patient_until > now_us) & ((t.state == col.QUEUED) | (t.state == col.STALLED))).tolist():
+            if not self._has_untried_agent(row, view.agents_listed_at(int(t.failed_on[row]))):
+                t.patient_until[row] = 0
 
     def end_patience(self, now_us: int) -> None:
         """Gives the tasks another turn that have waited long enough for an untried agent."""

@@ -57,7 +57,7 @@ class Runs(NamedTuple):
     bound: I64
     held: I64
 
-    def select(self, which: NDArray[np.bool_]) -> Runs:
+    def select(self, which: NDArray[np.bool_] | I64) -> Runs:
         return Runs._make(field[which] for field in self)
 
 

@@ -9,9 +9,11 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.columns import I8, I64, NOT_RETRYABLE, U16, U64
+from taskquorum_server.scheduling.columns import HELD, I8, I64, NOT_RETRYABLE, U16, U64, Tasks
+from taskquorum_server.scheduling.prediction import Runs
 
 STREAK_MIN: Final = 3
 STREAK_MAX: Final = 20
@@ -19,7 +21,7 @@ STREAK_MAX: Final = 20
 the longest streak that has ended in a success, up to STREAK_MAX.
 
 A failure that rules out a retry usually means bad input. Before STREAK_MAX, it counts only if another agent has succeeded since
-the streak began.
+the streak began, or is getting further with such a task.
 """
 PAUSE_FIRST_US: Final = 5_000_000
 PAUSE_MAX_US: Final = 60_000_000
@@ -29,6 +31,19 @@ SCORED_US: Final = 60_000_000
 """An agent gets its full score back after this time without a failure, so that it wins a task again."""
 REMEMBERED_US: Final = 600_000_000
 RECORDS_MAX: Final = 4_096
+FURTHER_US: Final = 50_000
+"""An attempt has got further than a failed one if it has run twice as long, plus this time."""
+
+
+def are_alone_in_failing(t: Tasks, failed: Runs, agents: I64, now_us: int) -> NDArray[np.bool_]:
+    """Returns, for each failed attempt, whether other agents are getting further with tasks of its class while its own is not."""
+    held = np.flatnonzero(t.state == HELD)
+    found = np.zeros(agents.size, np.bool_)
+    for klass, agent in set(zip(failed.klass.tolist(), agents.tolist(), strict=True)):
+        these = (failed.klass == klass) & (agents == agent)
+        further = held[(t.klass[held] == klass) & (now_us - t.since[held] > 2 * failed.held[these].max() + FURTHER_US)]
+        found[these] = further.size > 0 and agent not in t.agent[further]
+    return found
 
 
 @dataclass(slots=True)

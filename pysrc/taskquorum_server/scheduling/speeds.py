@@ -34,7 +34,7 @@ class Speeds:
 
     def __init__(self) -> None:
         self.samples = Samples(
-            keys=np.full(k.PAIRS, -1, np.int64), pace=np.zeros(k.PAIRS), count=np.zeros(k.PAIRS),
+            keys=np.full(k.PAIRS, -1, np.int64), pace=np.zeros(k.PAIRS), weight=np.zeros(k.PAIRS),
             seen_at=np.zeros(k.PAIRS, np.int64), trials=np.zeros(k.PAIRS, np.int64), room=np.array([k.PAIRS * 3 // 4], np.int64),
             finished=np.zeros(16, np.int64), variance=np.zeros(16), deviations=np.zeros(16),
         )  # fmt: skip
@@ -62,7 +62,7 @@ class Speeds:
     def forget(self, agent: int) -> None:
         p = self.samples
         rows = (p.keys >= 0) & (p.keys & _AGENT_BITS == agent)
-        p.pace[rows] = p.count[rows] = p.trials[rows] = 0
+        p.pace[rows] = p.weight[rows] = p.trials[rows] = 0
         self._is_outdated = True
 
     def of_class(self, klass: int) -> tuple[I64, I64]:
@@ -74,13 +74,13 @@ class Speeds:
     def duration_us(self, klass: int, agent: int) -> float | None:
         """Returns an agent's usual duration for a class, or None if it has finished no such task."""
         agents, rows = self.of_class(klass)
-        own = rows[(agents == agent) & (self.samples.count[rows] > 0)]
+        own = rows[(agents == agent) & (self.samples.weight[rows] > 0)]
         return max(math.exp(self.samples.pace[own[0]]) - k.PACE_FLOOR_US, 1.0) if own.size else None
 
     def relative(self, klass: int, agent_count: int) -> F64:
         """Returns each agent's speed for a class, relative to the mean. An agent with few samples is assumed to be near 1."""
         agents, rows = self.of_class(klass)
-        count = self.samples.count[rows]
+        count = self.samples.weight[rows]
         speeds = np.ones(agent_count)
         if count.any():
             lead = np.average(self.samples.pace[rows], weights=count) - self.samples.pace[rows]
@@ -108,7 +108,7 @@ class Speeds:
         is_live = np.zeros(fleet.agent_count, np.bool_)
         is_live[fleet.live_agents()] = True
         self.ranking = _rank(
-            self.samples, self._rows[(self.samples.count[self._rows] >= SAMPLES_MIN) & is_live[self._keys & _AGENT_BITS]]
+            self.samples, self._rows[(self.samples.weight[self._rows] >= SAMPLES_MIN) & is_live[self._keys & _AGENT_BITS]]
         )
 
     def _index_rows(self) -> None:
@@ -128,7 +128,7 @@ def _rank(p: Samples, rows: I64) -> Ranking:
     deviations = p.deviations[klass]
     variance = (p.variance[klass] * deviations + k.SPREAD_START**2 * k.SPREAD_WEIGHT) / (deviations + k.SPREAD_WEIGHT)
     errors = np.repeat(np.sqrt(2 * np.log(sizes)) + CAUTION, sizes)
-    margin = np.maximum(errors * np.sqrt(variance / (2 * p.count[rows])), math.log(CLEARLY) / 2)
+    margin = np.maximum(errors * np.sqrt(variance / (2 * p.weight[rows])), math.log(CLEARLY) / 2)
     low = p.pace[rows] - margin
     high = p.pace[rows] + margin
     is_ranked = np.repeat(np.minimum.reduceat(high, starts) < np.maximum.reduceat(low, starts), sizes)

@@ -75,7 +75,7 @@ class Trials:
         passed_over = np.full(count, p.finished[klass])
         passed_over[agents] -= p.seen_at[rows]
         is_new = np.ones(count, np.bool_)
-        is_new[agents] = (p.count[rows] < SAMPLES_MIN) & (p.trials[rows] < SAMPLES_MIN)
+        is_new[agents] = (p.weight[rows] < SAMPLES_MIN) & (p.trials[rows] < SAMPLES_MIN)
         is_due = is_new & (passed_over >= NEW_EVERY)
         from_finished, from_us = self._next_trial.get(klass, (0, 0))
         if p.finished[klass] >= from_finished and now_us >= from_us:
@@ -112,4 +112,4 @@ class Trials:
         p.seen_at[row] = finished
         p.trials[row] += 1
         # The old samples may be outdated, so the trial weighs a third.
-        p.count[row] = min(p.count[row], SAMPLES_MIN)
+        p.weight[row] = min(p.weight[row], SAMPLES_MIN)

@@ -39,6 +39,7 @@ from taskquorum_server.scheduling.fleet_arrays import filled, zeros
 from taskquorum_server.scheduling.kernels import group_kernels, queue_kernels, speed_kernels
 from taskquorum_server.scheduling.partitions import Partitions, grown_accounts, no_accounts
 from taskquorum_server.scheduling.prediction import Predictor, Runs
+from taskquorum_server.scheduling.reliability import are_alone_in_failing
 from taskquorum_server.scheduling.speeds import Speeds
 from taskquorum_server.scheduling.start_limits import (
     limit_specs,
@@ -293,6 +294,10 @@ class View:
         tasks, main_agent, continued = self._earlier_work.combine(attempts, agent, ids, flags, success)
         self.predictor.learn(fleet.class_kind, self.shares.times, attempts.select(continued), are_whole=False)
         judged = flags & col.SUSPENDED == 0
+        if (refused := np.flatnonzero(flags & col.NOT_RETRYABLE)).size:
+            flags[refused[are_alone_in_failing(self.tasks, attempts.select(refused), agent[refused], now_us)]] ^= (
+                col.NOT_RETRYABLE
+            )
         self.failures += [(ids[at].tobytes(), int(agent[at])) for at in np.flatnonzero(judged & (success == 0))]
         self.feedback.observe(
             fleet, tasks.klass[judged], agent[judged], success[judged], quality_bp[judged], flags[judged], ids[judged], now_us

@@ -47,9 +47,6 @@ SILENT_FORGET_S: Final = 10.0
 IDLE_MS: Final = 1_500
 """The interval between an idle agent's heartbeats with the default settings."""
 
-NO_LOAD: Final = (0, 0, 0)
-"""Stands for the load in a heartbeat that reports none. The scheduler notices a frozen agent by its missing load reports."""
-
 _ANSWER: Final = b'{"held":%b,"commands":%b,"lease_ms":%d,"heartbeat_ms":%d,"stopping":%b,"machine_version":%d}'
 
 _decoder: Final = msgspec.json.Decoder(HeartbeatBody)
@@ -72,14 +69,12 @@ def idle_heartbeat_ms(lease_ms: int, heartbeat_ms: int, now: float) -> int:
 class _Agent:
     """The state of an agent whose heartbeats or polls arrive at this node."""
 
-    __slots__ = ("agent_epoch", "due_at", "heartbeat_at", "idle", "lease_until", "load", "only_polls", "started")
+    __slots__ = ("agent_epoch", "due_at", "heartbeat_at", "idle", "lease_until", "load", "started")
 
     def __init__(self, agent_epoch: int, now: float) -> None:
         self.agent_epoch = agent_epoch
         self.idle = False
         """True if the agent's last heartbeat listed no attempts."""
-        self.only_polls = False
-        """True if the agent has stopped sending heartbeats, and renews its lease with polls that report no load."""
         self.load: Load = None
         self.heartbeat_at = now
         self.lease_until = 0.0
@@ -87,12 +82,6 @@ class _Agent:
         self.due_at = 0.0
         """A heartbeat that has not arrived by this time is late."""
         self.started: set[tuple[str, int]] = set()
-
-    def is_between_heartbeats(self, now: float) -> bool:
-        """Returns whether the agent is silent only because it is idle or waits in a poll."""
-        if now < self.heartbeat_at + CONNECTED_S / 2:
-            return False
-        return (self.idle and now < self.due_at) or (self.only_polls and self.load is not None and now < self.lease_until)
 
 
 class Heartbeats:
@@ -113,9 +102,8 @@ class Heartbeats:
     def _forward(self, call: Call, agent_id: str, body: HeartbeatBody) -> None:
         agent = self._agent(agent_id, body.agent_epoch)
         arrived = self.clock()
-        agent.load = load_points(body.load) or NO_LOAD
+        agent.load = load_points(body.load)
         agent.idle = not body.held
-        agent.only_polls = False
 
         def on_renewed(answer: Heartbeat) -> None:
             if not answer.lease_ms:
@@ -158,8 +146,7 @@ class Heartbeats:
             agent.due_at = max(agent.due_at, now + POLL_HEARTBEAT_S)
             then(answer.lease_ms)
 
-        agent.only_polls = load is None
-        self._renew(agent_id, agent, load or agent.load, on_renewed, failed=failed)
+        self._renew(agent_id, agent, load, on_renewed, failed=failed)
 
     def _agent(self, agent_id: str, agent_epoch: int) -> _Agent:
         agent = self._agents.get(agent_id)
@@ -227,7 +214,7 @@ class Heartbeats:
             [
                 (agent_id, agent.agent_epoch, agent.load)
                 for agent_id, agent in self._agents.items()
-                if agent.is_between_heartbeats(now) and node.is_agent_connected(agent_id)
+                if agent.idle and agent.heartbeat_at + CONNECTED_S / 2 <= now < agent.due_at and node.is_agent_connected(agent_id)
             ]
         )
 

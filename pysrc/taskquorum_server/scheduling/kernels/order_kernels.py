@@ -219,8 +219,11 @@ def _is_capped(f: Accounts, flows: I64, at: int, first: int, end: int) -> bool:
     if flows[at, 0] != CRITICAL or f.critical[partition] < k.CRITICAL_SLOTS * f.slots[partition]:
         return False
     for other in range(end - 1, first - 1, -1):
-        is_lower = flows[other, 4] == partition and flows[other, 0] != CRITICAL
-        if is_lower and flows[other, 3] > 0 and flows[other, 1] != flows[at, 1]:
+        if flows[other, 4] != partition:
+            continue
+        if flows[other, 0] == CRITICAL:
+            break  # The flows of a partition are sorted by service class.
+        if flows[other, 3] > 0 and flows[other, 1] != flows[at, 1]:
             return True
     return False
 

@@ -31,7 +31,7 @@ class Samples(NamedTuple):
     keys: I64
     """Hash table of (class, agent) pairs (see `pair_row`). The next four arrays have the same rows."""
     pace: F64
-    count: F64
+    weight: F64
     """Number of tasks on which `pace` rests."""
     seen_at: I64
     """The class's value of `finished` when the agent last finished one of its tasks, or was given one as a trial."""
@@ -65,12 +65,12 @@ def add_samples(p: Samples, klass: I64, agent: I64, run_us: I64) -> None:
             continue
         own = klass[i]
         off = math.log(run_us[i] + k.PACE_FLOOR_US) - p.pace[row]
-        before = p.count[row]
+        before = p.weight[row]
         if before > 0:
             p.deviations[own] = min(p.deviations[own] + 1, k.SCATTER_SAMPLES)
             p.variance[own] += (off * off * before / (before + 1) - p.variance[own]) / p.deviations[own]
-        p.count[row] = min(before + 1, k.PACE_SAMPLES)
-        p.pace[row] += off / p.count[row]
+        p.weight[row] = min(before + 1, k.PACE_SAMPLES)
+        p.pace[row] += off / p.weight[row]
         p.finished[own] += 1
         p.seen_at[row] = p.finished[own]
 

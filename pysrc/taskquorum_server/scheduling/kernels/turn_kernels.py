@@ -4,7 +4,7 @@
   take turns with each other, because their remaining work is known and the smaller one goes first anyway.
 * Scarce work goes first. A task that fewer slots can run takes the turn, so that a scarce agent does what only it can do.
 
-Neither rule passes over a gang, or moves one ahead.
+Neither rule passes over a gang, or moves one ahead. A group gives way only while tasks of its class run, so it cannot starve.
 """
 
 import numpy as np
@@ -14,7 +14,6 @@ from taskquorum_server.scheduling.columns import (
     ACTIVE_COUNT,
     CAPACITY,
     I64,
-    MEAN_RUN_US,
     Agents,
     Classes,
     Groups,
@@ -23,6 +22,7 @@ from taskquorum_server.scheduling.columns import (
     Slice,
     Tasks,
 )
+from taskquorum_server.scheduling.kernels.capacity_kernels import duration_of
 from taskquorum_server.scheduling.kernels.jit import allocating, inlined, kernel
 from taskquorum_server.scheduling.kernels.order_kernels import is_before
 from taskquorum_server.scheduling.kernels.reserve_kernels import needs_reservation
@@ -35,7 +35,7 @@ _EMPTY = -1
 def count_running(t: Tasks, q: Queue, g: Groups, a: Agents, s: Shares, out: Slice, agents: int, now_us: int) -> tuple[bool, bool]:
     """Returns whether the queued groups differ in their jobs, and whether they differ in their eligible slots.
 
-    In the first case, it counts each job's running tasks, by tenant and partition. Tasks that have run for far longer than usual
+    In the first case, it counts each job's running tasks, by tenant and partition. Tasks that have run far longer than predicted
     do not count, or one of them would hold up its job for as long as it runs.
     """
     groups = q.cell[ACTIVE_COUNT]
@@ -59,12 +59,13 @@ def count_running(t: Tasks, q: Queue, g: Groups, a: Agents, s: Shares, out: Slic
             index[at] = i
             out.job_running[i] = 0
         out.job_at[group] = index[at]
-    oldest_us = now_us - k.AGEING_DURATIONS * max(s.mean[MEAN_RUN_US], float(k.DURATION_US))
     for agent in range(agents):
         row = a.tasks[agent]
         while row >= 0:
             at = _position(keys, _key_of(s, t.job[row], t.tenant[row], t.klass[row]))
-            if keys[at] != _EMPTY and t.since[row] >= oldest_us:
+            if keys[at] != _EMPTY and now_us - t.since[row] < k.TURN_DURATIONS * max(
+                duration_of(t, s, row), float(k.DURATION_US)
+            ):
                 out.job_running[index[at]] += 1
             row = t.after[row]
     return True, has_scarce
@@ -103,7 +104,7 @@ def take_turns(
         return 0
     examined = 0
     at = 0
-    if has_jobs and out.job_running[out.job_at[heap[0]]] > 0:
+    if has_jobs and out.job_running[out.job_at[heap[0]]] > 0 and _can_give_way(t, g, s, heap[0], now_us):
         at = _of_idlest_job(t, q, g, c, out, heap)
         examined += heap.size
     if has_scarce and _can_give_way(t, g, s, heap[at], now_us):
@@ -150,7 +151,7 @@ def _of_idlest_job(t: Tasks, q: Queue, g: Groups, c: Classes, out: Slice, heap: 
 
 @inlined
 def _can_give_way(t: Tasks, g: Groups, s: Shares, group: int, now_us: int) -> bool:
-    """Returns whether scarcer work may pass a group without starving it, because its class runs or has just run."""
+    """Returns whether other work may pass a group without starving it, because its class runs or has just run."""
     klass = g.klass[group]
     idle_us = now_us - max(t.ready[g.root[group]], s.accounts.freed_at[klass])
     return bool(s.times.running[klass] > 0 or idle_us < s.median[klass])

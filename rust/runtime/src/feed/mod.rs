@@ -428,7 +428,8 @@ impl Inside {
         let ahead = (!task.ahead_agent_id.is_empty()).then(|| self.agents.number(&task.ahead_agent_id));
         let last =
             task.holding.as_ref().and_then(|holding| self.agents.known(&holding.last_agent_id)).filter(|_| ahead.is_none());
-        let flags = if last.is_some() { flags::RESUMES } else { 0 };
+        let resumes = if last.is_some() { flags::RESUMES } else { 0 };
+        let flags = resumes | if flags::has_last_chance(task, live) { flags::LAST_CHANCE } else { 0 };
         let waiters = if task.has_claims() { live.priority_of_waiters(&task.tenant, id) } else { None };
         let borrowed_priority = waiters.filter(|priority| *priority > task.priority);
         let row = Row { agent: ahead.or(last).unwrap_or(0), flags, borrowed_priority, ..self.row(id, task, live) };
