@@ -164,7 +164,8 @@ class Policy:
         if 0 < view.queue.cell[col.SLACK_AT] <= now_us:
             view.ensure_tasks(k.PROMOTED_MAX)
             self._resize_slice()
-            slack_kernels.promote(view.tasks, view.queue, view.groups, view.fleet.classes, view.shares, now_us)
+            work = np.zeros((view.shares.accounts.turn.size, k.DUE_BINS))
+            slack_kernels.promote(view.tasks, view.queue, view.groups, view.fleet.classes, view.shares, now_us, work)
         requeued = self._prefetcher.requeue_first()
         if view.queued == 0:
             view.end_reservations()

@@ -56,7 +56,7 @@ from taskquorum_server.scheduling.kernels.score_kernels import (
     row_of,
 )
 from taskquorum_server.scheduling.kernels.seat_kernels import place_gang
-from taskquorum_server.scheduling.kernels.turn_kernels import count_running, count_start, take_turns
+from taskquorum_server.scheduling.kernels.turn_kernels import count_running, count_start, find_differences, take_turns
 
 
 @kernel
@@ -87,7 +87,9 @@ def decide(
     r = out.reservations
     renew(t, q, c, a, m, s, r, agents, now_us)
     flow_count = open_flows(t, q, g, s, u, now_us, order, out.values, out.places, heaps, flows)
-    has_jobs, has_scarce = count_running(t, q, g, a, s, out, agents, now_us) if order == BY_AREA else (False, False)
+    has_jobs, has_scarce = find_differences(q, g, s) if order == BY_AREA else (False, False)
+    if has_jobs:
+        count_running(t, q, g, a, s, out, agents, now_us)
     turn_work = 0
     follow(c, a, m, v, weights, agents, spread)
     free_choice = q.cell[RESERVED_COUNT] == 0

@@ -33,7 +33,7 @@ from taskquorum_server.scheduling.kernels.group_kernels import (
     push,
     uncount_queued,
 )
-from taskquorum_server.scheduling.kernels.jit import allocating, inlined
+from taskquorum_server.scheduling.kernels.jit import inlined, kernel
 from taskquorum_server.scheduling.kernels.queue_kernels import twin
 
 _LANE_WEIGHTS = np.array(k.LANE_WEIGHTS)
@@ -68,17 +68,15 @@ def _work_of(t: Tasks, c: Classes, s: Shares, row: int) -> float:
     return float(c.demand[t.klass[row], 0] * duration_of(t, s, row))
 
 
-@allocating
-def _work_due(t: Tasks, q: Queue, c: Classes, s: Shares, now_us: int) -> F64:
-    """Returns the waiting work (slots × µs) of each partition that is due in each bin or earlier."""
-    work = np.zeros((s.accounts.turn.size, k.DUE_BINS))
+@inlined
+def _add_work_due(t: Tasks, q: Queue, c: Classes, s: Shares, now_us: int, work: F64) -> None:
+    """Adds the waiting work (slots × µs) of each partition that is due in each bin or earlier."""
     for row in range(q.cell[USED]):
         if t.state[row] == QUEUED and t.deadline[row] > 0:
             work[s.accounts.partition[t.klass[row]], _due_bin(t, row, now_us)] += _work_of(t, c, s, row)
     for partition in range(work.shape[0]):
         for at in range(1, k.DUE_BINS):
             work[partition, at] += work[partition, at - 1]
-    return work
 
 
 @inlined
@@ -96,14 +94,14 @@ def _wait_once_raised(t: Tasks, c: Classes, s: Shares, work: F64, row: int, now_
     return int(others / (slots * _LANE_WEIGHTS[lane] / weights))
 
 
-@allocating
-def promote(t: Tasks, q: Queue, g: Groups, c: Classes, s: Shares, now_us: int) -> int:
+@kernel
+def promote(t: Tasks, q: Queue, g: Groups, c: Classes, s: Shares, now_us: int, work: F64) -> int:
     """Promotes queued tasks that have become urgent by one service class, at most once each, and returns their number.
 
     The caller must ensure that there is room for PROMOTED_MAX more rows. SLACK_AT is set to the time of the next check, which is
-    at most SLACK_LOOK_US away because the predictions change.
+    at most SLACK_LOOK_US away because the predictions change. `work` (f64[partitions, DUE_BINS]) is zeroed scratch space.
     """
-    work = _work_due(t, q, c, s, now_us)
+    _add_work_due(t, q, c, s, now_us, work)
     count = 0
     waits = False
     soon = now_us + k.SLACK_LOOK_US

@@ -31,25 +31,33 @@ _KEY_BITS = (1 << 62) - 1
 _EMPTY = -1
 
 
-@allocating
-def count_running(t: Tasks, q: Queue, g: Groups, a: Agents, s: Shares, out: Slice, agents: int, now_us: int) -> tuple[bool, bool]:
-    """Returns whether the queued groups differ in their jobs, and whether they differ in their eligible slots.
-
-    In the first case, it counts each job's running tasks, by tenant and partition. Tasks that have run far longer than predicted
-    do not count, or one of them would hold up its job for as long as it runs.
-    """
-    groups = q.cell[ACTIVE_COUNT]
+@kernel
+def find_differences(q: Queue, g: Groups, s: Shares) -> tuple[bool, bool]:
+    """Returns whether the queued groups differ in their jobs, and whether they differ in their eligible slots."""
     has_jobs = has_scarce = False
-    for i in range(1, groups):
+    for i in range(1, q.cell[ACTIVE_COUNT]):
         has_jobs = has_jobs or g.job[g.active[i]] != g.job[g.active[0]]
         has_scarce = has_scarce or s.accounts.reach[g.klass[g.active[i]]] != s.accounts.reach[g.klass[g.active[0]]]
-    if not has_jobs:
-        return False, has_scarce
+    return has_jobs, has_scarce
+
+
+@allocating
+def count_running(t: Tasks, q: Queue, g: Groups, a: Agents, s: Shares, out: Slice, agents: int, now_us: int) -> None:
+    """Counts the running tasks of each job that has queued ones, by tenant and partition.
+
+    Tasks that have run far longer than predicted do not count, or one of them would hold up its job for as long as it runs.
+    """
     size = 4
-    while size < 2 * groups:
+    while size < 2 * q.cell[ACTIVE_COUNT]:
         size *= 2
-    keys = np.full(size, _EMPTY, np.int64)
-    index = np.empty(size, np.int64)
+    _count(t, g, a, s, out, q.cell[ACTIVE_COUNT], agents, now_us, np.full(size, _EMPTY, np.int64), np.empty(size, np.int64))
+
+
+@kernel
+def _count(
+    t: Tasks, g: Groups, a: Agents, s: Shares, out: Slice, groups: int, agents: int, now_us: int, keys: I64, index: I64
+) -> None:
+    """`keys` and `index` are an empty hash table from a job's key to its index in `job_running`."""
     for i in range(groups):
         group = g.active[i]
         key = _key_of(s, g.job[group], g.tenant[group], g.klass[group])
@@ -68,7 +76,6 @@ def count_running(t: Tasks, q: Queue, g: Groups, a: Agents, s: Shares, out: Slic
             ):
                 out.job_running[index[at]] += 1
             row = t.after[row]
-    return True, has_scarce
 
 
 @inlined
