@@ -16,7 +16,7 @@
  */
 
 /** A task keeps this many events. Beyond that, it drops those in the middle. */
-const EVENTS_MAX = 64;
+export const EVENTS_MAX = 64;
 const WITHIN_ATTEMPT = new Set(["started", "progressed", "expanded", "cancelling"]);
 const WAITS = new Set(["waiting", "suspended", "blocked"]);
 const FAILURES = new Set(["failed", "parked", "revoked", "timed_out", "delayed"]);

@@ -7,6 +7,7 @@ const FOLD_MIN_MS = 30_000;
 const FOLD_RATIO = 2;
 /** The length of a shortened period, relative to all other periods together. */
 const FOLDED_SHARE = 0.15;
+export const FOLDS_SHOWN_MAX = 20;
 
 /**
  * @typedef {object} Axis
@@ -41,4 +42,16 @@ export function axisOf(moments) {
     folds.reduce((at, [from, to]) => at - Math.max(0, Math.min(time, to) - from) * (1 - folded / (to - from)), time - start);
   const whole = position(end) || 1;
   return { start, end, folds, percentOf: (time) => Math.max(0, Math.min(100, (100 * position(time)) / whole)) };
+}
+
+/**
+ * Returns the style that places a period on the axis.
+ * @param {Axis} axis
+ * @param {number} start
+ * @param {number} end
+ */
+export function placeOn(axis, start, end) {
+  const left = axis.percentOf(start);
+  const width = Math.max(0, axis.percentOf(end) - left);
+  return { left: `${left.toFixed(2)}%`, width: `${width.toFixed(2)}%` };
 }

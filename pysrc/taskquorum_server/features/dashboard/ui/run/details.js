@@ -9,9 +9,11 @@ import { now } from "../live.js";
 import { agentLink, ago, button, ENDED, facts, marks, quantities, state, taskLink } from "../parts.js";
 import { href } from "../route.js";
 import { awaitedSignals, sendSignal } from "../task_dialogs.js";
+import { swatch } from "./legend.js";
 import { drawRequest, drawResponse } from "./messages.js";
 import { drawMismatch } from "./mismatch.js";
 import { drawOutput } from "./output.js";
+import { isGraph, totalsOf } from "./periods.js";
 import { keyOf, ownerOf } from "./rows.js";
 import { noted } from "./steps.js";
 import { hasStopped } from "./store.js";
@@ -161,11 +163,13 @@ function taskDetails(run, row, focus) {
     (task.checkpoint ?? null) !== null && valueSection("Checkpoint", task.checkpoint, task.tenant),
     "task_data" in task && valueSection("Data", task.task_data, task.tenant),
     focus?.log.some((line) => line.text !== traceback) || focus?.attempt ? log(row, focus, traceback) : null,
+    times(row),
     attempts(run, row, focus),
     section(
       "Task",
       facts([
         ["Type", h("bdi", null, task.task_type)],
+        ["Tasks completed", isGraph(task) ? `${number(task.join.completed)} of ${number(task.join.children)}` : null],
         ["Cost", row.parent && quantities(row.cost, run.currency)],
         ["Cost without children", task.children?.length ? quantities(run.costs.get(task.id)?.own, run.currency) : null],
         ["Cost of stopped, retried or lost calls", quantities(task.steps?.cost_unrecorded, run.currency)],
@@ -183,6 +187,14 @@ function taskDetails(run, row, focus) {
       ]),
     ),
   ];
+}
+
+/** @param {Row} row */
+function times(row) {
+  const items = totalsOf(row.periods, now()).map(({ kind, label, ms }) =>
+    h("li", { key: label }, swatch(kind), label, " ", h("span.muted.num", null, duration(ms))),
+  );
+  return section("Where the time went", items.length > 0 && h("ul.run-times", null, items));
 }
 
 /** @param {Row["task"]} task */

@@ -5,12 +5,14 @@ import { now } from "../live.js";
 import { statusName, toneOf } from "../parts.js";
 import { attemptsOf } from "./attempts.js";
 import { emittingSteps } from "./output.js";
+import { periodsOf } from "./periods.js";
 import { identityOf, kindOf, labelOf, mismatchOf, raisingSteps, spanOf, statusOf, suffixOf, sum } from "./steps.js";
 import { hasStopped, mayHaveRows } from "./store.js";
 
 /** @import { Cost, Mismatch, Step, Task } from "./steps.js" */
 /** @import { Run, Selection } from "./store.js" */
 /** @import { Attempt } from "./attempts.js" */
+/** @import { Period } from "./periods.js" */
 
 /**
  * A task or a step. An awaited child is both: `task` is the child, and `step` is its parent's record of it.
@@ -27,6 +29,8 @@ import { hasStopped, mayHaveRows } from "./store.js";
  * @property {number} start
  * @property {number | null} end
  * @property {Attempt[]} attempts
+ * @property {Period[]} periods A task's waits and attempts. A step has none.
+ * @property {boolean} hasOwnEvents Whether the task was loaded with its events, so that they need no request of their own.
  * @property {Cost} cost The cost including everything below the row.
  * @property {Row[]} children
  * @property {Row | null} parent
@@ -83,10 +87,13 @@ const inOrder = (a, b) => a.start - b.start || (a.step && b.step ? a.step.n - b.
  */
 function taskRow(run, listed, step) {
   const loaded = run.tasks.get(listed.id)?.task;
-  const task = loaded && loaded.revision >= listed.revision ? loaded : listed;
+  const isCurrent = loaded !== undefined && loaded.revision >= listed.revision;
+  /** @type {Task} */
+  const task = isCurrent ? loaded : { ...listed, events: run.timelines.get(listed.id) ?? undefined };
   const children = loaded ? childRows(run, task, loaded.children ?? []) : [];
-  const isExpandable = task === loaded ? children.length > 0 : mayHaveRows(task);
+  const isExpandable = isCurrent ? children.length > 0 : mayHaveRows(task);
   const stoppedAt = task.completed_at ?? (hasStopped(task) ? task.events?.at(-1)?.at : null);
+  const end = stoppedAt ? Date.parse(stoppedAt) : null;
   return {
     key: task.id,
     task,
@@ -98,8 +105,10 @@ function taskRow(run, listed, step) {
     status: statusName(task).replaceAll("_", " "),
     tone: toneOf(statusName(task)),
     start: (step?.notes?.start_ms && spanOf(step)[0]) || Date.parse(task.created_at),
-    end: stoppedAt ? Date.parse(stoppedAt) : null,
+    end,
     attempts: attemptsOf(task),
+    periods: periodsOf(task, end),
+    hasOwnEvents: isCurrent,
     cost: run.costOf(task),
     children,
     parent: null,
@@ -170,6 +179,8 @@ function stepRow(task, label, step) {
     start,
     end,
     attempts: [],
+    periods: [],
+    hasOwnEvents: true,
     cost: step.cost ?? {},
     children: [],
     parent: null,

@@ -4,6 +4,7 @@
 import { find, Problem, request } from "../api.js";
 import { ENDED } from "../parts.js";
 import { labelOf, mismatchOf, raisingSteps, read, readSteps, sum } from "./steps.js";
+import { newTimelines } from "./timelines.js";
 import { placeOf } from "./turn.js";
 
 /** @import { Cost, Journal, Task } from "./steps.js" */
@@ -35,6 +36,8 @@ export class Run {
   costs = new Map();
   /** @type {Map<string, Task>} The collapsed tasks on screen whose total cost may include descendants. */
   wantedCosts = new Map();
+  /** The events of the tasks that are listed by their parents but not loaded. */
+  timelines = newTimelines();
   /** @type {Selection | null} The step or task whose own error failed the run. */
   cause = null;
   /** @type {Focus | null} The log and the explanation of the selected task. */

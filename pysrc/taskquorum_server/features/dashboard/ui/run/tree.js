@@ -2,11 +2,14 @@
 // Draws a run's rows as a tree on a time axis. Only the rows on screen exist in the page, so a run can have many thousands.
 
 import { h } from "../dom.js";
-import { duration, exactly, plural, rounded } from "../format.js";
+import { duration, exactly, NONE, number, percent, plural, rounded } from "../format.js";
 import { now } from "../live.js";
 import { redraw, reload } from "../route.js";
-import { axisOf } from "./axis.js";
+import { axisOf, FOLDS_SHOWN_MAX, placeOn } from "./axis.js";
+import { drawLegend } from "./legend.js";
+import { agentsOf, describe, isGraph, totalsOf, workedMs } from "./periods.js";
 import { noted } from "./steps.js";
+import { wantTimelines } from "./timelines.js";
 
 /** @import { Axis } from "./axis.js" */
 /** @import { Row } from "./rows.js" */
@@ -17,7 +20,6 @@ const ROW_PX = 28;
 const ROWS_AROUND = 12;
 const PAGE_ROWS = 15;
 const INDENT_MAX = 8;
-const FOLDS_SHOWN_MAX = 20;
 const WAITS = new Set(["sleep", "question", "signal"]);
 
 const scroller = () => document.querySelector(".run-rows");
@@ -38,10 +40,15 @@ export function drawTree(run, rows, selected, select) {
     .slice(0, 2);
   const lacksCosts = shown.filter((row) => row.label === null && !row.isExpanded && run.wantCost(row.task)).length > 0;
   if (lacksCosts) queueMicrotask(reload);
+  const unread = shown.filter((row) => !row.hasOwnEvents).map((row) => row.task);
+  wantTimelines(run.timelines, unread);
+  // The summary above the tree names the agent of a run without children, which leaves more room for its steps.
+  const namesAgents = rows.some((row) => row.label === null && row.parent !== null);
   const heading = h(
     "div.run-row.run-heading",
     { "aria-hidden": "true" },
     h("span.run-name", null, "Step"),
+    namesAgents && h("span.run-agent", null, "Agent"),
     h("span.run-axis", null, h("span", null, "0"), h("span", null, duration(axis.end - axis.start))),
     h("span.run-figure", null, "Time"),
     units.map((unit) => h("span.run-figure.run-cost", null, unit === "money" ? run.currency : unit)),
@@ -63,8 +70,9 @@ export function drawTree(run, rows, selected, select) {
         onclick: () => select(row, true),
       },
       nameOf(run, row),
+      namesAgents && agentOf(row),
       barOf(row, axis, time),
-      h("span.run-figure", null, row.step || row.label === null ? duration(Math.max(0, (row.end ?? time) - row.start)) : ""),
+      timeOf(row, time),
       units.map((unit) =>
         h(
           "span.run-figure.run-cost",
@@ -75,7 +83,7 @@ export function drawTree(run, rows, selected, select) {
     );
   return h(
     "div.run-tree",
-    { key: "tree" },
+    { key: "tree", class: namesAgents && "run-with-agents" },
     heading,
     h(
       "div.run-rows",
@@ -89,7 +97,10 @@ export function drawTree(run, rows, selected, select) {
       },
       h("div", { role: "none", style: { height: `${rows.length * ROW_PX}px` } }, shown.map(drawRow)),
     ),
-    axis.folds.length > 0 && h("p.note", null, "Hatched periods are shortened."),
+    drawLegend(
+      shown.flatMap((row) => row.periods),
+      axis,
+    ),
   );
 }
 
@@ -109,6 +120,7 @@ function nameOf(run, row) {
     row.step && row.label !== null ? noted(row.step, "retries") : row.task.retry_count - (row.tone === "bad" ? 1 : 0);
   const tags = [
     row.mismatch && "replay differs",
+    row.label === null && isGraph(row.task) && "graph",
     row.label !== null && row.kind !== "step" && row.kind !== row.name && row.kind,
     (row.step || row.label === null) && retries && retries > 0 && plural(retries, "retry", "retries"),
     row.step?.notes?.replaced && "replaced",
@@ -124,33 +136,58 @@ function nameOf(run, row) {
 }
 
 /**
- * A task is a thin line with a block for each attempt, so its waits are the gaps between the blocks.
+ * Names the agent of a task's latest attempt. A graph has no agent, and shows how far it is instead.
+ * @param {Row} row
+ */
+function agentOf({ label, task, periods }) {
+  if (label !== null) return h("span.run-agent", null);
+  if (isGraph(task)) {
+    const count = `${number(task.join.completed)} of ${number(task.join.children)}`;
+    const progress = task.status === "waiting" && task.progress > 0 ? `, progress ${percent(task.progress)}` : "";
+    return h("span.run-agent.muted", { title: `${count} tasks completed${progress}` }, count);
+  }
+  const agents = agentsOf(periods);
+  return h(
+    "span.run-agent",
+    { title: agents.join(", ") },
+    h("span.run-agent-id", null, h("bdi", null, agents[0] ?? NONE)),
+    agents.length > 1 && h("span.muted", null, `+${agents.length - 1}`),
+  );
+}
+
+/**
+ * Shows how long a task was on agents, or how long a step or a graph took.
+ * @param {Row} row
+ * @param {number} time
+ */
+function timeOf(row, time) {
+  const elapsed = duration(Math.max(0, (row.end ?? time) - row.start));
+  if (row.label !== null) return h("span.run-figure", null, row.step ? elapsed : "");
+  const totals = totalsOf(row.periods, time).map(({ label, ms }) => `${label}: ${duration(ms)}`);
+  const title = [`Duration: ${elapsed}`, ...totals].join("\n");
+  if (isGraph(row.task)) return h("span.run-figure", { title }, elapsed);
+  const knowsAttempts = row.attempts.length > 0;
+  const atLeast = row.attempts.length < row.task.attempts ? "≥" : "";
+  return h("span.run-figure", { title }, knowsAttempts ? `${atLeast}${duration(workedMs(row.periods, time))}` : NONE);
+}
+
+/**
+ * A step is one block. A task has a block for each attempt and for each wait.
  * @param {Row} row
  * @param {Axis} axis
  * @param {number} time
  */
 function barOf(row, axis, time) {
-  /** @type {(name: string, start: number, end: number | null, title?: string) => Element} */
-  const block = (name, start, end, title) => {
-    const left = axis.percentOf(start);
-    const width = Math.max(0, axis.percentOf(end ?? time) - left);
-    return h("i", { class: name, title, style: { left: `${left.toFixed(2)}%`, width: `${width.toFixed(2)}%` } });
-  };
-  const { task, attempts, tone } = row;
-  const ranFrom = task.attempts > 1 || task.join ? row.start : Date.parse(task.started_at);
+  /** @type {(start: number, end: number | null, given: object) => Element} */
+  const block = (start, end, given) => h("i", { ...given, style: placeOn(axis, start, end ?? time) });
   return h(
     "span.run-bar",
     { "aria-hidden": "true" },
-    axis.folds.slice(0, FOLDS_SHOWN_MAX).map(([from, to]) => block("fold", from, to)),
-    row.label !== null
-      ? block(`${WAITS.has(row.kind) ? "pause" : "work"} ${tone}`, row.start, row.end)
-      : [
-          block("life", row.start, row.end),
-          attempts.map((one) =>
-            block(`attempt ${one.hasFailed ? "bad" : ""}`, one.start, one.end, `Attempt ${one.number}: ${one.outcome}`),
-          ),
-          !attempts.length && ranFrom ? block(`attempt ${tone}`, ranFrom, row.end) : null,
-        ],
+    axis.folds.slice(0, FOLDS_SHOWN_MAX).map(([from, to]) => block(from, to, { class: "fold" })),
+    row.label !== null && block(row.start, row.end, { class: `${WAITS.has(row.kind) ? "pause" : "work"} ${row.tone}` }),
+    row.periods.map((period) =>
+      block(period.start, period.end, { class: "period", "data-period": period.kind, title: describe(period, time) }),
+    ),
   );
 }
 

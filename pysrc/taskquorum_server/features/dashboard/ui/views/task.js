@@ -21,9 +21,11 @@ import {
   taskLink,
   taskState,
 } from "../parts.js";
-import { href, redraw, reload, replaceQuery, route } from "../route.js";
+import { here, href, redraw, reload, replaceQuery, route } from "../route.js";
 import { drawDetails, rewind } from "../run/details.js";
+import { drawLanes } from "../run/lanes.js";
 import { emittingSteps, followOnly } from "../run/output.js";
+import { isGraph } from "../run/periods.js";
 import { keyOf, rowsOf } from "../run/rows.js";
 import { drawCandidates, drawEvents } from "../run/scheduling.js";
 import { drawSplit } from "../run/split.js";
@@ -80,6 +82,7 @@ export async function load({ id, query }, signal) {
 }
 
 export function leave() {
+  current?.timelines.stop();
   [current, tree, scrolledTo, requested] = [null, null, "", ""];
   followOnly([]);
 }
@@ -90,11 +93,12 @@ export function leave() {
  * @param {Place} place
  */
 function layOut(run, { query }) {
-  const stamp = JSON.stringify([run.version, [...run.tasks.values()].map(({ task }) => emittingSteps(task))]);
+  const emitting = [...run.tasks.values()].map(({ task }) => emittingSteps(task));
+  const stamp = JSON.stringify([run.version, run.timelines.version, emitting]);
   if (tree?.stamp !== stamp) tree = { stamp, ...rowsOf(run) };
   const selection = run.selection(query);
   const { visible, byKey } = tree;
-  return { visible, selected: byKey.get(keyOf(selection)) ?? byKey.get(selection.task) ?? visible[0] };
+  return { visible, byKey, selected: byKey.get(keyOf(selection)) ?? byKey.get(selection.task) ?? visible[0] };
 }
 
 /**
@@ -103,11 +107,11 @@ function layOut(run, { query }) {
  */
 export function draw(run, place) {
   const task = run.root;
-  const { visible, selected } = layOut(run, place);
+  const { visible, byKey, selected } = layOut(run, place);
   /** @type {(row: Row, isClick: boolean) => void} */
   const select = (row, isClick) => {
     const isImplied = row.task.id === run.id && row.label !== null;
-    replaceQuery({ tenant: route().query.tenant, task: isImplied ? null : row.task.id, step: row.label });
+    replaceQuery({ tenant: route().query.tenant, by: route().query.by, task: isImplied ? null : row.task.id, step: row.label });
     // On a narrow page the details are below the tree.
     const details = document.querySelector(".run-details");
     if (isClick && details && details.getBoundingClientRect().top > 0.7 * window.innerHeight) {
@@ -115,6 +119,10 @@ export function draw(run, place) {
     }
   };
   const focus = run.focus?.id === selected.task.id ? run.focus : null;
+  const reportsProgress = task.status === "running" || (task.status === "waiting" && isGraph(task));
+  const chart = showsLanes(place)
+    ? drawLanes(run, [...byKey.values()], selected, select)
+    : drawTree(run, visible, selected, select);
   return [
     h(
       "div.headline",
@@ -123,7 +131,7 @@ export function draw(run, place) {
       task.name && h("bdi.muted", null, task.name),
       h("code.muted", null, task.id),
       Object.keys(task.labels).length > 0 && marks(task.labels),
-      task.status === "running" && task.progress > 0 && bar(task.progress, `${Math.round(task.progress * 100)} %`),
+      reportsProgress && task.progress > 0 && bar(task.progress, `${Math.round(task.progress * 100)} %`),
       task.progress_message && h("bdi.muted", null, task.progress_message),
       tools(run),
     ),
@@ -131,7 +139,8 @@ export function draw(run, place) {
     warnings(task),
     questions(run),
     summary(run, visible[0]),
-    drawSplit(drawTree(run, visible, selected, select), drawDetails(run, selected)),
+    layouts(place),
+    drawSplit(chart, drawDetails(run, selected)),
     [...run.tasks.values()].some((one) => one.task.children_next_cursor) &&
       h("p.note", { key: "cut" }, "The run has more children than the tree can show. The graph shows all of them."),
     selected.label === null && [drawCandidates(focus?.why), drawEvents(selected.task.events)],
@@ -145,7 +154,9 @@ export function draw(run, place) {
 export function drawn(run, place) {
   const { visible, selected } = layOut(run, place);
   followOnly(selected.task.id === run.id ? [run.root] : [run.root, selected.task]);
-  if (scrolledTo !== selected.key) {
+  if (showsLanes(place)) {
+    scrolledTo = "";
+  } else if (scrolledTo !== selected.key) {
     scrolledTo = selected.key;
     scrollToRow(visible.indexOf(selected));
     redraw();
@@ -154,6 +165,22 @@ export function drawn(run, place) {
   const wanted = `${id} ${attempt}`;
   if (requested !== wanted && (run.focus?.id !== id || run.focus.attempt !== attempt)) reload();
   requested = wanted;
+}
+
+/** @param {Place} place */
+const showsLanes = (place) => place.query.by === "agent";
+
+/** @param {Place} place */
+function layouts(place) {
+  /** @type {(text: string, by: string | null, isCurrent: boolean) => Element} */
+  const link = (text, by, isCurrent) =>
+    h("a.button", { href: here({ ...place.query, by }), "aria-current": isCurrent ? "true" : null }, text);
+  return h(
+    "nav.run-layouts",
+    { key: "layouts", "aria-label": "Layout of the run" },
+    link("Tree", null, !showsLanes(place)),
+    link("By agent", "agent", showsLanes(place)),
+  );
 }
 
 /** @param {Run} run */
@@ -168,7 +195,7 @@ function tools(run) {
     (task.join || task.parent_task_id || task.dependencies.length > 0) && h("a.button", { href: `#/graphs/${task.id}` }, "Graph"),
     ["parked", "failed"].includes(task.status) && run.mayRetry(task) && button("Retry…", retry),
     RESCHEDULABLE.has(task.status) && !task.cancel_requested && button("Reschedule…", () => rescheduleTask(task)),
-    !ENDED.has(task.status) && !(task.join && !task.attempts) && button("Send signal…", () => sendSignal(task)),
+    !ENDED.has(task.status) && !isGraph(task) && button("Send signal…", () => sendSignal(task)),
     ENDED.has(task.status) &&
       !task.parent_task_id &&
       button("Delete…", () => deleteTask(task, run.costs.get(task.id)?.tasks - 1), { class: "danger" }),
