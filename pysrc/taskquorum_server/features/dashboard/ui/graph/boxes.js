@@ -2,8 +2,12 @@
 // Draws the boxes and edges of a graph that layers.js has arranged.
 
 import { h } from "../dom.js";
-import { between, duration, number, plural } from "../format.js";
+import { duration, number, plural } from "../format.js";
 import { ENDED, statusName, toneOf } from "../parts.js";
+import { EVENTS_MAX } from "../run/attempts.js";
+import { agentsOf, periodsOf, workedMs } from "../run/periods.js";
+
+/** @import { Timelines } from "../run/timelines.js" */
 
 /**
  * @typedef {object} GraphNode
@@ -51,8 +55,9 @@ function cut(text, most) {
  * @param {Layout} layout
  * @param {Box | undefined} selected
  * @param {(box: Box) => string} groupHref Returns the URL that opens a group.
+ * @param {Timelines} timelines
  */
-export function drawLayout({ boxes, links }, selected, groupHref) {
+export function drawLayout({ boxes, links }, selected, groupHref, timelines) {
   const byId = new Map(boxes.map((box) => [box.id, box]));
   const edges = links.map((link) => {
     const [from, to] = [byId.get(link.from), byId.get(link.to)];
@@ -61,7 +66,8 @@ export function drawLayout({ boxes, links }, selected, groupHref) {
     return h("path.edge", { key: `${from.id} ${to.id}`, class: isDone && "done", d: path([from, ...link.stops, to]) });
   });
   const drawn = boxes.map((box) => {
-    const { tone, label, title, detail, share, link } = box.tasks.length === 1 ? taskFace(box.tasks[0]) : groupFace(box.tasks);
+    const face = box.tasks.length === 1 ? taskFace(box.tasks[0], timelines) : groupFace(box.tasks);
+    const { tone, label, title, detail, share, link } = face;
     const [x, y] = [left(box), top(box)];
     return h(
       "svg:a.box",
@@ -94,17 +100,41 @@ function path([first, ...others]) {
   return drawn;
 }
 
-/** @param {GraphNode} task */
-function taskFace(task) {
-  const [title, status] = [task.name ?? task.task_type, statusName(task).replaceAll("_", " ")];
-  const [isRunning, ran] = [task.status === "running", between(task.started_at, task.completed_at)];
-  const settled = ran === null ? status : `${status} in ${duration(ran)}`;
+/**
+ * Returns the work of a finished task, or null if it has none or its events are not loaded. The task's own `started_at` cannot
+ * replace the events, because it belongs to the last attempt.
+ * @param {GraphNode} task
+ * @param {Timelines} timelines
+ */
+function workOf(task, timelines) {
+  const events = timelines.get(task.id);
+  if (!events || !task.completed_at) return null;
+  const end = Date.parse(task.completed_at);
+  const periods = periodsOf({ events }, end);
+  const attempts = periods.filter((period) => period.agent).length;
+  if (attempts === 0) return null;
+  const atLeast = events.length > EVENTS_MAX ? "≥" : "";
+  const time = `${atLeast}${duration(workedMs(periods, end))}`;
+  return { time, words: `${time} of work in ${atLeast}${plural(attempts, "attempt")} on ${agentsOf(periods).join(", ")}` };
+}
+
+/**
+ * @param {GraphNode} task
+ * @param {Timelines} timelines
+ */
+function taskFace(task, timelines) {
+  const title = task.name ?? task.task_type;
+  const status = statusName(task).replaceAll("_", " ");
+  const work = workOf(task, timelines);
+  const isAdvancingGraph = task.status === "waiting" && task.progress > 0;
+  const showsProgress = task.status === "running" || isAdvancingGraph;
+  const settled = work ? `${status} in ${work.time}` : status;
   return {
     tone: toneOf(statusName(task)),
-    label: `${title} (${task.task_type}): ${status}`,
+    label: `${title} (${task.task_type}): ${status}${work ? `, ${work.words}` : ""}`,
     title,
-    detail: isRunning ? `${task.assigned_agent_id}, ${Math.round(task.progress * 100)} %` : settled,
-    share: isRunning ? task.progress : 0,
+    detail: showsProgress ? `${task.assigned_agent_id ?? status}, ${Math.round(task.progress * 100)} %` : settled,
+    share: showsProgress ? task.progress : 0,
     link: `#/tasks/${task.id}`,
   };
 }

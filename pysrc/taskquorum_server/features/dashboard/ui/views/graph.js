@@ -13,6 +13,7 @@ import { arrange } from "../layers.js";
 import { agentLink, bar, button, ENDED, part, state, table, taskLink, taskState } from "../parts.js";
 import { Resource } from "../resource.js";
 import { href, replaceQuery, tenant } from "../route.js";
+import { newTimelines, wantTimelines } from "../run/timelines.js";
 
 /** @typedef {import("../graph/boxes.js").GraphNode} GraphNode */
 /** @typedef {import("../graph/boxes.js").Box} Box */
@@ -30,6 +31,7 @@ export const styles = ["graph/graph.css"];
 export const keepsData = true;
 
 let viewport = new Viewport();
+let timelines = newTimelines();
 /** @type {{signature: string, ids: Set<string>, layout: Layout} | null} The layout is reused until tasks or edges are added. */
 let arranged = null;
 /** @type {{key: string, resource: Resource<any>} | null} The graph has no error messages, so the shown failure is read separately. */
@@ -38,6 +40,8 @@ let failedTask = null;
 let revealed = "";
 
 export function leave() {
+  timelines.stop();
+  timelines = newTimelines();
   failedTask?.resource.stop();
   [viewport, arranged, failedTask, revealed] = [new Viewport(), null, null, ""];
 }
@@ -92,6 +96,9 @@ export function draw(data, place) {
     revealed = "";
     replaceQuery({ task: failures[(position + 1) % failures.length].id });
   }
+  const ungrouped = layout.boxes.filter((box) => box.tasks.length === 1).map((box) => box.tasks[0]);
+  const finished = ungrouped.filter((task) => task.completed_at);
+  wantTimelines(timelines, finished);
   /** @param {Box} box */
   const groupHref = (box) => href(`graphs/${place.id}`, { group: box.id });
   return [
@@ -106,7 +113,7 @@ export function draw(data, place) {
       button("Next failure", nextFailure, { disabled: failures.length === 0 }),
       viewport.controls(),
     ),
-    viewport.draw(sizeOf(layout), drawLayout(layout, selected, groupHref)),
+    viewport.draw(sizeOf(layout), drawLayout(layout, selected, groupHref, timelines)),
     selected && selected.tasks.length > 1 && group(selected, place),
   ];
 }
