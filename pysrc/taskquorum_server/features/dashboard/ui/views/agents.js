@@ -1,6 +1,7 @@
 // Agents: what they declared and what was learned of them, their load, and what they hold.
 
 import { drainAgent, resumeAgent } from "../actions.js";
+import { devicesOf, Speeds, taskTypesOf } from "../agent_figures.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { duration, level, number, percent } from "../format.js";
@@ -11,6 +12,13 @@ export const title = (data) => data?.agent?.agent_id ?? "Agents";
 export const kinds = ["agent", "task"];
 
 const PAGE = 200;
+
+let speeds = new Speeds();
+
+export function leave() {
+  speeds.stop();
+  speeds = new Speeds();
+}
 
 /** One agent is asked of the leader, which alone knows what was learned. */
 export async function load({ id, query }, signal) {
@@ -28,19 +36,23 @@ const tool = (agent) =>
 const slots = (agent) => agent.resources.slots ?? 1;
 
 function list(page) {
+  speeds.want(page.items);
   const columns = [
-    { name: "Agent", cell: (agent) => agentLink(agent.agent_id) },
+    { name: "Agent", cell: (agent) => h("div.wrapped", null, agentLink(agent.agent_id)) },
     { name: "Status", cell: (agent) => state(agent.status) },
     {
       name: "Slots",
       cell: (agent) => bar(agent.held.length / slots(agent), `${number(agent.held.length)} of ${number(slots(agent))}`),
     },
-    { name: "Node", from: "s", cell: (agent) => agent.node_id ?? "–" },
-    { name: "Capabilities", from: "m", cell: (agent) => marks(agent.capabilities, level) },
-    { name: "Completed", num: true, from: "m", cell: (agent) => number(agent.completed) },
+    { name: "Task types", from: "s", cell: taskTypesOf },
+    { name: "Capabilities", from: "m", cell: (agent) => h("div.wrapped", null, marks(agent.capabilities, level)) },
+    { name: "Median time", from: "m", cell: (agent) => speeds.draw(agent) },
+    { name: "Devices", from: "m", cell: (agent) => devicesOf(agent) ?? "–" },
+    { name: "Completed", num: true, from: "xl", cell: (agent) => number(agent.completed) },
     { name: "Success", num: true, from: "s", cell: (agent) => percent(agent.success) },
-    { name: "Leases lost", num: true, from: "l", cell: (agent) => number(agent.leases_lost) },
-    { name: "Changed", num: true, from: "l", cell: (agent) => ago(agent.changed_at) },
+    { name: "Node", from: "xl", cell: (agent) => agent.node_id ?? "–" },
+    { name: "Leases lost", num: true, from: "xl", cell: (agent) => number(agent.leases_lost) },
+    { name: "Changed", num: true, from: "xl", cell: (agent) => ago(agent.changed_at) },
     { name: h("span.unseen", null, "Actions"), cell: tool },
   ];
   return [
@@ -79,9 +91,11 @@ function one(agent) {
       ["Epoch", number(agent.agent_epoch)],
       ["Task types", agent.task_types.join(", ") || "any"],
       ["Resources", marks(agent.resources, number)],
+      ["Devices", devicesOf(agent)],
       ["Labels", Object.keys(agent.labels).length ? marks(agent.labels) : null],
       ["Completed", number(agent.completed)],
       ["Failed", number(agent.failed)],
+      ["Success", percent(agent.success)],
       ["Leases lost", number(agent.leases_lost)],
       ["Bids kept", percent(agent.bid_trust)],
       ["Registered", ago(agent.registered_at)],
@@ -140,14 +154,14 @@ function classes(rows) {
   const columns = [
     { name: "Task type", cell: (row) => row.task_type },
     { name: "Needs", from: "s", cell: (row) => marks(row.capabilities, level) },
-    { name: "Success", num: true, cell: (row) => percent(row.success) },
     { name: "Outcomes", num: true, cell: (row) => number(row.outcomes) },
     { name: "Median", num: true, cell: (row) => duration(row.p50_ms) },
     { name: "90th percentile", num: true, cell: (row) => duration(row.p90_ms) },
+    { name: "Estimated chance of success", num: true, cell: (row) => level(row.success) },
   ];
   return part(
     "By task type",
-    null,
+    { note: "The scheduler's estimate starts at 0.50, and approaches the share of successes as outcomes are recorded." },
     table({
       caption: "By task type",
       columns,
