@@ -69,6 +69,7 @@ nav:
           - guides/typescript.md
           - guides/typescript-agents.md
       - Advanced coordination:
+          - guides/fleets.md
           - guides/graphs.md
           - guides/keys.md
           - guides/locks.md

@@ -36,6 +36,7 @@ from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 MODEL_PAGES = [
+    "docs/guides/fleets.md",
     "docs/guides/model-calls.md",
     "docs/reference/model-calls.md",
     *sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/integrations/**/*.md")),

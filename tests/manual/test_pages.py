@@ -34,7 +34,7 @@ def test_examples_run_as_printed(page: str, node: Node, tmp_path: Path) -> None:
 
 
 def test_only_isolated_pages_import_a_model_sdk() -> None:
-    sdk = re.compile(r"^\s*(from|import) (openai|anthropic|agents|pydantic_ai|langchain\w*|langgraph)\b", re.MULTILINE)
+    sdk = re.compile(r"^\s*(from|import) (a2a|openai|anthropic|agents|pydantic_ai|langchain\w*|langgraph)\b", re.MULTILINE)
     importing = {page for page in PAGES if any(sdk.search(block.code) for block in read_blocks(ROOT / page))}
     assert importing <= set(MODEL_PAGES)
 
