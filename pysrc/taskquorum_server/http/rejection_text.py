@@ -15,6 +15,7 @@ REASONS: dict[str, str] = {
         "the signal was not queued, because the tenant's checkpoints and queued signals would exceed its max_bytes of {0}. "
         "Raise that limit, or send the signal when the task waits for it."
     ),
+    "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",
     "session_in_use": (
         "the state cannot be changed and items cannot be removed while the turn {0} runs. Wait for it, or only append."

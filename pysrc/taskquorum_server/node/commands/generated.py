@@ -241,6 +241,8 @@ class Fail(Command):
     retryable: bool = False
     retry_after_ms: int | None = None
     cost: Mapping[str, int] = {}
+    refuses_plan: bool = False
+    needs_new_plan: bool = False
 
 
 class KeyCondition(Part):
@@ -675,6 +677,8 @@ class CallTasks(Command):
     tasks: Sequence[TaskSpec]
     reads: Mapping[str, int] = {}
     entries: Sequence[Entry] = []
+    is_graph: bool = False
+    members: Sequence[TaskSpec] = []
 
 
 class HandBack(Part):

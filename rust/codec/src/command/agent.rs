@@ -217,6 +217,12 @@ pub struct Fail {
     #[prost(message, repeated, tag = "8")]
     #[serde(deserialize_with = "json::amounts")]
     pub cost: Vec<Amount>,
+    /// True if the server has refused the plan that the attempt returned. Added in machine version 14, like `needs_new_plan`.
+    #[prost(bool, tag = "9")]
+    pub refuses_plan: bool,
+    /// True if the fault is in the plan itself, so that returning it again would not help.
+    #[prost(bool, tag = "10")]
+    pub needs_new_plan: bool,
 }
 
 /// Confirms that the function of a revoked attempt is no longer running on its agent.

@@ -270,6 +270,12 @@ pub struct CallTasks {
     /// The step metadata for each element of `tasks`. The list is empty if the agent sends no such metadata.
     #[prost(message, repeated, tag = "8")]
     pub entries: Vec<Entry>,
+    /// True if the only element of `tasks` is the parent of a graph. Added in machine version 14, like `members`.
+    #[prost(bool, tag = "9")]
+    pub is_graph: bool,
+    /// The tasks of that graph, in the same form as in [`super::Expand`].
+    #[prost(message, repeated, tag = "10")]
+    pub members: Vec<TaskSpec>,
 }
 
 /// Ends the attempt and suspends the task until one of the conditions is met. With no condition, the task is ready immediately.

@@ -13,6 +13,9 @@ pub struct UnlistedEffects {
     /// Always `None` before machine version 13.
     #[prost(message, optional, tag = "3")]
     pub dropped: Option<DroppedChildren>,
+    /// The awaited graphs that did not complete. Their effects are in doubt for later graphs. Added in machine version 14.
+    #[prost(message, optional, tag = "4")]
+    pub failed_graphs: Option<DroppedChildren>,
 }
 
 /// The children with effects that a retry from a step or a fork has left behind.

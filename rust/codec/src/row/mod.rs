@@ -64,7 +64,7 @@ pub use step::{
     VERSION_LABEL,
 };
 pub use stopping::{STOP_LABEL, StoppingRow};
-pub use task::{HeldBack, OrderedRun, Positions, Status, TaskError, TaskRow, WarningsRow, task_value};
+pub use task::{HeldBack, OrderedRun, PlanRefusals, Positions, Status, TaskError, TaskRow, WarningsRow, task_value};
 
 /// The column families of the state store. Their names are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -331,6 +331,11 @@ impl TaskRow {
         child.call.is_none() && self.joins_epoch(child.parent_epoch)
     }
 
+    /// Returns whether the task is the parent of a graph that another task awaits. It never runs, unlike a child that expands.
+    pub fn is_awaited_graph(&self) -> bool {
+        self.call.is_some() && self.join.is_some() && self.attempts == 0
+    }
+
     /// Returns whether the children that this task added in the attempt with this `epoch` count when deciding if the task
     /// completes. This does not apply to children that the task awaits as steps, which never count.
     pub fn joins_epoch(&self, epoch: u32) -> bool {

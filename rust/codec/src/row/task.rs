@@ -403,6 +403,19 @@ pub struct TaskRow {
     /// The devices of its agent that the current attempt uses, as a bit set. Added in machine version 14.
     #[prost(uint64, tag = "220")]
     pub devices: u64,
+    /// Set once a plan of this planning task has been refused. Added in machine version 14.
+    #[prost(message, optional, boxed, tag = "221")]
+    pub plan_refusals: Option<Box<PlanRefusals>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PlanRefusals {
+    /// Number of refusals since the last manual retry. Completing a step does not reset these failures.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// The faults of the last plan that the task had to make again.
+    #[prost(string, tag = "2")]
+    pub faults: String,
 }
 
 /// A range of positions among the children of one task. It includes `start` and excludes `end`.

@@ -143,6 +143,12 @@ fn effects_in_doubt_for_a_child_need_version_14() {
 }
 
 #[test]
+fn awaited_graphs_and_refused_plans_need_version_14() {
+    assert_eq!(common::fleet::graph_call().machine_version(), 14);
+    assert_eq!(common::fleet::refused_plan().machine_version(), 14);
+}
+
+#[test]
 fn protected_claims_need_version_14_and_the_hints_of_a_lock_request_are_dropped_below_it() {
     let mut submit = common::fleet::protected_submit();
     submit.adapt_to(13);

@@ -181,6 +181,7 @@ fn attempts() -> Vec<Body> {
             retryable: true,
             retry_after_ms: Some(100),
             cost: vec![amount()],
+            ..Fail::default()
         }),
     ]
 }

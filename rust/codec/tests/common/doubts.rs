@@ -14,7 +14,7 @@ pub fn samples() -> Vec<Sample> {
     let effects = UnlistedEffects {
         started: EffectSet { names, has_all: false },
         in_doubt: EffectSet { names: Vec::new(), has_all: true },
-        dropped: None,
+        ..UnlistedEffects::default()
     };
     let call = CallTasks { entries: vec![Entry { may_repeat: true, ..Entry::default() }], ..CallTasks::default() };
     let tokens = |amount| vec![Amount { name: text("tokens"), amount }];

@@ -12,6 +12,22 @@ pub fn call_with_doubts() -> Body {
     Body::CallTasks(CallTasks { entries: vec![Entry { effects_in_doubt, ..Entry::default() }], ..CallTasks::default() })
 }
 
+pub fn graph_call() -> Body {
+    let members = vec![TaskSpec { name: text("member"), ..TaskSpec::default() }];
+    Body::CallTasks(CallTasks { is_graph: true, members, ..CallTasks::default() })
+}
+
+pub fn refused_plan() -> Body {
+    Body::Fail(Fail { refuses_plan: true, needs_new_plan: true, ..Fail::default() })
+}
+
+fn task_with_failed_plans() -> TaskRow {
+    let failed = DroppedChildren { effects: EffectSet { names: Vec::new(), has_all: true }, ..DroppedChildren::default() };
+    let effects = UnlistedEffects { failed_graphs: Some(failed), ..UnlistedEffects::default() };
+    let refusals = PlanRefusals { count: 2, faults: text("a cycle") };
+    TaskRow { effects: Some(effects.into()), plan_refusals: Some(refusals.into()), ..TaskRow::default() }
+}
+
 pub fn protected_submit() -> Body {
     let sharing = Sharing { protects_claims: Some(true), ..Sharing::default() };
     Body::Submit(Submit { tasks: vec![TaskSpec { sharing: Some(sharing.into()), ..TaskSpec::default() }], ..Submit::default() })
@@ -73,6 +89,9 @@ pub fn samples() -> Vec<Sample> {
         row_sample("task_tracked_reads", task_with_reads()),
         frame_sample("command_assign_ranked", FrameKind::EntryPayload, entry(ranked_agents())),
         row_sample("task_on_devices", task_on_devices()),
+        frame_sample("command_call_tasks_graph", FrameKind::EntryPayload, entry(graph_call())),
+        frame_sample("command_fail_refused_plan", FrameKind::EntryPayload, entry(refused_plan())),
+        row_sample("task_failed_plans", task_with_failed_plans()),
         row_sample("lost_claims", lost_claims()),
         row_sample("lock_placeholder", LockRow { waiting: vec![wait], ..LockRow::default() }),
         frame_sample("command_call_tasks_effects_in_doubt", FrameKind::EntryPayload, entry(call_with_doubts())),

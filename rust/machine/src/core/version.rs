@@ -56,6 +56,7 @@ const CUSTOMERS_VERSION: u32 = 13;
 ///
 /// It notices lost claims and can protect them, settles reads of keys, and keeps the order of lock waiters that have no slot.
 /// It chooses a task's devices, moves no attempt during an effect, and counts a bidder's outstanding awards.
+/// A task can await a graph, a failed child's step names its root cause, and a planner repeats its last step after a refusal.
 const FLEET_VERSION: u32 = 14;
 
 impl Machine {
@@ -168,6 +169,10 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn counts_awards(&self) -> bool {
+        self.machine.meta().machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn describes_failed_graphs(&self) -> bool {
         self.machine.meta().machine_version >= FLEET_VERSION
     }
 

@@ -13,6 +13,7 @@ use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
 use crate::core::state_context::StateContext;
+use crate::steps::graph_calls::hash_of_graph;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
 use crate::steps::rows::{has_room, in_state};
 use crate::steps::{dropped_children, effects};
@@ -20,17 +21,13 @@ use crate::tasks::attempts::AttemptRef;
 use crate::tasks::submit::Shape;
 use crate::tasks::task::{parent_of, status_of};
 
-/// Hashes a child's spec, ignoring its id and estimates, so that two calls for the same work have the same hash.
+/// Returns a child's spec without its id and estimates, so that two calls for the same work have equal specs.
+pub(super) fn as_asked(spec: &TaskSpec) -> TaskSpec {
+    TaskSpec { id: Vec::new(), predicted_ms: 0, has_priority: false, has_retry: false, cost_estimate: Vec::new(), ..spec.clone() }
+}
+
 fn hash_of(spec: &TaskSpec) -> Vec<u8> {
-    let asked = TaskSpec {
-        id: Vec::new(),
-        predicted_ms: 0,
-        has_priority: false,
-        has_retry: false,
-        cost_estimate: Vec::new(),
-        ..spec.clone()
-    };
-    xxh3_128(&asked.encode_to_vec()).to_be_bytes().to_vec()
+    xxh3_128(&as_asked(spec).encode_to_vec()).to_be_bytes().to_vec()
 }
 
 /// Returns the error to record in the parent's step for a child that did not complete.
@@ -68,7 +65,7 @@ impl ApplyContext<'_> {
                 replayed = true;
                 continue;
             }
-            let body_hash = hash_of(spec);
+            let body_hash = if command.is_graph { hash_of_graph(spec, &command.members) } else { hash_of(spec) };
             let row = self.row_or_new(id, before, step)?;
             let earlier = self.earlier_child(id, &row, &body_hash)?;
             let may_repeat =
@@ -89,7 +86,10 @@ impl ApplyContext<'_> {
                     let submit_position = self.steps_of(id)?.last_number.saturating_add(CHILDREN_MAX as u32);
                     let call = Some(step.clone().into());
                     let kept = command.entries.get(position).map_or(&[][..], |entry| &entry.effects_in_doubt);
-                    let effects = effects::inherited(self.task(id)?, may_repeat, kept);
+                    let mut effects = effects::inherited(self.task(id)?, may_repeat, kept);
+                    if command.is_graph {
+                        effects::inherit_from_failed_graphs(self.task(id)?, &mut effects);
+                    }
                     let row = TaskRow { call, body_hash, submit_position, effects, ..inheritance.child(spec) };
                     dropped_children::claim(self.task(id)?, &row);
                     self.insert(child, row, &spec.payload)?;
@@ -105,6 +105,9 @@ impl ApplyContext<'_> {
             self.forget_losses(id)?;
         }
         added.iter().try_for_each(|child| self.place(*child))?;
+        if let Some(graph) = added.first().filter(|_| command.is_graph) {
+            self.add_members(*graph, &command.members)?;
+        }
         self.cascade()?;
         self.answer_steps(id, replayed, StepOutcome::default())
     }
@@ -132,6 +135,9 @@ impl ApplyContext<'_> {
                 "/tasks",
                 format!("calls nest at most {CALL_DEPTH_MAX} deep: call in a loop instead"),
             );
+        }
+        if command.is_graph {
+            return Ok(vec![self.check_graph_parent(id, command)?]);
         }
         let row = self.task(id)?;
         let (tenant, funding) = (row.tenant.clone(), Funding::of(row));
@@ -193,9 +199,21 @@ impl ApplyContext<'_> {
         }
         let mut outcome = StepRow { error, child_id: child.to_vec(), ..in_state(called, StepState::Completed) };
         outcome.arrived_cluster_us = self.note_arrival(parent)?;
+        if let Some(error) = outcome.error.as_mut().filter(|_| self.state.describes_failed_graphs()) {
+            self.doubt_failed_graph(parent, child)?;
+            let details = self.describe_failed_children(child, error)?;
+            if has_room(self.steps_of(parent)?, 0, details.len()) {
+                outcome.error_details = details;
+            }
+        }
         if outcome.error.is_none() {
-            let result = match self.task(child)?.small_value(ValueKind::Result) {
+            let row = self.task(child)?;
+            let result = match row.small_value(ValueKind::Result) {
                 Some(result) => Some(result.to_vec()),
+                None if row.is_awaited_graph() => {
+                    let graph = row.clone();
+                    self.graph_result(child, &graph)?
+                }
                 None => self.state.written_or_stored(Cf::Value, &key::value(child, ValueKind::Result, 0))?,
             };
             let result = result.unwrap_or_else(|| b"null".to_vec());

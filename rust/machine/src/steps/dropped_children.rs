@@ -5,6 +5,8 @@
 //!
 //! A new child with the same spec *claims* a dropped one. Once all are claimed, only the effects with a key stay in doubt, so
 //! that the later items of a loop need no decision. The doubts end when the task forgets its steps for the second time.
+//!
+//! The effects of an awaited graph that did not complete are remembered for as long, but are in doubt only for later graphs.
 
 use codec::TaskId;
 use codec::command::StepState;
@@ -51,14 +53,34 @@ pub(super) fn claim(parent: &mut TaskRow, child: &TaskRow) {
     }
 }
 
+/// Notes that the task forgets its steps. Removes and returns the children if that happens for the second time.
+fn age(children: &mut Option<DroppedChildren>) -> Option<DroppedChildren> {
+    let ended = children.take_if(|children| children.is_forgotten);
+    if let Some(children) = children {
+        children.is_forgotten = true;
+    }
+    ended
+}
+
 impl ApplyContext<'_> {
+    /// Remembers the effects of a child that did not complete, if it is an awaited graph. Its caller may plan the same work again.
+    pub(super) fn doubt_failed_graph(&mut self, caller: TaskId, child: TaskId) -> ApplyResult {
+        let graph = self.task(child)?;
+        let started = started_by(graph);
+        if !graph.is_awaited_graph() || started == EffectSet::default() {
+            return Ok(());
+        }
+        let failed = self.task(caller)?.effects.get_or_insert_default().failed_graphs.get_or_insert_default();
+        insert_all(&mut failed.effects, &started);
+        failed.is_forgotten = false;
+        Ok(())
+    }
+
     /// Records that the task forgets its steps. It gets a warning if that ends the doubts about a child that is still unclaimed.
     pub(super) fn age_dropped_children(&mut self, id: TaskId) -> ApplyResult {
         let Some(effects) = &mut self.task(id)?.effects else { return Ok(()) };
-        let ended = effects.dropped.take_if(|dropped| dropped.is_forgotten);
-        if let Some(dropped) = &mut effects.dropped {
-            dropped.is_forgotten = true;
-        }
+        let ended = age(&mut effects.dropped);
+        age(&mut effects.failed_graphs);
         let is_unclaimed = ended.is_some_and(|dropped| !dropped.unclaimed.is_empty() || dropped.has_unclaimable);
         if is_unclaimed && self.state.notes_rewinds() {
             let message = "A retry or fork has dropped a child with effects. The task has forgotten its steps twice since then, \

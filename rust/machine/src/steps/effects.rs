@@ -96,7 +96,15 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool, kept: &[EffectInDoub
         insert(&mut effects.in_doubt, &EffectName { name: name.clone(), key: None, digest });
     }
     effects.started = EffectSet::default();
+    effects.failed_graphs = None;
     Some(effects).filter(|effects| effects.in_doubt != EffectSet::default())
+}
+
+/// Puts the effects of the caller's failed graphs in doubt for its new graph, whose [`TaskRow::effects`] is `effects`.
+pub(super) fn inherit_from_failed_graphs(caller: &TaskRow, effects: &mut Option<Box<UnlistedEffects>>) {
+    if let Some(failed) = caller.effects.as_ref().and_then(|effects| effects.failed_graphs.as_ref()) {
+        insert_all(&mut effects.get_or_insert_default().in_doubt, &failed.effects);
+    }
 }
 
 impl ApplyContext<'_> {

@@ -296,7 +296,8 @@ impl ApplyContext<'_> {
         if state == StepState::Completed && record.advances {
             let stale_rollbacks = self.steps_of(id)?.stale_rollbacks;
             let row = self.task(id)?;
-            row.failures = row.failures.min(stale_rollbacks);
+            let refused_plans = row.plan_refusals.as_ref().map_or(0, |refusals| refusals.count);
+            row.failures = row.failures.min(stale_rollbacks + refused_plans);
         }
         // Merely starting a step with side effects does not count as progress, so the count of lost attempts is not reset. A task
         // whose step always crashes its agent is therefore parked eventually.

@@ -57,6 +57,9 @@ impl ApplyContext<'_> {
             self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, "agent_stopped")?;
         } else {
             self.fail_attempt(id, error, command.retry_after_ms, false)?;
+            if command.refuses_plan {
+                self.refuse_plan(id, command)?;
+            }
         }
         self.cascade()?;
         self.answer(id)

@@ -118,7 +118,7 @@ pub(crate) struct GraphEdits {
     /// Pairs of (dependency, dependent) for the tasks that this command submits.
     pub(super) new_links: BTreeSet<(TaskId, TaskId)>,
     /// Pairs of (parent, child) for the tasks that this command submits.
-    pub(super) new_children: BTreeSet<(TaskId, TaskId)>,
+    pub(crate) new_children: BTreeSet<(TaskId, TaskId)>,
     pub(super) new_gang_members: GangMembers,
 }
 
@@ -225,7 +225,7 @@ impl ApplyContext<'_> {
 
     /// Completes a waiting parent task if enough of its children have completed, or fails it if that is no longer possible.
     /// `last` is appended to the failure message.
-    pub(super) fn decide_join(&mut self, parent: TaskId, last: &str) -> ApplyResult {
+    pub(crate) fn decide_join(&mut self, parent: TaskId, last: &str) -> ApplyResult {
         let row = self.task(parent)?;
         match joined(row) {
             Joined::NotYet => Ok(()),

@@ -66,7 +66,7 @@ impl ApplyContext<'_> {
     }
 
     /// Adds children to a live task, either all of them or none.
-    fn add_children(&mut self, parent: TaskId, specs: &[TaskSpec], join: Option<Join>) -> ApplyResult {
+    pub(crate) fn add_children(&mut self, parent: TaskId, specs: &[TaskSpec], join: Option<Join>) -> ApplyResult {
         if specs.is_empty() && self.state.allows_empty_graphs() {
             return self.change_join(parent, join);
         }

@@ -10,7 +10,7 @@ use crate::core::limits::{FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
 use crate::steps::effects;
 use crate::steps::versions::{pin, required_version};
 use crate::tasks::spec::row_of;
-use crate::tasks::task::{label_bytes, status_of};
+use crate::tasks::task::{label_bytes, parent_of, status_of};
 
 /// The labels that hold a task's trace context.
 const TRACE_LABELS: [&str; 2] = ["traceparent", "tracestate"];
@@ -24,7 +24,7 @@ pub(crate) struct Inheritance {
     keeps_constraints: bool,
     /// True if a planning task adds the children. Like the tasks of a submitted graph, they get all of the graph's labels.
     is_planned: bool,
-    /// The agent that runs the parent.
+    /// The agent that runs the parent. For an awaited graph, it is the agent that runs the caller.
     agent: std::sync::Arc<codec::row::AgentRow>,
 }
 
@@ -59,14 +59,11 @@ impl ApplyContext<'_> {
         if lacks_labels {
             row.labels.clear();
         }
-        Ok(Inheritance {
-            agent: self.agents.row(&row.assigned_agent_id),
-            parent,
-            row,
-            lacks_labels,
-            keeps_constraints,
-            is_planned,
-        })
+        let agent_id = match parent_of(&row).filter(|_| row.is_awaited_graph()) {
+            Some(caller) => self.task(caller)?.assigned_agent_id.clone(),
+            None => row.assigned_agent_id.clone(),
+        };
+        Ok(Inheritance { agent: self.agents.row(&agent_id), parent, row, lacks_labels, keeps_constraints, is_planned })
     }
 }
 

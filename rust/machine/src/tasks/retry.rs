@@ -115,6 +115,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         row.lost_agents.clear();
         row.stale_reruns = 0;
+        row.plan_refusals.iter_mut().for_each(|refusals| refusals.count = 0);
         (row.failures, row.losses, row.confirm_start, row.suspect) = (0, 0, false, false);
         (row.error, row.completed_wall_us, row.created_cluster_us) = (None, 0, cluster_us);
         Ok(())

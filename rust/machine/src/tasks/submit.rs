@@ -321,7 +321,7 @@ fn takes_something(sharing: &Sharing) -> bool {
 }
 
 /// Validates the fields of a task spec. Returns the task's id, or the invalid field and an error message.
-pub(super) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, String)> {
+pub(crate) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, String)> {
     let Ok(id) = TaskId::from_slice(&spec.id) else { return Err(("/id", "a task id has 16 bytes".into())) };
     if spec.task_type.is_empty() || spec.task_type.len() > limits::NAME_BYTES_MAX {
         return Err(("/task_type", format!("must have 1 to {} bytes", limits::NAME_BYTES_MAX)));

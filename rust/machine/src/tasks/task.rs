@@ -152,7 +152,7 @@ pub(crate) fn decode_task(row: &mut TaskRow, id: TaskId, value: &[u8], skipped: 
 }
 
 /// Decodes the whole stored row of the task `id`.
-pub(super) fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
+pub(crate) fn task_row(id: TaskId, value: &[u8]) -> Result<TaskRow, ReadError> {
     let mut row = TaskRow::default();
     decode_task(&mut row, id, value, &[]).map(|()| row)
 }

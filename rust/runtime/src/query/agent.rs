@@ -25,7 +25,7 @@ pub struct AgentQuery {
     /// Label filter, as a key and a value.
     #[serde(default)]
     pub label: Option<(String, String)>,
-    /// If set, lists only the agents that may work for this tenant, and shows only their task types.
+    /// If set, lists only the agents that may work for this tenant, and shows only their task types and capabilities.
     #[serde(default)]
     pub types_for: Option<String>,
     pub limit: usize,
@@ -114,6 +114,7 @@ pub fn agents(rows: &dyn StateRead, query: &AgentQuery) -> Result<Page> {
                 Some(_) => {
                     let mut object = Object::new(&mut items);
                     object.texts("task_types", agent.task_types.iter().map(String::as_str));
+                    super::task::levels(object.value("capabilities"), &agent.capabilities);
                     object.end();
                     Ok(())
                 }

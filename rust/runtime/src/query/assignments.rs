@@ -58,6 +58,9 @@ pub(super) fn write_assignment(
     if let Some(effects) = &task.effects {
         effects_in_doubt(object.value("effects_in_doubt"), effects);
     }
+    if let Some(refusals) = task.plan_refusals.as_ref().filter(|refusals| !refusals.faults.is_empty()) {
+        object.text("plan_faults", &refusals.faults);
+    }
     if task.is_being_cancelled() {
         object.boolean("cancel_requested", true);
     }

@@ -12,7 +12,7 @@ use super::children::each_child;
 use super::json::Object;
 use super::{Result, get, limits, task_row};
 
-type Sums = BTreeMap<String, u64>;
+pub(super) type Sums = BTreeMap<String, u64>;
 
 /// Returns the currency from the cluster's settings.
 pub(super) fn currency(rows: &dyn StateRead) -> Result<Currency> {
@@ -38,7 +38,7 @@ pub(super) fn accounting(object: &mut Object<'_>, rows: &dyn StateRead, task: &T
 
 /// Adds the cost of all attempts and steps of one task to `sums`. Returns false if a cost was left out because `sums` already has
 /// the maximum number of distinct units.
-fn add_cost(sums: &mut Sums, task: &TaskRow) -> bool {
+pub(super) fn add_cost(sums: &mut Sums, task: &TaskRow) -> bool {
     let past = task.spending.iter().flat_map(|spending| &spending.past_cost);
     let mut fits = true;
     for cost in task.cost.iter().chain(past).chain(task.steps.iter().flat_map(|steps| &steps.spent)) {

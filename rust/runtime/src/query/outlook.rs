@@ -7,6 +7,7 @@ use codec::TaskId;
 use codec::row::{EventKind, StateRead, Status, index};
 
 use super::capacity::{Kind, capacities};
+use super::cost::{Sums, add_cost};
 use super::json::{self, Object};
 use super::search::{Search, TaskQuery};
 use super::{Metered, Result, meta, task_row};
@@ -34,6 +35,8 @@ struct History {
     transfers: Vec<u64>,
     /// For each cost unit, such as tokens, the amounts that the recent tasks of this type reported.
     costs: BTreeMap<String, Vec<u64>>,
+    /// The sum of what those tasks have spent in all their attempts and steps.
+    spent: Sums,
 }
 
 /// A task type's cost in a unit, such as tokens, is predicted only if at least this many past tasks reported that unit.
@@ -54,8 +57,9 @@ fn high(costs: &[u64]) -> u64 {
 /// * `runs`: completed attempts as `[µs, size hint]`, newest first.
 /// * `transfer_us`: the median time to deliver such a task and its inputs to an agent, or 0 without history.
 /// * `cost`: for each cost unit, such as tokens, the 90th percentile of what past tasks cost.
+/// * `mean_cost`: for each cost unit, the mean of what past tasks spent, including their steps and earlier attempts.
 ///
-/// Only agents that may work for the tenant count. The last three fields depend only on the task type, so they appear only in the
+/// Only agents that may work for the tenant count. The last four fields depend only on the task type, so they appear only in the
 /// first object for each type.
 pub fn outlook(rows: &dyn StateRead, tenant: &str, kinds: &[Kind]) -> Result<Vec<u8>> {
     let capacities = capacities(rows, tenant, kinds)?;
@@ -86,6 +90,11 @@ fn write_history(object: &mut Object<'_>, mut history: History) {
         cost.number(unit, high(costs));
     }
     cost.end();
+    let mut mean = Object::new(object.value("mean_cost"));
+    if history.runs.len() >= COSTS_MIN {
+        history.spent.iter().for_each(|(unit, sum)| mean.number(unit, sum / history.runs.len() as u64));
+    }
+    mean.end();
 }
 
 /// Returns the tenant's newest completed tasks. If a long backlog of newer tasks hides them, it returns tasks that have just
@@ -137,6 +146,7 @@ fn take_runs(rows: &dyn StateRead, tenant: &str, ids: Vec<TaskId>, histories: &m
         history.runs.push((task.completed_wall_us.saturating_sub(task.started_wall_us), task.size_hint));
         let assigned = task.timeline.iter().rfind(|event| event.kind == EventKind::TaskAssigned as i32);
         history.transfers.extend(assigned.map(|event| task.started_wall_us.saturating_sub(event.wall_us)));
+        add_cost(&mut history.spent, &task);
         for cost in &task.cost {
             history.costs.entry(cost.name.clone()).or_default().push(cost.amount);
         }
@@ -191,8 +201,8 @@ mod tests {
         assert_eq!(
             found,
             json!([
-                {"agents": 1, "at_once": 3, "runs": [], "transfer_us": 0, "cost": {}},
-                {"agents": 2, "at_once": 12, "runs": [], "transfer_us": 0, "cost": {}},
+                {"agents": 1, "at_once": 3, "runs": [], "transfer_us": 0, "cost": {}, "mean_cost": {}},
+                {"agents": 2, "at_once": 12, "runs": [], "transfer_us": 0, "cost": {}, "mean_cost": {}},
             ])
         );
     }

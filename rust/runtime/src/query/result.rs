@@ -121,7 +121,8 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
     })?;
     let mut out = Vec::new();
     let mut object = Object::new(&mut out);
-    let mut room = limits::INLINE_BYTES_MAX;
+    // The caller of an awaited graph gets this object as a step's result, and has no client with which to follow a link.
+    let mut room = if task.is_awaited_graph() { limits::PAGE_BYTES_MAX } else { limits::INLINE_BYTES_MAX };
     members.retain(|member| !inner.contains(&member.id));
     make_labels_unique(members.iter_mut().collect());
     for leaf in &members {

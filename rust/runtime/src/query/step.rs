@@ -231,6 +231,9 @@ pub(super) fn begin_step(object: &mut Object<'_>, c: &command::BeginStep) {
 pub(super) fn call_tasks(object: &mut Object<'_>, c: &command::CallTasks) {
     attempt(object, &c.task_id, c.epoch, &c.agent_id);
     json::array(object.value("tasks"), &c.tasks, super::commands::task);
+    if c.is_graph {
+        json::array(object.value("members"), &c.members, super::commands::task);
+    }
 }
 
 pub(super) fn await_steps(object: &mut Object<'_>, c: &command::AwaitSteps) {

@@ -96,7 +96,7 @@ impl History {
         let task_id = self.pick(task).to_vec();
         let code = if task.is_multiple_of(2) { "429" } else { "boom" }.into();
         let (retry_after_ms, message, cost) = (retryable.then_some(task * 50), String::new(), vec![]);
-        Body::Fail(Fail { task_id, epoch, agent_id, code, retryable, retry_after_ms, message, cost })
+        Body::Fail(Fail { task_id, epoch, agent_id, code, retryable, retry_after_ms, message, cost, ..Fail::default() })
     }
 
     /// Builds one command per agent, with a bid for every possible round. Most of these bids are therefore for the wrong round.

@@ -38,7 +38,7 @@ fn record(words: &Words<'_>) -> StepRecord {
 impl Scenario {
     pub(crate) fn step_command(&mut self, line: &str, words: &Words<'_>) -> Option<Body> {
         Some(match words.at(0) {
-            "step" | "begin" | "call" | "await" | "forget-steps" => self.holder_command(line),
+            "step" | "begin" | "call" | "call-graph" | "await" | "forget-steps" => self.holder_command(line),
             // `raise BUDGET [by=UNIT:AMOUNT,...] [question=]` answers a budget's question. Without `by=`, it declines.
             "raise" => Body::AnswerBudget(AnswerBudget {
                 tenant: budgets::TENANT.into(),
@@ -115,7 +115,38 @@ impl Scenario {
                 let (steps, tasks) = parts.map(call).unzip();
                 let entry = words.options.contains_key("after").then(|| super::journal::entry(&words, StepKind::Child));
                 let entries = entry.map_or(Vec::new(), |entry| vec![entry; line.matches(';').count()]);
-                Body::CallTasks(CallTasks { task_id, epoch, agent_id, generation, steps, tasks, reads, entries })
+                Body::CallTasks(CallTasks {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    steps,
+                    tasks,
+                    reads,
+                    entries,
+                    ..CallTasks::default()
+                })
+            }
+            // Syntax: `call-graph TASK GRAPH [step=] after=`, followed by members that each start with `;`.
+            "call-graph" => {
+                let name = words.options.get("step").copied().unwrap_or(words.at(2));
+                let id = self.task(words.at(2)).to_vec();
+                let parent = TaskSpec { id, task_type: "dag".into(), join: Some(Join::default()), ..TaskSpec::default() };
+                let members = parts.map(|member| self.spec(member.at(0), &member)).collect();
+                let (steps, entries) = (vec![step_id(name)], vec![super::journal::entry(&words, StepKind::Child)]);
+                let tasks = vec![parent];
+                Body::CallTasks(CallTasks {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    generation,
+                    steps,
+                    tasks,
+                    reads,
+                    entries,
+                    is_graph: true,
+                    members,
+                })
             }
             // Syntax: `await TASK [calls=] [ms=] [needs=] [ceiling=] [cost=] [seen=NUMBER]`
             "await" => Body::AwaitSteps(AwaitSteps {

@@ -289,7 +289,20 @@ impl Scenario {
                 let code = words.options.get("code").copied().unwrap_or("boom").to_owned();
                 let (retryable, retry_after_ms) = (!words.flag("final"), words.number("retry_after"));
                 let (message, cost) = (String::new(), cost(words));
-                Body::Fail(Fail { task_id, epoch, agent_id, code, message, retryable, retry_after_ms, cost })
+                let needs_new_plan = words.flag("bad_plan");
+                let refuses_plan = needs_new_plan || words.flag("refused_plan");
+                Body::Fail(Fail {
+                    task_id,
+                    epoch,
+                    agent_id,
+                    code,
+                    message,
+                    retryable,
+                    retry_after_ms,
+                    cost,
+                    refuses_plan,
+                    needs_new_plan,
+                })
             }
             _ => return None,
         })

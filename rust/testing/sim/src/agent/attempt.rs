@@ -165,7 +165,7 @@ impl World {
             let turned_away = shares && this.rng.chance(3_000);
             let (code, message) = (if turned_away { "429" } else { "error" }.into(), "it went wrong".into());
             let retry_after_ms = turned_away.then(|| this.rng.range(100, 2_000));
-            Body::Fail(Fail { task_id, epoch, agent_id, code, message, retryable, retry_after_ms, cost })
+            Body::Fail(Fail { task_id, epoch, agent_id, code, message, retryable, retry_after_ms, cost, ..Fail::default() })
         } else {
             let result = if held.plans { Vec::new() } else { format!("\"{}.{epoch}\"", this.id).into_bytes() };
             // Some results are valid only if a key still has the revision that the task read. The random revision is usually out
