@@ -31,6 +31,7 @@ COMMANDS: Final[dict[str, tuple[float, str]]] = {
     "output": (1, "python -m bench.output"),
     "streams": (1.5, "python -m bench.streams"),
     "customers": (6, "python -m bench.customers"),
+    "plans": (1, "python -m bench.plans"),
     "waits": (1, "python -m bench.waits"),
     "steps": (2, "python -m bench.steps latency rate supervisor calls"),
     "steps_kills": (5, "python -m bench.steps kills"),

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from taskquorum.agent.decorator import step as step
     from taskquorum.agent.exceptions import BudgetExhausted as BudgetExhausted
     from taskquorum.agent.exceptions import Cancelled as Cancelled
+    from taskquorum.agent.exceptions import GraphFailed as GraphFailed
     from taskquorum.agent.exceptions import LeaseLost as LeaseLost
     from taskquorum.agent.exceptions import StepFailed as StepFailed
     from taskquorum.agent.exceptions import Suspended as Suspended
@@ -92,6 +93,7 @@ _HOMES = {
     "Fence": "client.fencing_token",
     "ForbiddenError": "errors",
     "GoneError": "errors",
+    "GraphFailed": "agent.exceptions",
     "InvalidError": "errors",
     "LeaseLost": "agent.exceptions",
     "Lock": "client.locks",
@@ -156,6 +158,7 @@ __all__ = [
     "Fence",
     "ForbiddenError",
     "GoneError",
+    "GraphFailed",
     "InvalidError",
     "LeaseLost",
     "Lock",

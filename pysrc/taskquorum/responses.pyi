@@ -1107,6 +1107,8 @@ class TaskTypeShown(TypedDict):
     agents: int
     p50_ms: float | Any
     p90_ms: float | Any
+    capabilities: NotRequired[dict[str, float]]
+    mean_cost: NotRequired[dict[str, int]]
 
 class TaskTypeUsage(TypedDict):
     completed: int

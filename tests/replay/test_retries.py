@@ -36,10 +36,11 @@ def test_decisions_about_parallel_effects_inside_effects_come_to_an_end():
 
 
 @pytest.mark.cluster
-def test_no_kept_payment_is_made_again_on_a_real_node():
+@pytest.mark.parametrize("with_graphs", [False, True])
+def test_no_kept_payment_is_made_again_on_a_real_node(with_graphs):
     tally = Tally()
     with LocalCluster() as cluster:
-        for shop in run_on_node(cluster, map(generate, SEEDS)):
+        for shop in run_on_node(cluster, [generate(seed, with_graphs=with_graphs) for seed in SEEDS]):
             tally.count(shop, "on a real node")
     assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
 

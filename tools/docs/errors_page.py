@@ -152,6 +152,7 @@ MEANINGS: Final = {
     "internal_invariant": (
         "The command was not applied, because it would have made the cluster's state inconsistent. Report this as a bug."
     ),
+    "graphs_unsupported": "A task has awaited a graph while some nodes run an older release. Upgrade all nodes.",
     "invalid": "A value is out of range, has the wrong type or contradicts another value. Correct it as `detail` describes.",
     "invalid_token": "The token is unknown, expired or revoked, or the JWT was rejected. Get a new token.",
     "journal_unsupported": (
@@ -374,6 +375,7 @@ TASK_ERRORS: Final = {
     ),
     "deadline_exceeded": ("no", "The task exceeded its `queue_ms`, `total_ms` or `deadline`. Allow more time, or add agents."),
     "dependency_failed": ("no", "A task that this task depends on did not complete. Fix that task's problem, then retry."),
+    "graphs_unsupported": ("no", "The task has awaited a graph on nodes of an older release. Upgrade them, then retry the task."),
     "input_timeout": (
         "no",
         "Nobody answered the task's [question](../guides/approvals.md) in time. Retry the task to ask again.",

@@ -55,6 +55,8 @@ export interface components {
             has_steps?: boolean;
             /** @description The effects that may already have happened but have no record in the journal. They belong to work that the cluster has discarded, for example because a dependency was retried. The agent must ask `verify` or a person before it calls one of them. The field is present, and often empty, once the task has had a child. */
             effects_in_doubt?: components["schemas"]["EffectInDoubt"][];
+            /** @description For a planning task, the faults for which its last plan was refused. */
+            plan_faults?: string;
             /** @description The task was cancelled while it was suspended. This attempt replays it so that it can clean up. */
             cancel_requested?: boolean;
             /** @description The units that the task's budgets and `max_cost` limit. Present only if there are any. */

@@ -19,11 +19,12 @@ from hashlib import blake2b
 from types import FrameType
 from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
+from taskquorum import responses
 from taskquorum.agent.attempt.emitting import custom_event
 from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.attempt.state import AttemptRequests, AttemptState, enforces_budget
 from taskquorum.agent.devices import devices_of
-from taskquorum.agent.exceptions import Suspended, TaskFailed
+from taskquorum.agent.exceptions import GraphFailed, Suspended, TaskFailed
 from taskquorum.agent.mistakes import warn_once
 from taskquorum.agent.replay.call import NAME_BYTES_MAX, Default, DurableCall, Outcome, Stage, Work, scope
 from taskquorum.agent.replay.ledger import Life, Phase
@@ -35,13 +36,13 @@ from taskquorum.agent.runtime.interpreter import callers_collections, discards_r
 from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
-from taskquorum.agent.steps import entries, key_reads
+from taskquorum.agent.steps import children, entries, key_reads, task_types
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
-from taskquorum.client.task import Submitted, Task, join_to_wire, rfc3339
+from taskquorum.client.task import Dag, Submitted, Task, join_to_wire, rfc3339
 from taskquorum.common import durations, value_losses
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode
@@ -736,23 +737,24 @@ class Context:
 
     @overload
     def call(
-        self, task: Task, *, returns: type[T], key: Key = None, match: Any = ..., cancel_child: bool = False
+        self, task: Task | Dag, *, returns: type[T], key: Key = None, match: Any = ..., cancel_child: bool = False
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
     def call(
-        self, task: Task, *, key: Key = None, returns: Any = None, match: Any = ..., cancel_child: bool = False
+        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = ..., cancel_child: bool = False
     ) -> Coroutine[Any, Any, Any]: ...
 
     def call(
-        self, task: Task, *, key: Key = None, returns: Any = None, match: Any = Default.AUTO, cancel_child: bool = False
+        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = Default.AUTO, cancel_child: bool = False
     ) -> Any:
-        """Runs a child task and waits for its result. A replay gets the recorded result instead of starting another child.
+        """Runs a child task or a graph and waits for its result. A replay gets the recorded result instead of starting it again.
 
         While this task waits, the agent can use its slot for other tasks.
 
         Args:
-            task: The child task. It is recorded under its name, or under its type if it has no name.
+            task: The child task. It is recorded under its name, or under its type if it has no name. A `Dag` is recorded
+                as `graph` (docs/guides/fleets.md).
             key: Distinguishes calls that have the same name, type and data.
             returns: The type to convert the result to.
             match: A value that identifies the call instead of the child's type and data.
@@ -760,28 +762,29 @@ class Context:
                 a race. By default, the child keeps running until it or this task finishes.
 
         Returns:
-            The child's result.
+            The child's result. For a graph, it is a dict with the result of each task that no other depends on, by name.
 
         Raises:
             StepFailed: The child failed or was cancelled.
+            GraphFailed: The graph was refused or has failed. A cancelled graph or an exhausted budget raises a plain StepFailed.
         """
         return self._children([task], key, [returns], match, cancel_child, False, lambda results: results[0])
 
     @overload
     def gather(
-        self, *tasks: Task | Iterable[Task], returns: type[T], key: Key = None, return_exceptions: Literal[False] = False,
-        cancel_child: bool = False,
+        self, *tasks: Task | Dag | Iterable[Task | Dag], returns: type[T], key: Key = None,
+        return_exceptions: Literal[False] = False, cancel_child: bool = False,
     ) -> Coroutine[Any, Any, list[T]]: ...  # fmt: skip
 
     @overload
     def gather(
-        self, *tasks: Task | Iterable[Task], key: Key = None, return_exceptions: bool = False, returns: Any = None,
+        self, *tasks: Task | Dag | Iterable[Task | Dag], key: Key = None, return_exceptions: bool = False, returns: Any = None,
         cancel_child: bool = False,
     ) -> Coroutine[Any, Any, list[Any]]: ...  # fmt: skip
 
     def gather(
         self,
-        *tasks: Task | Iterable[Task],
+        *tasks: Task | Dag | Iterable[Task | Dag],
         key: Key = None,
         return_exceptions: bool = False,
         returns: Any = None,
@@ -790,7 +793,7 @@ class Context:
         """Runs several child tasks concurrently, like `call`, and waits until all of them have finished.
 
         Args:
-            *tasks: The child tasks, given individually or as iterables.
+            *tasks: The child tasks or graphs, given individually or as iterables.
             key: Distinguishes calls that have the same names, types and data.
             return_exceptions: Whether to return the StepFailed of each unsuccessful child in the list, instead of raising the
                 first one.
@@ -803,18 +806,18 @@ class Context:
         Raises:
             StepFailed: A child failed or was cancelled, and `return_exceptions` is false.
         """
-        children = [task for given in tasks for task in (given if isinstance(given, Iterable) else (given,))]
-        kinds = list(returns) if isinstance(returns, list | tuple) else [returns] * len(children)
-        if len(kinds) != len(children):
+        awaited = [task for given in tasks for task in (given if isinstance(given, Iterable) else (given,))]
+        kinds = list(returns) if isinstance(returns, list | tuple) else [returns] * len(awaited)
+        if len(kinds) != len(awaited):
             raise ValueError(
-                f"returns= has {len(kinds)} types for {len(children)} child tasks. Pass one type for each child, or a "
+                f"returns= has {len(kinds)} types for {len(awaited)} child tasks. Pass one type for each child, or a "
                 "single type for all of them."
             )
-        return self._children(children, key, kinds, Default.AUTO, cancel_child, return_exceptions, list)
+        return self._children(awaited, key, kinds, Default.AUTO, cancel_child, return_exceptions, list)
 
     def _children(
         self,
-        tasks: list[Task],
+        tasks: list[Task | Dag],
         key: Key,
         kinds: list[Any],
         match: Any,
@@ -823,29 +826,23 @@ class Context:
         shape: Callable[[list[Any]], Any],
     ) -> Any:
         for task in tasks:
-            if not isinstance(task, Task):
+            if not isinstance(task, Task | Dag):
                 raise TypeError(
-                    f"a child task must be a Task, got {task!r:.100}. Pass Task('type', data), or use asyncio.gather to "
+                    f"a child task must be a Task or a Dag, got {task!r:.100}. Pass Task('type', data), or use asyncio.gather to "
                     "run steps concurrently."
                 )
         converters = [entries.converter_for(kind, of_step=False) for kind in kinds]
-        # Encode and decode each task to copy it, so that later changes to the caller's data do not affect the child.
         texts = [encode(task.to_wire(), "task") for task in tasks]
         calls = []
         for task, text in zip(tasks, texts, strict=True):
-            wire = decode(text)
-            self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
-            call = entries.draw(
-                self._state,
-                "child",
-                task.name or task.task_type,
-                key,
-                (task.task_type, wire.get("task_data")),
-                match,
-                None,
-                (task.task_type, task.data),
-            )
-            call.request = {"task": wire}
+            if isinstance(task, Task):
+                self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
+            else:
+                for member in task.tasks:
+                    self._warn_of_loss(
+                        member.data, encode(member.data, "task"), f"the data of the child task {member.task_type!r}"
+                    )
+            call = children.draw(self._state, task, text, key, match)
             call.cancels_child = cancel_child
             calls.append(call)
 
@@ -858,7 +855,7 @@ class Context:
                     results.append(entries.value_of(outcome, convert))
                 except TaskFailed as error:
                     was_refused = outcome.child_id is None and outcome.exception is not None
-                    if was_refused:
+                    if was_refused and not isinstance(error, GraphFailed):
                         raise
                     results.append(error)
                     errors.append(error)
@@ -867,6 +864,26 @@ class Context:
             return shape(results)
 
         return entries.perform(self._state, calls, functools.partial(entries.outcomes, self._state, calls), finish)
+
+    def task_types(self, names: Iterable[str] | None = None) -> Coroutine[Any, Any, list[responses.TaskTypeShown]]:
+        """Returns what the agents that serve this task's tenant offer, for a model that plans. The list is recorded.
+
+        Args:
+            names: The types to describe, in this order. By default, all types that are published or that a live agent names.
+
+        Returns:
+            One dict for each type, as from `Client.task_types`.
+        """
+        return task_types.read(self._state, names)  # type: ignore[no-any-return]
+
+    @property
+    def plan_faults(self) -> str:
+        """For the planner of `Task.planned_by`, why its last plan was refused, or an empty string.
+
+        Pass it only to the planner's last step, because the steps before that are replayed (docs/guides/graphs.md).
+        """
+        faults: str = self._state.assignment.get("plan_faults", "")
+        return faults
 
     # ---- questions and signals ------------------------------------------------------------------
 
@@ -1165,11 +1182,11 @@ class Context:
             ProblemError: The cluster rejected the children.
         """
         self._state.check_not_ending()
-        children = list(tasks) if isinstance(tasks, Iterable) else None
-        if children is None or not all(hasattr(task, "to_wire") for task in children):
+        added = list(tasks) if isinstance(tasks, Iterable) else None
+        if added is None or not all(hasattr(task, "to_wire") for task in added):
             given = "a single Task" if isinstance(tasks, Task) else f"{tasks!r:.100}"
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
-        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in children], **join_to_wire(join, count)}
+        body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in added], **join_to_wire(join, count)}
         self._state.has_expanded = True
         if (replay := self._state.replay) is not None:
             call_on(replay.loop, replay.note_expansion)

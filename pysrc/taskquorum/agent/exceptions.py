@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from taskquorum.errors import TaskquorumError
@@ -64,6 +65,35 @@ class StepFailed(TaskFailed):
         super().__init__(code, f"{message} ({where})" if message else where, retryable=False)
         self.step = step
         self.child_id = child_id
+
+
+class GraphFailed(StepFailed):
+    """Raised when an awaited graph was refused or has failed, so that another plan could succeed (docs/guides/fleets.md).
+
+    `message` describes the faults or the root cause in words that a model can use. The code is `plan_refused` if nothing has run.
+
+    Attributes:
+        faults: The faults of a refused graph.
+        cause: The task that has failed by itself, with `task_id`, `name`, `task_type`, `code` and `message`, or None.
+        completed: The ids of the graph's completed tasks, by name. The next graph can depend on them.
+    """
+
+    def __init__(
+        self,
+        code: str,
+        message: str = "",
+        *,
+        step: str = "",
+        child_id: str | None = None,
+        faults: Sequence[str] = (),
+        cause: Mapping[str, Any] | None = None,
+        completed: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(code, message, step=step, child_id=child_id)
+        self.message = message
+        self.faults = list(faults)
+        self.cause = cause
+        self.completed = dict(completed or {})
 
 
 def is_budget_exhausted(error: BaseException | None) -> bool:

@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 
+from taskquorum import responses
 from taskquorum.agent.context import Context
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog
-from taskquorum.client.task import Task
+from taskquorum.client.task import Dag, Task
 from taskquorum.common.blob import Blob
 from taskquorum.common.offloading import Source
 
@@ -85,12 +86,14 @@ class SyncContext(Context):
         def sleep(self, duration: float | timedelta | datetime, **options: Any) -> None: ...  # type: ignore[override]
 
         @overload  # type: ignore[override,no-overload-impl]
-        def call(self, task: Task, *, returns: type[T], **options: Any) -> T: ...
+        def call(self, task: Task | Dag, *, returns: type[T], **options: Any) -> T: ...
 
         @overload
-        def call(self, task: Task, **options: Any) -> Any: ...
+        def call(self, task: Task | Dag, **options: Any) -> Any: ...
 
-        def gather(self, *tasks: Task | Iterable[Task], **options: Any) -> list[Any]: ...  # type: ignore[override]
+        def gather(self, *tasks: Task | Dag | Iterable[Task | Dag], **options: Any) -> list[Any]: ...  # type: ignore[override]
+
+        def task_types(self, names: Iterable[str] | None = None) -> list[responses.TaskTypeShown]: ...  # type: ignore[override]
 
         def ask(self, prompt: str, **options: Any) -> Any: ...
 

@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 from taskquorum import responses
 from taskquorum.client.base import ClientBase
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
+from taskquorum.client.large_graphs import whole_task
 from taskquorum.client.task import MaxCost, max_cost_to_wire
 from taskquorum.common import session_ranges
 from taskquorum.common.blob import OffloadedValue
@@ -27,7 +28,7 @@ from taskquorum.errors import GoneError, NotFoundError, ProblemError
 _READS_MAX: Final = 3
 """How often a history is read again because the task has changed in the meantime."""
 _TASK_FIELDS: Final = (
-    *("id", "task_type", "tenant", "status", "attempts", "task_data", "checkpoint", "result", "error"),
+    *("id", "name", "task_type", "tenant", "status", "attempts", "task_data", "checkpoint", "result", "error"),
     *("deadline", "quotas", "cancel_requested", "join", "due_at", "session", "forked_session"),
 )
 
@@ -201,9 +202,16 @@ class StepCalls(ClientBase):
                 keys[key] = await self._value(state_path(key), params, "value") if revision else None
         journal["items"] = [row for row in journal["items"] if not is_input_row(row) or is_detail_row(row)]
         shown = {name: task[name] for name in _TASK_FIELDS if name in task}
+        if task["join"] and not task["attempts"]:
+            shown["members"] = await self._member_ids(task_id)
         items, missing = await self._session_items_of(task, journal["items"])
         blobs = await self._contents([shown, journal, inputs, keys, items], task["tenant"])
         return TaskHistory(shown, journal, inputs, keys, blobs, items, tuple(missing))
+
+    async def _member_ids(self, graph_id: str) -> dict[str, str]:
+        """Returns the ids of a graph's tasks by name, or by a position such as `#0` for those without a name."""
+        graph = await whole_task(self._value, f"/tasks/distributed/{segment(graph_id)}", {"include": "children"})
+        return {child["name"] or f"#{position}": child["id"] for position, child in enumerate(graph["children"])}
 
     async def _session_items_of(
         self, task: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]

@@ -1128,7 +1128,8 @@ class Client(SyncBase):
         """Returns the task types that are published for a tenant or accepted by its live agents, sorted by name.
 
         Each has `name`, `published`, `description`, `input_schema`, `output_schema`, the number of live `agents` that accept it,
-        and its usual durations `p50_ms` and `p90_ms`.
+        their highest levels in `capabilities`, and its usual durations `p50_ms` and `p90_ms`. Unless the token has only the scope
+        `work`, `mean_cost` is what such a task has spent on average.
         """
         return self._run(self.aio.task_types(tenant=tenant))
 
@@ -1146,7 +1147,8 @@ class Client(SyncBase):
         Args:
             task_type: The name of the task type.
             description: What such a task does, for people and models that choose a task type.
-            input_schema: The JSON Schema of the task's data. The cluster does not check submits against it.
+            input_schema: The JSON Schema of the task's data. The cluster checks the members of an awaited graph against it, but
+                not submits.
             output_schema: The JSON Schema of the task's result.
             tenant: The tenant that sees the type. Defaults to the client's tenant, and then to all tenants of the token.
         """

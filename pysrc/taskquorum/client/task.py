@@ -16,6 +16,8 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, overload
 
 from taskquorum import responses
+from taskquorum.client.plan_schema import plan_schema
+from taskquorum.client.plans import Plan, TaskTypes
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
 from taskquorum.common.pickles import PickledState, restore_with_defaults
@@ -435,6 +437,61 @@ class Dag:
     max_cost: MaxCost | None = None
     """The most that all tasks of the graph may spend together. It has the same forms as `Task.max_cost`."""
 
+    @staticmethod
+    def plan_schema(types: TaskTypes, *, claims: bool = False) -> dict[str, Any]:
+        """Returns the JSON Schema of a plan, for a model's structured output (docs/guides/fleets.md).
+
+        Args:
+            types: The task types that the plan may use, as `ctx.task_types` returns them, or their names.
+            claims: Whether each task has the fields `reads` and `writes`.
+        """
+        return plan_schema(types, claims=claims)
+
+    @staticmethod
+    def from_plan(
+        plan: Any,
+        *,
+        types: TaskTypes,
+        completed: Mapping[str, str] | None = None,
+        max_tasks: int = 1_000,
+        agent_labels: Mapping[str, str] | None = None,
+        resources: Mapping[str, int] | None = None,
+    ) -> Dag:
+        """Returns the graph for a plan that a model has written (docs/guides/fleets.md).
+
+        A fault in the plan raises nothing here. The graph is then refused when it is awaited, returned by a planner or submitted.
+
+        Args:
+            plan: A value that matches `plan_schema`, or its JSON text. Its tasks can set only `name`, `task_type`, `data`,
+                `dependencies`, `capabilities`, `reads` and `writes`.
+            types: The task types that the plan may use, as `ctx.task_types` returns them, or their names.
+            completed: The ids of finished tasks on which the plan may depend, by name, as in `GraphFailed.completed`. A task of
+                the plan hides a finished one with the same name.
+            max_tasks: The maximum number of tasks.
+            agent_labels: The labels that the agent of every task must have.
+            resources: The resources that every task occupies.
+        """
+        finished = completed or {}
+        checked = Plan(plan, types, finished, max_tasks)
+        if checked.faults:
+            return FaultyDag(faults=checked.faults)
+        tasks = [
+            Task(
+                task["task_type"],
+                task.get("data"),
+                name=task["name"],
+                dependencies=[name if name in checked.names else finished[name] for name in task["dependencies"]],
+                capabilities={name: level for name, level in task["capabilities"].items() if level},
+                reads=task["reads"],
+                writes=task["writes"],
+                protect_claims=True if task["reads"] or task["writes"] else None,
+                agent_labels=dict(agent_labels or {}),
+                resources=dict(resources or {}),
+            )
+            for task in checked.tasks
+        ]
+        return Dag(tasks)
+
     def add(self, task: Task, *, after: Sequence[str] = ()) -> str:
         """Adds a task to the graph, and returns its name.
 
@@ -463,6 +520,16 @@ class Dag:
         }
         wire.update({key: value for key, value in optional.items() if value})
         return wire | max_cost_to_wire(self.max_cost)
+
+
+@dataclass(slots=True)
+class FaultyDag(Dag):
+    """The graph for a plan that has faults. It has no tasks, and the cluster refuses it with these faults."""
+
+    faults: Sequence[str] = ()
+
+    def to_wire(self) -> dict[str, Any]:
+        return {"tasks": [], "faults": list(self.faults)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
 
     `known` comes from `Native.task_placement`, and its optional `pools` lists the problems of the pools that could run the task.
     Its optional `weights` are those of the score terms, and `incomplete_gang` is the constraint that holds back a descendant.
+    `without_agent` is a descendant that no agent can run.
     `found` comes from `scheduling.explain`, and its times are relative to `now`.
     """
     found = found or {}
@@ -63,6 +64,9 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         shown["why"] = f"it waits for {' or '.join(awaited)}"
     if gang := known.get("incomplete_gang"):
         shown["why"] += f"; the gang {gang['name']!r} cannot start with only {gang['has']} of its {gang['needs']} tasks ready"
+    if stuck := known.get("without_agent"):
+        name = f"{stuck['name']!r} " if stuck["name"] else ""
+        shown["why"] += f"; no running agent can run its descendant {name}{stuck['id']} of the type {stuck['task_type']!r}"
     if known["waits_for"] is not None and known["status"] != "ready":
         shown["why"] += f"; it {known['waits_for']['detail']}"
     if known.get("failure"):

@@ -23,6 +23,7 @@ from taskquorum.agent.devices import GPU_RESOURCE
 from taskquorum.agent.runner import task_factory as exit_guard
 from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import running_loop, spawn
+from taskquorum.agent.steps.task_types import unlisted_type
 from taskquorum.client.task import Dag, MaxCost, max_cost_to_wire
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.money import DEFAULT_CURRENCY, MONEY, parse_amounts
@@ -36,6 +37,7 @@ from taskquorum.testing.crash_check import check_crashes
 from taskquorum.testing.exceptions import Crashed as Crashed
 from taskquorum.testing.exceptions import InputRequired as InputRequired
 from taskquorum.testing.exceptions import MissingChild as MissingChild
+from taskquorum.testing.graph_child import GraphFunction
 from taskquorum.testing.interference import AtNames, Interference
 from taskquorum.testing.loops import background_loop, run_on_shared_loop
 from taskquorum.testing.memory_attempt import as_json
@@ -56,7 +58,10 @@ They are read early so that `ctx.input` has a value before the function asks its
 
 
 class Child(NamedTuple):
-    """A child task that the function has awaited with `ctx.call` or `ctx.gather`."""
+    """A child task that the function has awaited with `ctx.call` or `ctx.gather`.
+
+    A graph has the type `dag`, and its members are the `calls` of its environment.
+    """
 
     task_type: str
     data: Any
@@ -101,6 +106,7 @@ class TaskEnvironment:
         check_replay: bool = False,
         session: MemorySession | None = None,
         devices: Sequence[int] = (),
+        task_types: Sequence[Mapping[str, Any]] = (),
     ) -> None:
         """Sets up the task's inputs and its simulated surroundings.
 
@@ -123,11 +129,13 @@ class TaskEnvironment:
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
             session: Makes the task a turn of this session. The turn's changes are applied to it when `run` completes.
             devices: The value of `ctx.devices`. Child tasks have no devices.
+            task_types: Further fields for the result of `ctx.task_types`, such as `capabilities`, each with the type's `name`.
         """
         self.inputs = dict(inputs or {})
         self.answers = dict(answers or {})
         self.keys = dict(keys or {})
         self.children = children.prepared_functions() if isinstance(children, Agent) else dict(children or {})
+        self.task_types = _described_types(children or {}, task_types)
         self.budget = parse_amounts(budget or {}, DEFAULT_CURRENCY)
         self.max_cost = _limits_of(max_cost)
         """The task's own limits by unit, with money in millionths. Change them to continue a task that has reached one."""
@@ -443,6 +451,7 @@ class TaskEnvironment:
         other.fail_on_warnings = self.fail_on_warnings
         other.check_replay = self.check_replay
         other.children = self.children
+        other.task_types = self.task_types
         other._has_typed_children = self._has_typed_children
         other.blobs = self.blobs
         other.answers = self.answers
@@ -469,7 +478,28 @@ class TaskEnvironment:
         return copy
 
 
-async def _make_child(parent: SimulatedTask, submitted: Mapping[str, Any]) -> SimulatedTask:
+def _described_types(children: Mapping[str, Any] | Agent, given: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    types = {name: unlisted_type(name, 1) for name in (children.functions if isinstance(children, Agent) else children)}
+    if isinstance(children, Agent):
+        for name, body in children._publication_bodies().items():
+            types[name] |= {**decode(body), "published": True}
+    for fields in given:
+        types[fields["name"]] = {**types.get(fields["name"], unlisted_type(fields["name"], 0)), **fields}
+    return [types[name] for name in sorted(types)]
+
+
+def _make_graph(parent: SimulatedTask, graph_id: str, graph: Mapping[str, Any]) -> SimulatedTask:
+    environment = cast(TaskEnvironment, parent.environment)
+    child = environment._relative(task_type="dag", max_cost=graph.get("max_cost"))
+    environment.calls.append(Child("dag", graph, child))
+    child._task.is_graph = True
+    child._task.function = GraphFunction(graph, graph_id, parent.members).run
+    return child._task
+
+
+async def _make_child(parent: SimulatedTask, child_id: str, submitted: Mapping[str, Any]) -> SimulatedTask:
+    if "tasks" in submitted:
+        return _make_graph(parent, child_id, submitted)
     environment = cast(TaskEnvironment, parent.environment)
     kind = submitted["task_type"]
     if kind not in environment.children:
@@ -480,7 +510,8 @@ async def _make_child(parent: SimulatedTask, submitted: Mapping[str, Any]) -> Si
     data = await load(environment.blobs, submitted.get("task_data"))
     given = environment.children[kind]
     quota = next(iter(submitted.get("quotas", ())), None)
-    child = environment._relative(task_type=kind, quota=quota, max_cost=submitted.get("max_cost"))
+    inputs = submitted["inputs"] if parent.is_graph else None
+    child = environment._relative(task_type=kind, quota=quota, max_cost=submitted.get("max_cost"), inputs=inputs)
     environment.calls.append(Child(kind, data, child))
 
     async def stand_in(ctx: Context, data: Any) -> Any:

@@ -17,6 +17,7 @@ from taskquorum.agent.replay.history import HistoryCache, StepId
 from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.runtime.callers import call_on, running_loop
 from taskquorum.client.locks import Hold, Lock
+from taskquorum.client.plans import FAULTS_MAX
 from taskquorum.client.task import Submitted
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode
@@ -29,6 +30,7 @@ from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing import memory_session
 from taskquorum.testing.clock import Clock
+from taskquorum.testing.graph_run import Ended, faults_of
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.roles import TestedTask
 from taskquorum.testing.step_store import WAITING, EntryId, entry_id
@@ -59,6 +61,7 @@ class _Task(TestedTask, Protocol):
     on_request: Callable[[], None]
     settled_cost: Counter[str]
     sleeps: list[float]
+    members: dict[str, Ended]
 
     def limits(self) -> Iterator[tuple[TestedTask, str, Mapping[str, int]]]: ...
 
@@ -178,11 +181,13 @@ class MemoryAttempt:
         return True
 
     async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
-        """Handles a request whose path starts with `/tasks/{id}/steps` or `/sessions`."""
+        """Handles a request whose path starts with `/tasks/{id}/steps`, `/sessions` or `/task-types`."""
         if self.is_over:
             raise StaleEpochError(
                 "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
             )
+        if path == "/task-types":
+            return {"items": as_json(self.environment.task_types, "task types"), "any_type_agents": 0}
         if path.startswith("/sessions/"):
             history = self.environment._history
             is_recorded_range = "before" in query and "last" not in query
@@ -198,7 +203,18 @@ class MemoryAttempt:
         fields = decode(body)
         if path.endswith("/begin"):
             return self._begin(path, fields)
+        if path.endswith("/graph"):
+            return self._call_graph(path, fields)
         return self._write(path, fields)
+
+    def _call_graph(self, path: str, fields: dict[str, Any]) -> Any:
+        faults = faults_of(fields["call"]["graph"], self.environment.children, self.task.members)[:FAULTS_MAX]
+        if not faults:
+            return self._write(path, fields)
+        record = fields.pop("call")
+        del record["graph"]
+        error = {"code": "plan_refused", "message": "; ".join(faults), "details": {"faults": faults, "completed": {}}}
+        return self._write(path.removesuffix("/graph"), {**fields, "steps": [{**record, "status": "failed", "error": error}]})
 
     def _begin(self, path: str, fields: dict[str, Any]) -> Any:
         if (exhausted := self._exhausted(fields["estimate"])) is not None:

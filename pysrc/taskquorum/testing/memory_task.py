@@ -11,6 +11,7 @@ from taskquorum.testing.step_store import EntryId, StepStore, seconds_of, valida
 
 ENDED: Final = ("completed", "failed", "cancelled")
 SUSPENDED: Final = ("delayed", "waiting", "input_required")
+_WAITING_ROUTES: Final = ("steps/call", "steps/graph", "steps/await", "suspend")
 _QUESTION_FIELDS: Final = ("name", "prompt", "signal", "schema", "deadline", "otherwise")
 
 
@@ -179,7 +180,7 @@ class MemoryTask:
         if body["epoch"] != self.store.epoch or self.status not in ("running", "cancelling"):
             raise StaleEpochError(f"the attempt with epoch {body['epoch']} no longer holds the task. Stop working on it.")
         may_suspend = "seen_number" in body and not self._is_last_attempt
-        if self.status == "cancelling" and route in ("steps/call", "steps/await", "suspend") and not may_suspend:
+        if self.status == "cancelling" and route in _WAITING_ROUTES and not may_suspend:
             raise ConflictError(
                 "the task is being cancelled, so it cannot wait or start child tasks. Clean up and return instead.",
                 code="wrong_state",
@@ -191,6 +192,8 @@ class MemoryTask:
                 return self.store.record(body)
             case "steps/call":
                 return self.store.call(body)
+            case "steps/graph":
+                return self.store.call({**body, "calls": [body["call"]]})
             case "steps/begin":
                 return self.store.begin(body)
             case "steps/forget":

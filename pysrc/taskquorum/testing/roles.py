@@ -19,6 +19,8 @@ class Scenario(Protocol):
     inputs: dict[str, Any]
     answers: dict[str, Any]
     keys: dict[str, Any]
+    children: dict[str, Any]
+    task_types: list[Mapping[str, Any]]
     budget: dict[str, int]
     max_cost: dict[str, int]
     held_locks: set[str]

@@ -21,7 +21,7 @@ from taskquorum.testing.simulated_task import SimulatedTask
 POLL_S: Final = 0.001
 """Seconds between checks for whether a running function has started to wait without being suspended."""
 
-MakeChild = Callable[[SimulatedTask, Mapping[str, Any]], Awaitable[SimulatedTask]]
+MakeChild = Callable[[SimulatedTask, str, Mapping[str, Any]], Awaitable[SimulatedTask]]
 
 
 class Scheduler:
@@ -140,7 +140,8 @@ class Scheduler:
         task.cancel_children()
         for entry, submitted in list(task.memory.store.open_calls.items()):
             if entry not in task.children:
-                task.adopt(entry, await self._make_child(task, submitted))
+                child_id = task.memory.store.rows[entry]["child_id"]
+                task.adopt(entry, await self._make_child(task, child_id, submitted))
         task.give_answers()
 
     # ---- time -------------------------------------------------------------------------------------

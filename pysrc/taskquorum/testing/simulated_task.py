@@ -24,6 +24,7 @@ from taskquorum.common.wrapped_floats import encode_wrapped
 from taskquorum.testing import memory_session
 from taskquorum.testing.clock import Clock
 from taskquorum.testing.exceptions import Crashed
+from taskquorum.testing.graph_run import Ended
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.memory_attempt import MemoryAttempt, as_json
 from taskquorum.testing.memory_task import MemoryTask
@@ -63,6 +64,12 @@ class SimulatedTask:
         """The rating that came with the last attempt's result."""
         self.assigned: Mapping[str, Any] = {}
         """Further fields of each assignment, such as the deadline of a task that comes from a history."""
+        self.is_graph = False
+        self.members: dict[str, Ended] = {}
+        """The members of the task's awaited graphs that have ended, by id."""
+        self.effects: list[dict[str, str]] = []
+        """The effects that the task's descendants have started."""
+        self.effects_of_failed_graphs: list[dict[str, str]] = []
         self._quota = quota
         self._histories = HistoryCache()
         self._unanswered: set[int] = set()
@@ -159,6 +166,9 @@ class SimulatedTask:
         child.clock = self.clock
         child.parent = (self, entry)
         self.children[entry] = child
+        in_doubt = [*self.assigned.get("effects_in_doubt", ()), *(self.effects_of_failed_graphs if child.is_graph else ())]
+        if in_doubt:
+            child.assigned = {**child.assigned, "effects_in_doubt": in_doubt}
 
     def cancel_children(self) -> None:
         """Cancels the child tasks whose calls were cancelled, or all child tasks if this task is being cancelled."""
@@ -175,6 +185,12 @@ class SimulatedTask:
         assert self.parent is not None
         parent, entry = self.parent
         del parent.children[entry]
+        if self.is_graph:
+            outcome = outcome.get("result", outcome)
+        effects = [*self.effects, *map(_effect_name, filter(_is_effect, self.memory.store.rows.values()))]
+        parent.effects += effects
+        if self.is_graph and outcome["status"] == "failed":
+            parent.effects_of_failed_graphs += effects
         if entry in parent.memory.store.open_calls:
             parent.interference.end_child(parent, entry, _CANCELLED if self.memory.cancel_requested else outcome)
 
@@ -201,6 +217,15 @@ class SimulatedTask:
         """
         is_given = self._given_for(question) is not _NO_ANSWER and question.get("id", 0) not in self._unanswered
         return is_given and seconds_of(question["deadline"]) > time.time()
+
+
+def _is_effect(row: Mapping[str, Any]) -> bool:
+    return row.get("kind") == "effect" and row["status"] != "open"
+
+
+def _effect_name(row: Mapping[str, Any]) -> dict[str, str]:
+    """Identifies an effect as the cluster does. The key of an effect inside a step depends on that step's position."""
+    return {"name": row["name"]} if "parent" in row else {"name": row["name"], "key": row["key"]}
 
 
 def labels_of(question: Mapping[str, Any]) -> list[str]:

@@ -147,7 +147,7 @@ class StepStore:
                 continue
             self._children_made += 1
             child_id = (row or {}).get("child_id", f"00000000-0000-7000-8000-{self._children_made:012x}")
-            self.open_calls[entry] = call["task"]
+            self.open_calls[entry] = call.get("task") or call["graph"]
             self.rewrite(entry, call, status="called", child_id=child_id)
         return self._response(replayed)
 

@@ -64,7 +64,7 @@ def references(command: cmd.Command, at: int | None = None) -> Iterator[Referenc
     for task_id in (getattr(holder, "task_id", None) for holder in holders):
         if task_id is not None:
             yield Reference("task", task_id, at)
-    specs: Sequence[cmd.TaskSpec] = getattr(command, "tasks", ())
+    specs: Sequence[cmd.TaskSpec] = getattr(command, "members", ()) or getattr(command, "tasks", ())
     own_ids = {spec.id for spec in specs}
     for spec in paced(specs):
         for dependency in spec.dependencies:

@@ -5,8 +5,9 @@ The loops save checkpoints, with and without `forget_steps`. The model never rep
 `verify` and the person who is asked tell the truth. A run is wrong in these cases:
 
 * A payment that a response or a preview has listed as kept is made again, with the same name, `key=` and inputs.
+* A graph repeats a payment of an earlier graph that has failed.
 * The task completes without a warning, although a payment of its conversation was never made.
 * The task fails for a reason that the program does not contain, or does not finish.
 
-`in_memory.py` adds crashes, and treats a fork as a retry. `on_node.py` uses the forks, previews and children of a real node.
+`in_memory.py` adds crashes, and treats a fork as a retry. `on_node.py` uses the forks, previews, children and graphs of a real node.
 """

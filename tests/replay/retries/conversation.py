@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+from taskquorum import Dag, GraphFailed, TaskFailed
 from tests.replay.retries.programs import ToolCall, save
 from tests.replay.retries.shop import PAY, Shop
 
@@ -27,11 +28,20 @@ class Conversation:
         # The oracle reads each payment from the recorded inputs.
         with self._ctx.record_inputs():
             if "call" in data:
-                return await self._use_tool(ToolCall(*data["call"]))
+                return await self._serve(ToolCall(*data["call"]), data.get("role"))
             await self._set_up()
             loop = self._hidden_loop if self._program.hides_saving else self._loop
             first, made = (self._ctx.checkpoint if any(self._program.saves) else None) or (0, [])
             return await loop(data["version"], first, made)
+
+    async def _serve(self, call: ToolCall, role: str | None) -> None:
+        """Makes a payment as a child. A `failing` member of a graph then fails, and a `replanned` one follows such a member."""
+        paid_before = self._shop.paid[call.order, call.amount]
+        await self._use_tool(call)
+        if role == "failing":
+            raise TaskFailed("BadResponse", retryable=False)
+        if role == "replanned" and self._shop.paid[call.order, call.amount] > paid_before > 0:
+            self._shop.faults.append(f"the payment {call.order, call.amount} of a failed graph was made again without a decision")
 
     async def _set_up(self) -> None:
         match self._program.setup:
@@ -100,6 +110,18 @@ class Conversation:
 
     async def _grandchild(self, call: ToolCall) -> None:
         await self._ctx.call(self._make_task({"call": call._replace(route="child")}))
+
+    async def _graph(self, call: ToolCall, role: str | None = None) -> None:
+        member = self._make_task({"call": call._replace(route=("tool", "direct", "child")[call.order % 3]), "role": role})
+        try:
+            await self._ctx.call(Dag([member]))
+        except GraphFailed as error:
+            raise TaskFailed(error.cause["code"] if error.cause else error.code, retryable=False) from error
+
+    async def _failed_graph(self, call: ToolCall) -> None:
+        with contextlib.suppress(TaskFailed):
+            await self._graph(call, "failing")
+        await self._graph(call, "replanned")
 
     async def _pay(self, order: int, amount: int) -> None:
         await self._ctx.effect(PAY, self._shop.pay, order, amount, **self._options(order))

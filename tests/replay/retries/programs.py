@@ -9,6 +9,8 @@ from typing import Any, Final, NamedTuple
 
 ROUTES: Final = ("direct", "tool", "tool", "tool", "other_tool", "effect_tool", "child", "grandchild")
 """The ways in which the loop makes a payment. Each is a method of `Conversation`."""
+GRAPH_ROUTES: Final = ("graph", "failed_graph")
+"""Further routes, which need a real node."""
 SETUPS: Final = ("", "", "", "plain", "in_step", "in_loop", "varying", "renamed")
 """The ways in which the function makes a payment before its loop."""
 
@@ -66,11 +68,11 @@ class Program:
     rewinds: tuple[Rewind, ...]
 
 
-def generate(seed: int) -> Program:
+def generate(seed: int, *, with_graphs: bool = False) -> Program:
     chance = random.Random(f"retries {seed}")
     round_count = chance.randint(1, 4)
     ways_to_save = chance.choice([[""], ["checkpoint"], ["checkpoint"], ["forget"], ["checkpoint", "forget"]])
-    model = _Model(chance, round_count)
+    model = _Model(chance, round_count, GRAPH_ROUTES if with_graphs else ())
     eras = [model.first_era()]
     rewinds = []
     for _ in range(chance.choice([1, 1, 2, 3])):
@@ -97,11 +99,11 @@ def save(ctx: Any, checkpoint: Any, way: str) -> Any:
 
 
 class _Model:
-    def __init__(self, chance: random.Random, round_count: int) -> None:
+    def __init__(self, chance: random.Random, round_count: int, more_routes: tuple[str, ...]) -> None:
         self._chance = chance
         self._round_count = round_count
         self._numbers = itertools.count(1)
-        self._routes = chance.sample(ROUTES, chance.randint(1, 4))
+        self._routes = [*chance.sample(ROUTES, chance.randint(1, 4)), *more_routes]
 
     def first_era(self) -> Era:
         rounds = [[self._new_call() for _ in range(self._chance.choice([0, 1, 1, 2, 3]))] for _ in range(self._round_count)]

@@ -46,6 +46,7 @@ _LASTING: Final = ("completed", "begun", "sleeping", "called")
 """Journal rows with these statuses are kept when the task is retried."""
 _PREDICTABLE: Final = frozenset({*_LASTING, "failed", "open", "abandoned"})
 """For records with these statuses, the agent knows which journal row the cluster will store, so it need not read the row back."""
+_GRAPHS_UNSUPPORTED: Final = "a task can await a graph only on nodes of release 0.8 or later. Upgrade all nodes."
 _RESPONSE_FIELDS: Final = {"replayed", "last_number", "cluster_us"}
 _ENCODED: Final = attrgetter("encoded")
 
@@ -63,10 +64,14 @@ class Write:
     encoded: bytes
     done: asyncio.Future[None]
 
+    @property
+    def is_child(self) -> bool:
+        return bool(self.wire["status"] == "called")
+
 
 @dataclass(slots=True)
 class Batch:
-    """The records of one request. They are either steps or child tasks, never both."""
+    """The records of one request. They are steps, child tasks, or a single graph."""
 
     writes: list[Write]
     are_children: bool
@@ -77,6 +82,10 @@ class Batch:
     reads: Mapping[str, int] | None = None
     """The revisions of the keys that the task has read, as sent in `body`."""
     response: Mapping[str, Any] | None = None
+
+    @property
+    def is_graph(self) -> bool:
+        return self.are_children and "graph" in self.writes[0].wire
 
 
 class Journal:
@@ -272,7 +281,7 @@ class Journal:
         if not self.is_busy:
             self.is_busy = True
             sender = self._requests.steps
-            if sender is not None and self._unsent and "task" not in self._unsent[0].wire and self._older_server is None:
+            if sender is not None and self._unsent and not self._unsent[0].is_child and self._older_server is None:
                 sender.add(self)
             else:
                 spawn(self._loop, self._send())
@@ -340,10 +349,12 @@ class Journal:
         writes: list[Write] = []
         unsent = self._unsent
         size = 0
-        are_children = bool(unsent) and "task" in unsent[0].wire
+        are_children = bool(unsent) and unsent[0].is_child
         while unsent and len(writes) < BATCH_ITEMS_MAX:
             size += len(unsent[0].encoded)
-            if writes and (size > BATCH_BYTES_MAX or ("task" in unsent[0].wire) != are_children):
+            if writes and (size > BATCH_BYTES_MAX or unsent[0].is_child != are_children):
+                break
+            if writes and are_children and ("graph" in writes[0].wire or "graph" in unsent[0].wire):
                 break
             writes.append(unsent.popleft())
         extras, self._extras = ({}, self._extras) if are_children else (self._extras, {})
@@ -355,13 +366,15 @@ class Journal:
         try:
             if batch.body is None:
                 await self._prepare()
-            if self._older_server is None:
+            if self._older_server is None or batch.is_graph:
                 await self._send_current(batch)
             else:
                 await self._send_older(self._older_server, writes)
         except Exception as error:  # noqa: BLE001 — each caller receives it.
             is_refusal = isinstance(error, ProblemError) and not isinstance(error, StaleEpochError)
-            if self._falls_back(error):
+            if batch.is_graph and is_refusal_of_older_server(error):
+                writes[0].done.set_exception(TaskFailed("graphs_unsupported", _GRAPHS_UNSUPPORTED, retryable=False))
+            elif self._falls_back(error):
                 await self._send_batch(batch)
             elif is_refusal and len(writes) > 1 and (not are_children or getattr(error, "status", 0) == 413):
                 # Split the batch and retry, so that one rejected record does not fail the others. A batch of child tasks must be
@@ -417,7 +430,8 @@ class Journal:
         return None if await self._read() is None else self._find_missing(batch.writes)
 
     async def _post_batch(self, batch: Batch) -> Mapping[str, Any]:
-        return await self._request("POST", "/call" if batch.are_children else "", batch.body or self._encode(batch), {})
+        path = "/graph" if batch.is_graph else "/call" if batch.are_children else ""
+        return await self._request("POST", path, batch.body or self._encode(batch), {})
 
     def _encode(self, batch: Batch) -> bytes:
         """Builds the request body for a batch of records. It includes the revision of each shared-state key that the task has
@@ -431,9 +445,8 @@ class Journal:
         if self.hold.reads:
             batch.reads = {key: one for key, one in self.hold.reads.copy().items() if key not in self._reads_sent}
             fields |= {"read_revisions": batch.reads} if batch.reads else {}
-        name = b"calls" if batch.are_children else b"steps"
-        items = b",".join(map(_ENCODED, batch.writes))
-        batch.body = b'%b,"%b":[%b]}' % (orjson.dumps(fields)[:-1], name, items)
+        layout = b'%b,"call":%b}' if batch.is_graph else b'%b,"calls":[%b]}' if batch.are_children else b'%b,"steps":[%b]}'
+        batch.body = layout % (orjson.dumps(fields)[:-1], b",".join(map(_ENCODED, batch.writes)))
         return batch.body
 
     def _accept(self, batch: Batch, response: Mapping[str, Any]) -> list[Entry] | None:
@@ -441,7 +454,7 @@ class Journal:
         history = self.history
         rows = 0
         self.is_tenant_full = response.get("held_back") == "tenant_bytes"
-        if response["replayed"]:
+        if response["replayed"] or batch.is_graph:  # The cluster may have recorded a refusal of the graph instead.
             return None
         # `batch.reads` has the revisions of the shared-state keys that the task has read. The cluster stores them in the batch's
         # first row. If a retry of the task could delete that row, keep sending them with later batches.
@@ -547,7 +560,7 @@ class Journal:
 
         # Do not retry if the tenant has too many unfinished tasks. This task counts towards that limit, so it could wait forever
         # for room for its child. If memory is full, the task is suspended instead, because other tasks need its slot to finish.
-        response = await persist(self.hold, once, gives_up_on=_is_lack_of_room if path == "/call" else None)
+        response = await persist(self.hold, once, gives_up_on=_is_lack_of_room if path in ("/call", "/graph") else None)
         self._note_time(response)
         if body is not None:
             self.hold.note_start_confirmed()
@@ -561,7 +574,7 @@ class Journal:
 
 def _encode_record(wire: Mapping[str, Any], result: bytes | None) -> bytes:
     if result is None:
-        sent = {name: value for name, value in wire.items() if (name, value) != ("status", "called")} if "task" in wire else wire
+        sent = {name: value for name, value in wire.items() if name != "status"} if wire["status"] == "called" else wire
         return encode(sent, "step")
     try:
         fields = orjson.dumps(wire)  # The fields other than the result contain no user values, so try the faster encoder first.

@@ -27,7 +27,7 @@ from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.step_errors import failures
 from taskquorum.common.json_values import encode
-from taskquorum.common.offloading import offload_member
+from taskquorum.common.offloading import offload_member, offload_tasks
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
 POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
@@ -38,6 +38,7 @@ KEEP_FROM_ENTRIES = 16
 """With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
 
 _STATUS: Final[dict[str, Status]] = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
+_UNRECORDED_CODES: Final = ("too_many_steps", "steps_unsupported", "graphs_unsupported")
 
 
 class _Engine(Protocol):
@@ -124,21 +125,25 @@ class Waits:
 
     def start(self, call: DurableCall) -> None:
         wire = {**self._ledger.record_of(call, _STATUS[call.kind]), **call.request}
-        if call.kind == "child" and len(encode(wire["task"], "task")) > PAYLOAD_BYTES_MAX:
+        if call.kind == "child" and len(encode(wire.get("task") or wire["graph"], "task")) > PAYLOAD_BYTES_MAX:
             self._execution.start_work(call, self._offload_and_write(call, wire))
         else:
             self._write(call, wire)
 
     async def _offload_and_write(self, call: DurableCall, wire: dict[str, Any]) -> None:
-        blobs = self._ledger.journal.blobs
+        journal = self._ledger.journal
+
+        async def offloaded() -> dict[str, Any]:
+            if "graph" in wire:
+                return {"graph": await offload_tasks(journal.blobs, wire["graph"])}
+            return {"task": await offload_member(journal.blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX)}
+
         try:
-            task = await persist(
-                self._ledger.journal.hold, lambda: offload_member(blobs, wire["task"], "task_data", PAYLOAD_BYTES_MAX)
-            )
+            child = await persist(journal.hold, offloaded)
         except Exception as error:  # noqa: BLE001 — the caller receives it.
             self._engine.deliver_unrecorded(call, for_function(error))
         else:
-            self._write(call, wire | {"task": task})
+            self._write(call, wire | child)
 
     def _write(self, call: DurableCall, wire: dict[str, Any]) -> None:
         self._ledger.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
@@ -157,7 +162,7 @@ class Waits:
             if not self._state.watches_cancel:
                 return
         is_recordable = status != "failed" and self._ledger.journal.stores_notes
-        if is_recordable and isinstance(error, TaskFailed) and error.code not in ("too_many_steps", "steps_unsupported"):
+        if is_recordable and isinstance(error, TaskFailed) and error.code not in _UNRECORDED_CODES:
             call.raised = error
             self._write(call, self._ledger.record_of(call, "failed") | {"error": failures.encode_error(error)})
         else:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import orjson
 
-from taskquorum.agent.exceptions import BudgetExhausted, StepFailed, TaskFailed
+from taskquorum.agent.exceptions import BudgetExhausted, GraphFailed, StepFailed, TaskFailed
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors.error_classes import name_of
 from taskquorum.agent.step_errors.error_details import DETAILS_BYTES_MAX, describe
@@ -70,6 +70,10 @@ def decode_error(error: Mapping[str, Any], step: str, child_id: str | None) -> B
             rebuilt = rebuild_from_text(code.removeprefix(RAISED), message)
         if rebuilt is not None:
             return rebuilt
+    details = error.get("details")
+    if isinstance(details, Mapping) and "completed" in details:
+        faults, cause, completed = details.get("faults", ()), details.get("cause"), details["completed"]
+        return GraphFailed(code, message, step=step, child_id=child_id, faults=faults, cause=cause, completed=completed)
     return StepFailed(code, message, step=step, child_id=child_id)
 
 

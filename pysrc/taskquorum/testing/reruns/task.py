@@ -25,9 +25,11 @@ from taskquorum.common.offloading import load
 from taskquorum.common.session_ranges import digest_of
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
+from taskquorum.testing.graph_run import Ended
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.reruns.engine import Finding, Permissions, RerunEngine
+from taskquorum.testing.reruns.graph import GraphRerun
 from taskquorum.testing.reruns.records import Records
 from taskquorum.testing.reruns.report import TaskRerun, excerpt, reply_text, total
 from taskquorum.testing.roles import TestedAttempt
@@ -74,6 +76,7 @@ class TaskRun:
         self._limits = limits
         self._records = Records(history)
         self._children: list[TaskRerun] = []
+        self._members: dict[str, Ended] = {}
         self._environment = _environment_for(history, limits, setting.currency)
         self._sent = _SentCalls()
         self._environment._task.interference = self._sent
@@ -170,23 +173,50 @@ class TaskRun:
     # ---- what the function asks for -------------------------------------------------------------
 
     async def _run_child(self, call: DurableCall, entry: Entry) -> TaskRerun | None:
-        task_type = call.request["task"]["task_type"]
-        data = call.request["task"].get("task_data")
-        if task_type not in self._setting.functions and call.fingerprint == entry.notes.get("fingerprint"):
-            self._engine.doubts_found.append(Finding("not_checked", f"there is no function for the child {task_type!r}"))
+        is_unchanged = call.fingerprint == entry.notes.get("fingerprint")
+        if "graph" in call.request:
+            graph = GraphRerun(call.request["graph"], self._history_of, self._run_member, self._members)
+            return await graph.run(entry, is_unchanged=is_unchanged)
+        task = call.request["task"]
+        if task["task_type"] not in self._setting.functions and is_unchanged:
+            self._note_missing_function(task["task_type"])
             return None
-        history = await asyncio.to_thread(self._setting.history_of, entry.child_id) if entry.child_id else None
-        if history is None or history.task["task_type"] != task_type:
-            return TaskRerun("", task_type, data, "stopped", "there is no history")
+        return await self._rerun(call.name, task, await self._history_of(entry.child_id))
+
+    async def _history_of(self, task_id: str | None) -> TaskHistory | None:
+        return await asyncio.to_thread(self._setting.history_of, task_id) if task_id else None
+
+    def _note_missing_function(self, task_type: str) -> None:
+        self._engine.doubts_found.append(Finding("not_checked", f"there is no function for the child {task_type!r}"))
+
+    async def _run_member(
+        self, name: str, task: Mapping[str, Any], inputs: Mapping[str, Any], history: TaskHistory | None
+    ) -> TaskRerun:
+        """Reruns a member of a graph with new inputs. Without a function, an unchanged member keeps its recorded outcome."""
+        if history is None:
+            return await self._rerun(name, task, None)
+        old = history.task
+        is_unchanged = (old["task_type"], history.data, history.inputs) == (task["task_type"], task.get("task_data", {}), inputs)
+        if task["task_type"] in self._setting.functions or not is_unchanged or old["status"] not in ("completed", "failed"):
+            return await self._rerun(name, task, dataclasses.replace(history, inputs=inputs))
+        self._note_missing_function(task["task_type"])
+        error = _brief(old["error"]) if old["status"] == "failed" else None
+        kept = TaskRerun(old["id"], old["task_type"], history.data, "same")
+        return dataclasses.replace(kept, new_result=old.get("result"), new_error=error, has_finished=True)
+
+    async def _rerun(self, name: str, task: Mapping[str, Any], history: TaskHistory | None) -> TaskRerun:
+        data = task.get("task_data")
+        if history is None or history.task["task_type"] != task["task_type"]:
+            return TaskRerun("", task["task_type"], data, "stopped", "there is no history")
         run = TaskRun(self._setting, history, {} if data is None else data, left_of(self._limits, self._spending()))
         run._environment.blobs.share(self._environment.blobs)
         child = await run.run()
         self._children.append(child)
         self._environment.max_cost = left_of(self._environment.max_cost, child.spent)
         if child.verdict == "different":
-            self._engine.omissions.append(Finding("different", f"in the child {call.name!r}, {child.reason}", child.detail))
+            self._engine.omissions.append(Finding("different", f"in the child {name!r}, {child.reason}", child.detail))
         elif child.verdict in ("stopped", "not_checked"):
-            self._engine.doubts_found.append(Finding(child.verdict, f"in the child {call.name!r}, {child.reason}", child.detail))
+            self._engine.doubts_found.append(Finding(child.verdict, f"in the child {name!r}, {child.reason}", child.detail))
         return child
 
     def _read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:

@@ -69,6 +69,8 @@ class Assignment(Struct):
     They belong to work that the cluster has discarded, for example because a dependency was retried. The agent must ask `verify`
     or a person before it calls one of them. The field is present, and often empty, once the task has had a child.
     """
+    plan_faults: str | UnsetType = UNSET
+    """For a planning task, the faults for which its last plan was refused."""
     cancel_requested: bool | UnsetType = UNSET
     """The task was cancelled while it was suspended. This attempt replays it so that it can clean up."""
     budget_units: list[str] | UnsetType = UNSET

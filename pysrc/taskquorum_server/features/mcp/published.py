@@ -17,24 +17,20 @@ from msgspec import UNSET, Raw, UnsetType
 
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.mcp.arguments import ANY_JSON, KEY_DESCRIPTION, Arguments, Data, Key, TaskArguments
+from taskquorum_server.features.task_types.data_check import DEFINITIONS, DataCheck
 from taskquorum_server.features.task_types.meta_schema import mistake_in
-from taskquorum_server.http import json_schema
 from taskquorum_server.http.bodies import decode
 from taskquorum_server.http.field_types import empty_object
 
 NAME_LENGTH_MAX: Final = 47
 """Model providers allow 64 characters in a tool's name, and clients add a prefix such as `mcp__taskquorum__`."""
-CHECKED_PARTS_MAX: Final = 200
-"""Maximum number of subschemas that the data is checked against. References can make a small schema expand exponentially."""
 _FORBIDDEN: Final = re.compile(r"[^A-Za-z0-9_-]")
 _SUFFIX: Final = re.compile(r"_[0-9a-f]{8}\Z")
 _KEY_SCHEMA: Final = {"type": "string", "minLength": 1, "maxLength": 255, "description": KEY_DESCRIPTION}
-_DEFINITIONS: Final = ("$defs", "definitions")
 _FLAT_KEYWORDS: Final = frozenset(
-    {"type", "properties", "required", "additionalProperties", "title", "description", "$schema", "$comment", *_DEFINITIONS}
+    {"type", "properties", "required", "additionalProperties", "title", "description", "$schema", "$comment", *DEFINITIONS}
 )
 """The keywords whose meaning does not change when the property `key` is added to a schema."""
-_BOUNDS: Final = ("minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum")
 
 
 class _Wrapped(Arguments):
@@ -87,7 +83,7 @@ def input_schema(schema: Mapping[str, Any] | None) -> dict[str, Any]:
         data = {"description": "The task's input. It can be any JSON value.", **ANY_JSON}
         return {"type": "object", "properties": {"data": data, "key": _KEY_SCHEMA}, "additionalProperties": False}
     data = dict(schema) if "$id" in schema else _moved(schema)  # References in a schema with an `$id` are relative to it.
-    hoisted = {name: data.pop(name) for name in ("$schema", *_DEFINITIONS) if name in data and "$id" not in schema}
+    hoisted = {name: data.pop(name) for name in ("$schema", *DEFINITIONS) if name in data and "$id" not in schema}
     if not isinstance(hoisted.get("$schema", ""), str):
         del hoisted["$schema"]
     properties = {"data": _typed(data), "key": _KEY_SCHEMA}
@@ -129,7 +125,7 @@ def _moved(part: Any) -> Any:
         return part
     moved = {name: _moved(value) for name, value in part.items()}
     target = part.get("$ref")
-    if isinstance(target, str) and target[:2] in ("#", "#/") and f"{target}/".split("/")[1] not in _DEFINITIONS:
+    if isinstance(target, str) and target[:2] in ("#", "#/") and f"{target}/".split("/")[1] not in DEFINITIONS:
         moved["$ref"] = f"#/properties/data{target[1:]}"
     return moved
 
@@ -148,62 +144,5 @@ def task_arguments(task_type: str, schema: Mapping[str, Any] | None, arguments: 
     elif schema and "data" not in fields:
         raise InvalidError("the argument 'data' is missing. Pass the task's input in it", code="missing_field", field="/data")
     given = decode(_wrapped, arguments)
-    if schema:
-        _check(schema, bytes(given.data), pointer)
+    DataCheck(schema).check(bytes(given.data), pointer)
     return TaskArguments(task_type, given.data, given.key)
-
-
-def _check(schema: Mapping[str, Any], data: bytes, pointer: str) -> None:
-    """Checks the data against those parts of the schema that the node can evaluate in bounded time.
-
-    The model then learns of a usual mistake at once, and no task is started. An agent with typed input checks the rest.
-    """
-    subset = msgspec.json.encode(_Subset(schema).of(schema))
-    try:
-        json_schema.check_size(subset, "")
-        decoder = json_schema.decoder(subset)
-    except InvalidError:
-        return  # The schema is too large or malformed, which is not the caller's mistake.
-    try:
-        decoder.decode(data)
-    except msgspec.ValidationError as error:
-        if "got `float`" not in str(error) or not _has_whole_floats(data):
-            json_schema.check(subset, data, pointer)
-
-
-def _has_whole_floats(data: bytes) -> bool:
-    """Returns whether the data has a number such as `5.0`, which JSON Schema counts as an integer and msgspec does not."""
-    floats: list[str] = []
-    msgspec.json.Decoder(float_hook=floats.append).decode(data)
-    return any(float(text).is_integer() for text in floats)
-
-
-class _Subset:
-    """Reduces a schema to keywords that `json_schema` supports. The result accepts every value that the original accepts."""
-
-    def __init__(self, root: Mapping[str, Any]) -> None:
-        self._root = root
-        self._parts_left = CHECKED_PARTS_MAX
-
-    def of(self, part: Any, depth_left: int = 8) -> dict[str, Any]:
-        self._parts_left -= 1
-        if not isinstance(part, Mapping) or self._parts_left < 0 or not depth_left:
-            return {}
-        if "$ref" in part:
-            holder, _, name = str(part["$ref"]).removeprefix("#/").partition("/")
-            definitions = self._root.get(holder) if holder in _DEFINITIONS else None
-            return self.of(definitions.get(name), depth_left - 1) if isinstance(definitions, Mapping) else {}
-        choices = part.get("enum")
-        if isinstance(choices, list) and all(isinstance(choice, str) for choice in choices):
-            return {"enum": choices}
-        kinds = part.get("type")
-        if kinds is None or part.get("nullable") or (isinstance(kinds, list) and "integer" in kinds and "number" in kinds):
-            return {}
-        subset = {name: part[name] for name in ("type", "required", *_BOUNDS) if name in part}
-        if "items" in part and "prefixItems" not in part:
-            subset["items"] = self.of(part["items"], depth_left - 1)
-        if isinstance(fields := part.get("properties"), Mapping):
-            subset["properties"] = {name: self.of(field, depth_left - 1) for name, field in fields.items()}
-        if part.get("additionalProperties") is False and "patternProperties" not in part:
-            subset["additionalProperties"] = False
-        return subset

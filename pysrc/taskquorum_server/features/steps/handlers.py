@@ -81,7 +81,7 @@ def _changed(outcome: Outcome) -> StepsChanged:
     )
 
 
-def _show(call: Call, outcome: Outcome) -> None:
+def show_change(call: Call, outcome: Outcome) -> None:
     call.object(_changed(outcome), outcome.revision)
 
 
@@ -96,7 +96,7 @@ def record(call: Call) -> None:
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         if outcomes[0].refusal:
             raise problems.from_outcome(outcomes[0])
-        _show(call, outcomes[0])
+        show_change(call, outcomes[0])
 
     if call.node.has_journal() and (usual := records.UsualRecords.of(call.request.body, task_id)) is not None:
         call.propose_all(usual, on_applied, call.fail)
@@ -178,14 +178,14 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
         left_s = until - call.loop.time()
         step = StepOutcome.of(outcome)
         if step.held_back != "quota" or step.wait_ms or left_s <= 0:
-            _show(call, outcome)
+            show_change(call, outcome)
             return
         tenant = call.tenancy.tenant_of_task(task_id) or ""
         quota_waits.wait(
             call,
             (tenant, quota),
             left_s,
-            lambda has_room: call.propose(command, on_applied) if has_room else _show(call, outcome),
+            lambda has_room: call.propose(command, on_applied) if has_room else show_change(call, outcome),
         )
 
     call.propose(command, on_applied)
@@ -202,20 +202,19 @@ def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     check_inherited_labels(call, task_id, specs, "/calls")
     steps = [cmd.StepId(one.name, key=one.key, n=one.n) for one in body.calls]
     command = cmd.CallTasks(task_id, body.epoch, body.agent_id, body.generation, steps, specs, reads=body.read_revisions)
-    entries = [records.entry_of(one, f"/calls/{position}") for position, one in enumerate(paced(body.calls))]
-    if any(entry is not None for entry in entries):
-        command.entries = [cmd.Entry() if entry is None else entry for entry in entries]
-        for entry, one in zip(command.entries, body.calls, strict=True):
-            entry.may_repeat = one.may_repeat and call.node.has_machine_version(DOUBTS_VERSION)
-            if one.effects_in_doubt:
-                entry.effects_in_doubt = [cmd.EffectInDoubt(name=kept.name, digest=kept.digest) for kept in one.effects_in_doubt]
+    if any(records.entry_of(one, f"/calls/{position}") is not None for position, one in enumerate(body.calls)):
+        tracks_effects = call.node.has_machine_version(DOUBTS_VERSION)
+        command.entries = [
+            records.call_entry(one, f"/calls/{position}", tracks_effects=tracks_effects)
+            for position, one in enumerate(paced(body.calls))
+        ]
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         [outcome] = outcomes
         if outcome.refusal:
             field = re.sub(r"^/tasks$", "/calls", re.sub(r"^/tasks(/\d+)", r"/calls\1/task", outcome.field))
             raise problems.from_outcome(outcome, field or None)
-        _show(call, outcome)
+        show_change(call, outcome)
 
     when_supported(call, bool(command.entries), lambda: call.propose_all((command,), on_applied, call.fail))
 
@@ -249,4 +248,4 @@ def forget(call: Call) -> None:
     command = cmd.ForgetSteps(
         task_id, body.epoch, body.agent_id, body.generation, bounded(body.checkpoint, "/checkpoint"), notes=notes
     )
-    call.propose(command, lambda outcome: _show(call, outcome))
+    call.propose(command, lambda outcome: show_change(call, outcome))

@@ -12,7 +12,7 @@ from taskquorum_server._http import scan_json
 from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX, step_commands
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.human_input.questions import checked_question
-from taskquorum_server.features.steps.schema import EntryFields, OldStatus, RecordBody, StepIdentity, StepRecord
+from taskquorum_server.features.steps.schema import CallFields, EntryFields, OldStatus, RecordBody, StepIdentity, StepRecord
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.process.turns import paced
@@ -113,6 +113,15 @@ def entry_of(fields: EntryFields, at: str) -> cmd.Entry | None:
         parent=None if parent is None else cmd.StepId(parent.name, key=parent.key, n=parent.n),
         notes=_notes(fields.notes, ENTRY_NOTES_BYTES_MAX, f"{at}/notes"),
     )
+
+
+def call_entry(fields: CallFields, at: str, *, tracks_effects: bool) -> cmd.Entry:
+    """Returns the journal metadata of a step that awaits a child task or a graph."""
+    entry = entry_of(fields, at) or cmd.Entry()
+    entry.may_repeat = fields.may_repeat and tracks_effects
+    if fields.effects_in_doubt:
+        entry.effects_in_doubt = [cmd.EffectInDoubt(name=kept.name, digest=kept.digest) for kept in fields.effects_in_doubt]
+    return entry
 
 
 def task_notes(notes: Raw | UnsetType) -> Raw | None:

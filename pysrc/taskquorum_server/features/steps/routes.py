@@ -6,7 +6,7 @@ from typing import Final
 
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, SUBMITS, WORKS
-from taskquorum_server.features.steps import handlers, preview, rewind, schema
+from taskquorum_server.features.steps import graph_calls, handlers, preview, rewind, schema
 from taskquorum_server.features.tasks.answers import Retried, TaskState
 from taskquorum_server.http import query
 from taskquorum_server.http.route_table import IDEMPOTENCY, queries, route
@@ -46,6 +46,11 @@ ROUTES: Final = (
     route(
         "call_tasks", "POST", "/tasks/{id}/steps/call", handlers.call_tasks, "Add child tasks that the task awaits", "agents",
         {200: schema.StepsChanged}, body=schema.CallBody, body_required=True, body_bytes_max=BATCH_BODY_BYTES_MAX,
+        permission=WORKS,
+    ),
+    route(
+        "call_graph", "POST", "/tasks/{id}/steps/graph", graph_calls.call_graph, "Add a graph that the task awaits", "agents",
+        {200: schema.StepsChanged}, body=schema.GraphCallBody, body_required=True, body_bytes_max=BATCH_BODY_BYTES_MAX,
         permission=WORKS,
     ),
     route(

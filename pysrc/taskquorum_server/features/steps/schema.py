@@ -153,13 +153,10 @@ class KeptEffectInDoubt(Struct, forbid_unknown_fields=True):
     digest: Annotated[str, Meta(max_length=64)] = ""
 
 
-class StepCall(EntryFields):
-    """A child task to await. `task` cannot have an id or dependencies. It inherits priority, labels, deadline and budget unless
-    it sets them.
-    """
+class CallFields(EntryFields, kw_only=True):
+    """The fields of the step that awaits a child task or a graph."""
 
     name: Name
-    task: TaskSubmit
     key: StepKey = ""
     n: Count = 0
     may_repeat: bool = False
@@ -170,6 +167,30 @@ class StepCall(EntryFields):
     """The effects that a retry or fork has kept, and that the function has not called again. They are in doubt for the new child
     and its descendants. Send this field only if the task's steps have `rewound_after`.
     """
+
+
+class StepCall(CallFields, kw_only=True):
+    """A child task to await. `task` cannot have an id or dependencies. It inherits priority, labels, deadline and budget unless
+    it sets them.
+    """
+
+    task: TaskSubmit
+
+
+class GraphCall(CallFields, kw_only=True):
+    """A graph to await. `graph` has the form of a submitted graph, without ids. It inherits like an awaited child task."""
+
+    graph: Raw
+
+
+class GraphCallBody(Struct, forbid_unknown_fields=True):
+    """Adds a graph whose outcome is recorded as a step. If the graph is invalid, the step fails with `plan_refused` instead."""
+
+    agent_id: Name
+    epoch: Epoch
+    call: GraphCall
+    generation: Count = 0
+    read_revisions: ReadRevisions = {}
 
 
 class CallBody(Struct, forbid_unknown_fields=True):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from msgspec import Raw, Struct
+from msgspec import UNSET, Raw, Struct
 
 from taskquorum.common.protocol import LIST_LIMIT_MAX
 from taskquorum_server.auth.access import ALL_TENANTS
@@ -42,15 +42,21 @@ class Stored(Struct):
 
 class _Agent(Struct):
     task_types: list[str] = []
-
-
-class _History(Struct):
-    runs: list[tuple[int, int]] = []
+    capabilities: dict[str, float] = {}
 
 
 class Durations(NamedTuple):
     p50_ms: float
     p90_ms: float
+
+
+class _History(Struct):
+    runs: list[tuple[int, int]] = []
+    mean_cost: dict[str, int] = {}
+
+    def durations(self) -> Durations | None:
+        runs_ms = sorted(run_us / 1000 for run_us, _ in self.runs)
+        return Durations(runs_ms[(len(runs_ms) - 1) // 2], runs_ms[(len(runs_ms) * 9 - 1) // 10]) if runs_ms else None
 
 
 _stored: Final = msgspec.json.Decoder(Stored).decode
@@ -89,11 +95,11 @@ def published_types(native: Native, tenant: str) -> dict[str, Stored]:
     return dict(sorted(found.items()))
 
 
-def list_task_types(native: Native, tenant: str, only: str | None = None) -> TaskTypeList:
+def list_task_types(native: Native, tenant: str, only: str | None = None, *, with_costs: bool = False) -> TaskTypeList:
     """Returns the types that are published for a tenant or that its live agents accept by name, or just the type `only`."""
     pages, is_complete = _pages(native.agents, {"status": "up", "types_for": tenant})
-    agents = [agent.task_types for page in pages for agent in _agents(page)]
-    accepting = Counter(name for names in agents for name in names if only in (None, name))
+    agents = [agent for page in pages for agent in _agents(page)]
+    accepting = Counter(name for agent in agents for name in agent.task_types if only in (None, name))
     published: Mapping[str, Stored | Publication]
     if only is None:
         published = published_types(native, tenant)
@@ -101,12 +107,13 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
         published = {only: found} if (found := published_type(native, tenant, only)) else {}
     unpublished = [name for name, _ in accepting.most_common() if name not in published]
     names = sorted([*published, *unpublished[:UNPUBLISHED_MAX]])
-    any_type = agents.count([])
-    durations = usual_durations(native, tenant, names)
+    any_type = sum(not agent.task_types for agent in agents)
+    levels = _highest_levels(agents, names)
+    histories = _histories_of(native, tenant, names)
     items = []
     for name in names:
         publication: Any = published.get(name) or Publication()  # A schema that is still JSON is encoded as it is.
-        usual = durations.get(name)
+        usual = histories[name].durations()
         items.append(
             TaskTypeShown(
                 name=name,
@@ -117,6 +124,8 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
                 agents=accepting[name] + any_type,
                 p50_ms=None if usual is None else usual.p50_ms,
                 p90_ms=None if usual is None else usual.p90_ms,
+                capabilities=levels[name],
+                mean_cost=histories[name].mean_cost if with_costs else UNSET,
             )
         )
     return TaskTypeList(items, any_type, is_complete and len(unpublished) <= UNPUBLISHED_MAX)
@@ -124,14 +133,33 @@ def list_task_types(native: Native, tenant: str, only: str | None = None) -> Tas
 
 def usual_durations(native: Native, tenant: str, task_types: Sequence[str]) -> dict[str, Durations]:
     """Returns the durations of the tenant's latest completed tasks, for each of the types that has any."""
+    histories = _histories_of(native, tenant, task_types)
+    return {name: usual for name, history in histories.items() if (usual := history.durations())}
+
+
+def _histories_of(native: Native, tenant: str, task_types: Sequence[str]) -> dict[str, _History]:
     if not task_types:
         return {}
     _, text = native.outlook(tenant, msgspec.json.encode([(name, {}) for name in task_types]))
-    found = {}
-    for name, history in zip(task_types, _histories(text), strict=True):
-        if runs_ms := sorted(run_us / 1000 for run_us, _ in history.runs):
-            found[name] = Durations(runs_ms[(len(runs_ms) - 1) // 2], runs_ms[(len(runs_ms) * 9 - 1) // 10])
-    return found
+    return dict(zip(task_types, _histories(text), strict=True))
+
+
+def _highest_levels(agents: Sequence[_Agent], task_types: Sequence[str]) -> dict[str, dict[str, float]]:
+    """Returns, for each type, the highest level of each capability among the agents that accept it."""
+    of_any_type: dict[str, float] = {}
+    for agent in agents:
+        if not agent.task_types:
+            _raise_levels(of_any_type, agent.capabilities)
+    highest = {name: dict(of_any_type) for name in task_types}
+    for agent in agents:
+        for name in highest.keys() & agent.task_types:
+            _raise_levels(highest[name], agent.capabilities)
+    return highest
+
+
+def _raise_levels(highest: dict[str, float], levels: Mapping[str, float]) -> None:
+    for name, level in levels.items():
+        highest[name] = max(level, highest.get(name, 0))
 
 
 def _pages(read: Callable[[bytes], tuple[int, bytes, str | None, int | None]], query: dict[str, Any]) -> tuple[list[bytes], bool]:

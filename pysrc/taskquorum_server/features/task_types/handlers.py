@@ -117,7 +117,8 @@ def unpublish(call: Call) -> None:
 def _read(call: Call, only: str | None, then: Callable[[TaskTypeList], None]) -> None:
     native = call.state
     tenant = call.query.get("tenant", DEFAULT_TENANT)
-    call.read(lambda: reads.run(call, lambda: catalog.list_task_types(native, tenant, only), then))
+    with_costs = not call.principal.relies_on_work(call.scopes)
+    call.read(lambda: reads.run(call, lambda: catalog.list_task_types(native, tenant, only, with_costs=with_costs), then))
 
 
 def get(call: Call) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from taskquorum_server.http.field_types import Text
 
@@ -12,8 +12,8 @@ from taskquorum_server.http.field_types import Text
 class Publication(Struct, forbid_unknown_fields=True):
     """Describes a task type for the people and models that submit it.
 
-    `input_schema` is the JSON Schema of a task's data, and `output_schema` that of its result. The cluster does not check tasks
-    against them.
+    `input_schema` is the JSON Schema of a task's data, and `output_schema` that of its result. The cluster checks only the
+    members of awaited graphs and the arguments of MCP tools against `input_schema`.
     """
 
     description: Text = ""
@@ -43,6 +43,10 @@ class TaskTypeShown(Struct):
     agents: int
     p50_ms: float | None
     p90_ms: float | None
+    capabilities: dict[str, float] = {}
+    """The highest level of each capability that one of those agents has declared."""
+    mean_cost: dict[str, int] | UnsetType = UNSET
+    """The mean of what those tasks have spent, without their children. A token with only the scope `work` does not get it."""
 
 
 class TaskTypeList(Struct):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain, islice
 from statistics import median_low
@@ -63,7 +63,7 @@ class _CachedKind(NamedTuple):
 class _Kind(msgspec.Struct, gc=False):
     """Agent counts and history for tasks with one type and set of requirements.
 
-    The last three fields depend only on the task type, so a query result fills them in only for the first entry of each type.
+    The last four fields depend only on the task type, so a query result fills them in only for the first entry of each type.
     """
 
     agents: int
@@ -71,6 +71,7 @@ class _Kind(msgspec.Struct, gc=False):
     runs: Sequence[tuple[int, int]] = ()
     transfer_us: int = 0
     cost: dict[str, int] = {}
+    mean_cost: dict[str, int] = {}
 
 
 class _Agent(msgspec.Struct):
@@ -94,6 +95,8 @@ class Forecast(NamedTuple):
     """Where the duration comes from: the submit, completed attempts, or the default."""
     transfer_ms: int = 0
     """Expected time from assignment to start, based on recent transfers of such tasks and their inputs to agents."""
+    mean_cost: Mapping[str, int] = {}
+    """The mean of what recent tasks of the type have spent, including their steps."""
 
 
 def expected_ms(task: TaskSubmit, runs: Sequence[tuple[int, int]], size: int = 0) -> tuple[int, Source]:
@@ -170,7 +173,9 @@ class Estimates:
         for task, kind in paced(zip(tasks, self._kinds(tenant, tasks), strict=True)):
             history = histories.get(task.task_type) or histories.setdefault(task.task_type, _History.of(kind.runs))
             transfer_ms = min(kind.transfer_us, TRANSFER_US_MAX) // 1000
-            found.append(Forecast(kind.agents, kind.at_once, *history.expected_ms(task, task.size_hint), transfer_ms))
+            found.append(
+                Forecast(kind.agents, kind.at_once, *history.expected_ms(task, task.size_hint), transfer_ms, kind.mean_cost)
+            )
         return found
 
     def without_agent(self, tenant: str, tasks: Sequence[TaskSubmit]) -> list[int]:
@@ -271,6 +276,7 @@ class Estimates:
             kind.runs = first.runs
             kind.transfer_us = first.transfer_us
             kind.cost = first.cost
+            kind.mean_cost = first.mean_cost
         kept = [key for key in islice(found, KINDS_CACHED_MAX) if len(key) <= CACHED_KIND_BYTES_MAX]
         if len(self._cache) + len(kept) > KINDS_CACHED_MAX:
             self._cache = {}
@@ -394,6 +400,16 @@ def _ms(moment: datetime, now: datetime) -> int:
     return (wall_us(moment) - wall_us(now)) // 1000
 
 
+def _expected_cost(graph: Graph, forecasts: Sequence[Forecast]) -> dict[str, int]:
+    """Returns the graph's cost by unit. Each task counts with its estimate, or with its type's mean cost if that is higher."""
+    total = dict(graph.cost)
+    for task, forecast in paced(zip(graph.tasks, forecasts, strict=True)):
+        for unit, mean in forecast.mean_cost.items():
+            if (excess := mean - task.cost_estimate.get(unit, 0)) > 0:
+                total[unit] = total.get(unit, 0) + excess
+    return total
+
+
 def to_json(graph: Graph, forecasts: Sequence[Forecast], planned: Plan) -> dict[str, Any]:
     """Returns the plan in the form of the `?dry_run=true` response."""
     names = [label(graph.tasks, position) for position in paced(range(len(graph.tasks)))]
@@ -417,7 +433,7 @@ def to_json(graph: Graph, forecasts: Sequence[Forecast], planned: Plan) -> dict[
         "work_ms": planned.work_ms,
         "slots": planned.slots,
         "makespan_ms": planned.makespan_ms,
-        "cost": graph.cost,
+        "cost": _expected_cost(graph, forecasts),
         "width": graph.width,
         "depth": graph.depth,
     }

@@ -34,7 +34,7 @@ from taskquorum_server.features.tasks.decompose import Decomposed, PlanningConte
 from taskquorum_server.features.tasks.fields import ONLY_ON_TURNS, AppliedFields
 from taskquorum_server.features.tasks.graphs import Fault, Graph, Limits, admit, refuse, single_task_graph, too_many_dependencies
 from taskquorum_server.features.tasks.idempotency import body_hash as body_hash
-from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, TaskSubmit
+from taskquorum_server.features.tasks.schema import DagSubmit, ExpandBody, HasTasks, Join, PlanFaults, TaskSubmit
 from taskquorum_server.features.tasks.specs import DEFAULT_RETRY, SPEC_FIELDS, cost_limits, merged_labels, task_spec
 from taskquorum_server.http import json_pieces
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
@@ -413,6 +413,7 @@ def _graph(
 ) -> Submit:
     """Builds one command for a parent and its tasks. `pointer` is the graph's JSON pointer in the request body."""
     dag = decomposed.dag
+    _refuse_reported(dag.faults)
     tenant = tenant_of(dag.tenant, pointer)
     priority = 0 if dag.priority is UNSET else dag.priority
     labels = None if dag.labels is UNSET else dag.labels
@@ -439,14 +440,7 @@ def _graph(
     reserve(_COPIES * edges * DEPENDENCY_BYTES)
     if parent is None:
         parent = cmd.TaskSpec(parent_id, dag.task_type, msgspec.Raw(b"{}"), DEFAULT_RETRY)
-    parent.name = dag.name
-    parent.priority = priority
-    parent.join = _join(dag, pointer)
-    parent.labels = labels or {}
-    if dag.budget is not UNSET or dag.max_cost is not UNSET:
-        parent.sharing = cmd.Sharing(budget="" if dag.budget is UNSET else dag.budget, max_cost=cost_limits(dag.max_cost))
-    if deadline is not None:
-        parent.deadline_wall_us = wall_us(deadline)
+    _describe_parent(parent, dag, pointer)
     specs = [parent]
     for position, task in enumerate(paced(graph.tasks)):
         where = graph.pointer(position)
@@ -462,6 +456,23 @@ def _graph(
     command = cmd.Submit(tenant, specs, idempotency_key=key, body_hash=body_hash(body))
     pause()
     return Submit(command, parent_id, graph.children(), pointer, tenant, graph, decomposed.generated, dag.deadline, text=body)
+
+
+def _describe_parent(parent: cmd.TaskSpec, dag: DagSubmit, pointer: str) -> None:
+    """Gives the spec of a graph's parent the fields of the graph."""
+    parent.name = dag.name
+    parent.priority = 0 if dag.priority is UNSET else dag.priority
+    parent.join = _join(dag, pointer)
+    parent.labels = {} if dag.labels is UNSET else dag.labels
+    if dag.budget is not UNSET or dag.max_cost is not UNSET:
+        parent.sharing = cmd.Sharing(budget="" if dag.budget is UNSET else dag.budget, max_cost=cost_limits(dag.max_cost))
+    if dag.deadline is not UNSET:
+        parent.deadline_wall_us = wall_us(dag.deadline)
+
+
+def _refuse_reported(faults: Sequence[str]) -> None:
+    """Refuses a plan in which its sender has already found faults."""
+    refuse([Fault("invalid", "", detail) for detail in faults])
 
 
 def _inherit_dependencies(spec: cmd.TaskSpec, dependencies: Sequence[str], policy: str, pointer: str) -> None:
@@ -484,6 +495,7 @@ class PlannedGraph(Struct, forbid_unknown_fields=True):
     tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]
     join: Join | UnsetType = UNSET
     consumes: Artefacts = []
+    faults: PlanFaults = []
 
 
 _plan: Final = msgspec.json.Decoder(PlannedGraph)
@@ -496,12 +508,28 @@ def plan(result: bytes, complete: cmd.Complete, tenant: str, limits: Limits, poi
     valid graph.
     """
     planned = decode(_plan, result, pointer, None if estimator.context is None else estimator.context.currency)
+    _refuse_reported(planned.faults)
     graph = admit(
         estimator.with_estimates(planned.tasks), complete.task_id.lower(), pointer, available=planned.consumes, limits=limits
     )
     join = _added_join(planned.join, graph)
     command = cmd.Plan(replace(complete, result=None), _children(graph), join=join)
     return Submit(command, complete.task_id, graph.children(), pointer, tenant, graph, generated=True)
+
+
+def awaited_graph(dag: DagSubmit, estimator: CostEstimator) -> tuple[cmd.TaskSpec, list[cmd.TaskSpec]]:
+    """Returns the specs of the parent and the members of a graph that a task awaits. Raises ProblemError if it is invalid."""
+    _refuse_reported(dag.faults)
+    identified = [f"/tasks/{position}/id" for position, task in enumerate(dag.tasks) if task.id is not UNSET]
+    identified += [f"/{name}" for name in ("id", "idempotency_key") if getattr(dag, name) is not UNSET]
+    refuse([Fault("invalid", field, "an awaited graph is identified by its step. Remove this field") for field in identified])
+    if dag.tenant not in (UNSET, estimator.tenant):
+        raise InvalidError("an awaited graph belongs to the tenant of its caller. Remove this field", field="/tenant")
+    parent = cmd.TaskSpec(new_task_id(), dag.task_type, msgspec.Raw(b"{}"), DEFAULT_RETRY)
+    graph = admit(estimator.with_estimates(dag.tasks), parent.id, "", tenant=estimator.tenant, available=dag.consumes)
+    _describe_parent(parent, dag, "")
+    parent.has_priority = dag.priority is not UNSET
+    return parent, _children(graph)
 
 
 def _children(graph: Graph) -> list[cmd.TaskSpec]:

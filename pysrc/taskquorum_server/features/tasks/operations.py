@@ -20,7 +20,8 @@ from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS, own_tenant
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.demand.pool_reports import PoolReports
 from taskquorum_server.features.human_input.questions import has_open_question
-from taskquorum_server.features.tasks import causes, child_gangs, client_warnings, normalize, preview, search
+from taskquorum_server.features.tasks import causes, client_warnings, normalize, preview, ready_descendants, search
+from taskquorum_server.features.tasks import planning as planners
 from taskquorum_server.features.tasks.idempotency import checked_key
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.schema import CancelBody
@@ -90,6 +91,8 @@ class TaskOperations:
             await caller.catch_up()
         item = await self._normalized(caller, body, key)
         client_warnings.attach(attached, item, 0)
+        if strict:
+            planners.keep_strict(item)
         warnings = preview.find_warnings(self._planning.estimates, item, strict)
         [outcome] = await until(lambda then: propose_submits(caller, self._tracing, caller.propose_all, (item,), then))
         if outcome.refusal:
@@ -204,14 +207,18 @@ class TaskOperations:
             found = await self._placement(caller, tenant, known, agents)
             known["pools"] = self._pools.troubles(tenant, known)
             if known["status"] == "waiting":
-                known["incomplete_gang"] = await self._incomplete_gang(caller, tenant, known)
+                ready = await reads.result(caller, lambda: ready_descendants.find(state, tenant, known["id"]))
+                known["incomplete_gang"] = await self._incomplete_gang(caller, tenant, ready)
+                known["without_agent"] = await reads.result(caller, lambda: ready_descendants.without_agent(state, tenant, ready))
         else:
             return await leader_proxy.get_from_leader(caller, f"{API_BASE}/tasks/{known['id']}/explain?agents={agents}")
         return explanation(known, found, revision, datetime.now(UTC))
 
-    async def _incomplete_gang(self, caller: Caller, tenant: str, known: dict[str, Any]) -> dict[str, Any] | None:
+    async def _incomplete_gang(
+        self, caller: Caller, tenant: str, ready: Sequence[ready_descendants.Descendant]
+    ) -> dict[str, Any] | None:
         """Returns the `gang` constraint of a ready descendant whose gang lacks members, with the gang's id as `name`."""
-        members = await reads.result(caller, lambda: child_gangs.ready_members(caller.state, known["tenant"], known["id"]))
+        members = await reads.result(caller, lambda: ready_descendants.gang_members(caller.state, ready))
         for gang_id, member in members.items():
             # Only the policy can count the ready members, because they may belong to other graphs.
             found = await self._placement(caller, tenant, member, 0) or {}

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import DAG_TASKS_MAX
+from taskquorum.common.protocol import DAG_TASKS_MAX, FLEET_VERSION
 from taskquorum.errors import ProblemError
 from taskquorum_server._native import Refusal
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
-from taskquorum_server.features.tasks import normalize, preview
+from taskquorum_server.features.tasks import normalize, plan_faults, preview
 from taskquorum_server.features.tasks.decompose import GraphLimits
+from taskquorum_server.features.tasks.graphs import refuse
 from taskquorum_server.features.tasks.planning_context import NodeContext
-from taskquorum_server.http import problems
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 from taskquorum_server.node.protocol import Native
@@ -31,11 +31,19 @@ from taskquorum_server.process.turns import pause
 if TYPE_CHECKING:
     from taskquorum_server.http.call import Call
 
-MESSAGE_MAX: Final = 4_096
+STRICT_LABEL: Final = "taskquorum.strict"
+"""The label of a planning task that was submitted with `strict=true`. Its plan does not wait for agents that are away."""
 
 Completion = tuple[cmd.Complete, str]
 """The command that completes an attempt, and the JSON pointer of its result."""
 Result = Outcome | ProblemError
+
+
+def keep_strict(item: normalize.Submit) -> None:
+    """Marks the planning task of a strict submit, if there is one."""
+    for spec in item.command.tasks:
+        if spec.plans:
+            spec.labels = {**spec.labels, STRICT_LABEL: "true"}
 
 
 def complete_plans(
@@ -68,23 +76,21 @@ def complete_plans(
         while waiting and tasks < DAG_TASKS_MAX:
             pause()
             index, complete, pointer = waiting.popleft()
-            group.append(_Plan(index, complete, pointer, *_planned(call, context, complete, pointer)))
+            group.append(_planned(call, context, _Plan(index, complete, pointer, complete)))
             tasks += len(getattr(group[-1].command, "tasks", ()))
 
         def on_authorized(refusals: Sequence[ProblemError | None]) -> None:
             """Proposes the planned graphs. If the caller may not submit a graph, its planning task is failed instead."""
             for plan, problem in zip(group, refusals, strict=True):
                 if problem is not None:
-                    plan.command = _refused(plan.complete, problem)
-                    plan.problem = problem
+                    plan.refuse(call, problem)
             call.node.propose([plan.command for plan in group], on_applied, failed)
 
         def on_applied(plan_outcomes: Sequence[Outcome]) -> None:
             invalid = []
             for plan, outcome in zip(group, plan_outcomes, strict=True):
-                if not plan.problem and (problem := _content_problem(outcome, plan.pointer)):
-                    plan.command = _refused(plan.complete, problem)
-                    plan.problem = problem
+                if not plan.problem and (problem := plan_faults.content_problem(outcome, plan.pointer)):
+                    plan.refuse(call, problem)
                     invalid.append(plan)
                 results[plan.index] = plan.problem or outcome
             group[:] = invalid
@@ -107,42 +113,58 @@ class _Plan(msgspec.Struct):
     complete: cmd.Complete
     pointer: str
     command: cmd.Command
-    problem: ProblemError | None
+    problem: ProblemError | None = None
+
+    def refuse(self, call: Call, problem: ProblemError) -> None:
+        """Replaces the command with one that fails the attempt."""
+        complete = self.complete
+        message = "; ".join(plan_faults.describe(plan_faults.faults_of(problem), _names_in(complete.result)))
+        fail = cmd.Fail(complete.task_id, complete.epoch, complete.agent_id, plan_faults.CODE, message, retryable=True)
+        fail.cost = complete.cost
+        if call.node.has_machine_version(FLEET_VERSION):
+            fail.refuses_plan = True
+            fail.needs_new_plan = problem.status in (400, 413, 422) and problem.code != "unknown_budget"
+        self.command = fail
+        self.problem = problem.with_traceback(None)
 
 
-def _planned(call: Call, context: NodeContext, complete: cmd.Complete, index: str) -> tuple[cmd.Command, ProblemError | None]:
-    """Returns the command that adds the planned graph. For an invalid graph, returns a command that fails the attempt, and the
-    error.
-    """
+def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
+    """Gives the plan the command that adds its graph, or refuses it."""
+    complete = plan.complete
     try:
-        tenant, limits = _planner(call.state, complete.task_id)
+        planner = _planner(call.state, complete.task_id)
+        tenant = planner.tenant
         estimator = normalize.CostEstimator(tenant, call.state.task_budget(uuid_bytes(complete.task_id))[1], context)
-        item = normalize.plan(bytes(complete.result or b"null"), complete, tenant, limits.limits(), index, estimator)
-        check_inherited_labels(call, complete.task_id, item.command.tasks, index)
-        preview.find_warnings(context.estimates, item, None)
+        limits = planner.task_data.limits.limits()
+        item = normalize.plan(bytes(complete.result or b"null"), complete, tenant, limits, plan.pointer, estimator)
+        check_inherited_labels(call, complete.task_id, item.command.tasks, plan.pointer)
+        assert item.graph is not None
+        is_strict = STRICT_LABEL in planner.labels
+        faults = plan_faults.without_agents(
+            call.state, context.estimates, tenant, item.graph.tasks, plan.pointer, is_strict=is_strict
+        )
+        refuse([*faults, *preview.missed_deadlines(context.estimates, item)])
     except ProblemError as problem:
-        return _refused(complete, problem), problem.with_traceback(None)
-    return item.command, None
+        plan.refuse(call, problem)
+    else:
+        plan.command = item.command
+    return plan
 
 
-def _content_problem(outcome: Outcome, pointer: str) -> ProblemError | None:
-    """Returns the error if the state machine rejected a plan for its content, so that a different plan could succeed.
-
-    Other rejections, such as an outdated epoch or a full cluster, must not use up one of the planner's attempts.
-    """
-    if not outcome.refusal:
-        return None
-    problem = problems.from_outcome(outcome, pointer + outcome.field if outcome.field.startswith(("/tasks", "/join")) else None)
-    is_conflict = outcome.refusal in (Refusal.EXISTS, Refusal.BUDGET_EXHAUSTED, Refusal.CONFLICT)
-    return problem if is_conflict or problem.status in (400, 413, 422) else None
+class _Named(msgspec.Struct):
+    name: str = ""
 
 
-def _refused(complete: cmd.Complete, problem: ProblemError) -> cmd.Fail:
-    faults = problem.extra.get("faults") or [{"field": problem.field, "detail": problem.detail}]
-    message = "; ".join(f"{fault['field']}: {fault['detail']}" for fault in faults)[:MESSAGE_MAX]
-    return cmd.Fail(
-        complete.task_id, complete.epoch, complete.agent_id, "plan_refused", message, retryable=True, cost=complete.cost
-    )
+class _NamedTasks(msgspec.Struct):
+    tasks: list[_Named]
+
+
+def _names_in(result: msgspec.Raw | None) -> list[str]:
+    """Returns the names of a plan's tasks, or none if the plan is malformed."""
+    try:
+        return [task.name for task in msgspec.json.decode(result or b"null", type=_NamedTasks).tasks]
+    except (msgspec.DecodeError, RecursionError):
+        return []
 
 
 class _PlannerData(msgspec.Struct):
@@ -150,16 +172,17 @@ class _PlannerData(msgspec.Struct):
 
 
 class _PlannerTask(msgspec.Struct):
+    """A planning task, with the graph limits that `decompose` stored in its data."""
+
     tenant: str
     task_data: _PlannerData
+    labels: dict[str, str] = {}
 
 
-def _planner(state: Native, task_id: str) -> tuple[str, GraphLimits]:
-    """Returns a planning task's tenant and the graph limits that `decompose` stored in its data."""
+def _planner(state: Native, task_id: str) -> _PlannerTask:
     _, text = state.task(uuid_bytes(task_id), False, False)
     if text is None:
         # This node has not applied the task yet, so use the default limits. The tenant returned here does not decide where the
         # new tasks go, because the state machine uses the planning task's tenant.
-        return normalize.DEFAULT_TENANT, GraphLimits()
-    task = msgspec.json.decode(text, type=_PlannerTask)
-    return task.tenant, task.task_data.limits
+        return _PlannerTask(normalize.DEFAULT_TENANT, _PlannerData())
+    return msgspec.json.decode(text, type=_PlannerTask)

@@ -36,12 +36,23 @@ def find_warnings(history: Estimates, item: Submit, strict: bool | None) -> list
     return [fault.shown() for fault in found]
 
 
+def missed_deadlines(history: Estimates, item: Submit) -> list[Fault]:
+    """Returns a fault for each deadline that a graph is predicted to miss."""
+    assert item.graph is not None
+    now = datetime.now(UTC)
+    forecasts = history.forecasts(item.tenant, item.graph.tasks)
+    plan = estimates.plan(item.graph, forecasts, now)
+    with_agents = [forecast._replace(agents=1) for forecast in forecasts]
+    return estimates.warnings(item.graph, with_agents, plan, now, item.deadline, TaskTypes())
+
+
 def dry_run(state: Native, planning: NodeContext, item: Submit, strict: bool | None) -> dict[str, Any]:
     """Returns the forecast for a submit without executing it."""
     found, graph, forecasts, plan = _forecast(planning.estimates, item, strict)
     revision, _, _ = state.task_status(bytes(16))
-    currency = {"currency": planning.currency()} if MONEY in graph.cost else {}
-    return {"dry_run": True, **estimates.to_json(graph, forecasts, plan), **currency, "warnings": found, "revision": revision}
+    shown = estimates.to_json(graph, forecasts, plan)
+    currency = {"currency": planning.currency()} if MONEY in shown["cost"] else {}
+    return {"dry_run": True, **shown, **currency, "warnings": found, "revision": revision}
 
 
 def _forecast(

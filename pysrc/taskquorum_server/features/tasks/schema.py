@@ -186,6 +186,9 @@ class Join(Struct, forbid_unknown_fields=True):
     count: Annotated[int, Meta(ge=1, le=DAG_TASKS_MAX)] | UnsetType = UNSET
 
 
+PlanFaults = Annotated[list[Annotated[str, Meta(max_length=1_000)]], Meta(max_length=100)]
+
+
 class DagSubmit(Struct, forbid_unknown_fields=True):
     """A graph: a parent task and its children, which are accepted or rejected together.
 
@@ -209,6 +212,8 @@ class DagSubmit(Struct, forbid_unknown_fields=True):
     max_cost: MaxCost | UnsetType = UNSET
     parent_task_id: None = None
     """Only null is accepted. A running task adds children with `expand`."""
+    faults: PlanFaults = []
+    """The faults that the sender has found in a model's plan. A graph that has any is refused with them."""
 
 
 class ExpandBody(Struct, forbid_unknown_fields=True):
