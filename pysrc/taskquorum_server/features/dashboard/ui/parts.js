@@ -153,3 +153,11 @@ export function copyButton(text, label = "Copy") {
   );
   return navigator.clipboard ? button(label, copy) : null;
 }
+
+/**
+ * Returns the names of the signals that a task is waiting for.
+ * @type {(task: Record<string, any>) => string[]}
+ */
+export const awaitedSignals = (task) => [
+  ...new Set((task.questions ?? []).flatMap((/** @type {any} */ wait) => wait.signal ?? [])),
+];

@@ -6,7 +6,7 @@ import { enc, get, request } from "./api.js";
 import { h, show } from "./dom.js";
 import { parseTyped } from "./exact_json.js";
 import { plural } from "./format.js";
-import { json } from "./parts.js";
+import { awaitedSignals, json } from "./parts.js";
 import { href, reload, tenant } from "./route.js";
 
 /** @import { Task } from "./run/steps.js" */
@@ -93,14 +93,6 @@ function aboutType({ items, any_type_agents, complete }, name) {
     type?.input_schema && h("details", null, h("summary", null, "Schema of the data"), json(type.input_schema)),
   ];
 }
-
-/**
- * Returns the names of the signals that a task is waiting for.
- * @type {(task: Task) => string[]}
- */
-export const awaitedSignals = (task) => [
-  ...new Set((task.questions ?? []).flatMap((/** @type {any} */ wait) => wait.signal ?? [])),
-];
 
 /** @type {(task: Task, name?: string) => Promise<void>} */
 export async function sendSignal(task, name = awaitedSignals(task)[0]) {

@@ -1,16 +1,14 @@
 // @ts-check
 // Draws the details of the selected step or task.
 
-import { say } from "../actions.js";
 import { h } from "../dom.js";
 import { clock, duration, level, moment, number } from "../format.js";
 import { answerer } from "../forms_question.js";
 import { now } from "../live.js";
-import { agentLink, ago, button, ENDED, facts, marks, quantities, state, taskLink } from "../parts.js";
+import { actionOnDemand, drawingOnDemand } from "../on_demand.js";
+import { agentLink, ago, awaitedSignals, button, ENDED, facts, marks, quantities, state, taskLink } from "../parts.js";
 import { href } from "../route.js";
-import { awaitedSignals, sendSignal } from "../task_dialogs.js";
 import { swatch } from "./legend.js";
-import { drawRequest, drawResponse } from "./messages.js";
 import { drawMismatch } from "./mismatch.js";
 import { drawOutput } from "./output.js";
 import { isGraph, totalsOf } from "./periods.js";
@@ -263,12 +261,8 @@ function log({ task }, focus, traceback) {
   );
 }
 
-/**
- * Opens the dialog for a retry or a fork, whose code is loaded on first use.
- * @type {(task: Record<string, any>, step: Record<string, any> | null, isFork: boolean, currency: string) => Promise<void>}
- */
-export const rewind = (...given) =>
-  import("./rewind.js").then(
-    (module) => module.rewind(...given),
-    () => say("The dialog could not be loaded from the node. Reload the page to try again.", true),
-  );
+/** Opens the dialog for a retry or a fork. */
+export const rewind = actionOnDemand(async () => (await import("./rewind.js")).rewind);
+export const sendSignal = actionOnDemand(async () => (await import("../task_dialogs.js")).sendSignal);
+const drawRequest = drawingOnDemand(async () => (await import("./messages.js")).drawRequest);
+const drawResponse = drawingOnDemand(async () => (await import("./messages.js")).drawResponse);

@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { duration, number, plural } from "../format.js";
 import { questionForm } from "../forms_question.js";
 import { now } from "../live.js";
+import { actionOnDemand, drawingOnDemand } from "../on_demand.js";
 import {
   agentLink,
   ago,
@@ -22,8 +23,7 @@ import {
   taskState,
 } from "../parts.js";
 import { here, href, redraw, reload, replaceQuery, route } from "../route.js";
-import { drawDetails, rewind } from "../run/details.js";
-import { drawLanes } from "../run/lanes.js";
+import { drawDetails, rewind, sendSignal } from "../run/details.js";
 import { emittingSteps, followOnly } from "../run/output.js";
 import { isGraph } from "../run/periods.js";
 import { keyOf, rowsOf } from "../run/rows.js";
@@ -31,11 +31,13 @@ import { drawCandidates, drawEvents } from "../run/scheduling.js";
 import { drawSplit } from "../run/split.js";
 import { HELD, hasStopped, Run } from "../run/store.js";
 import { drawTree, scrollToRow } from "../run/tree.js";
-import { deleteTask, sendSignal } from "../task_dialogs.js";
 
 /** @import { Place } from "../route.js" */
 /** @import { Row } from "../run/rows.js" */
 /** @import { Task } from "../run/steps.js" */
+
+const deleteTask = actionOnDemand(async () => (await import("../task_dialogs.js")).deleteTask);
+const drawLanes = drawingOnDemand(async () => (await import("../run/lanes.js")).drawLanes);
 
 export const kinds = ["task"];
 export const styles = ["run.css", "inbox.css"];
