@@ -21,6 +21,7 @@ import pytest
 from taskquorum_server import _native
 from taskquorum_server._native import Notice, ProposalEnd, Refusal, TaskStatus
 from taskquorum_server.node import commands as cmd
+from taskquorum_server.scheduling.columns import IN_GANG, PREEMPTIBLE
 from tests.support.waiting import TIMEOUT_S, until
 
 
@@ -97,7 +98,8 @@ def test_the_scheduler_receives_limits_and_can_revoke_an_attempt(node: Running) 
     batch = assign(node, task_id)
     assert json.loads(batch.objects("limits")) == [{"limit": 1, "key": 1, "max": 2, "rate": 0, "per_minute": 0}]
     assert json.loads(batch.objects("gangs")) == [{"gang": 1, "size": 1}]
-    assert [batch.column(name) for name in ("limit", "gang", "flags")] == [("<u4", b"\1\0\0\0")] * 2 + [("<u1", b"\1")]
+    assert [batch.column(name) for name in ("limit", "gang")] == [("<u4", b"\1\0\0\0")] * 2
+    assert batch.column("flags") == ("<u2", (PREEMPTIBLE | IN_GANG).to_bytes(2, "little"))
     node.until(lambda notice: notice[0] == Notice.AGENT)
     epoch, agent = struct.pack("<I", 1), struct.pack("<I", 0)
     node.native.policy_revoke(batch.term, task_id.bytes, epoch, agent, b"\x00")

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from taskquorum import Client
 from taskquorum.testing import LocalCluster
 from taskquorum_server.alerts.webhook import signature
 from tests.support.archives import unpack
@@ -47,9 +48,10 @@ NOT_RUN_HERE = {
 }
 
 
-def save_program(name: str, folder: Path) -> str:
-    """Writes the only Python block of a page to a file, exactly as printed, and returns the file's path."""
-    (program,) = re.findall(r"^```python\n(.*?)^```", (DOCS / name).read_text(), re.M | re.S)
+def save_program(name: str, folder: Path, containing: str = "") -> str:
+    """Writes the only Python block of a page that has the text `containing` to a file, as printed, and returns its path."""
+    blocks = re.findall(r"^```python\n(.*?)^```", (DOCS / name).read_text(), re.M | re.S)
+    (program,) = (block for block in blocks if containing in block)
     path = folder / "program.py"
     path.write_text(program)
     return str(path)
@@ -113,6 +115,16 @@ def test_scheduling(shared: Cluster, tmp_path: Path) -> None:
     agent = {"agents/ID": "agents/agent-1", "reset ID": "reset agent-1"}
     instead = {**agent, "tasks/ID": f"tasks/{task}", "explain ID": f"explain {task}", url: node.url}
     assert "nobody-does-this" in run_page("concepts/scheduling.md", shared, tmp_path, instead)
+
+
+def test_the_recipe_for_prices_prefers_the_small_model(shared: Cluster, tmp_path: Path, serving, monkeypatch) -> None:
+    monkeypatch.setenv("TASKQUORUM_SERVER", shared.servers)
+    recipe = runpy.run_path(save_program("concepts/scheduling.md", tmp_path, "fixed.cheap"))
+    for name in ("large_model", "small_model"):
+        recipe[name].add("review", lambda ctx, data, name=name: name)
+    with serving(recipe["large_model"]), serving(recipe["small_model"]), Client(shared.servers) as client:
+        until(lambda: client.plan(recipe["task"])["tasks"][0]["agents"] == 2, "both agents have registered")
+        assert [client.submit(recipe["task"], wait=True).result for _ in range(5)] == ["small_model"] * 5
 
 
 def test_backup(shared: Cluster, tmp_path: Path) -> None:

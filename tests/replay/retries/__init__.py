@@ -9,5 +9,5 @@ The loops save checkpoints, with and without `forget_steps`. The model never rep
 * The task completes without a warning, although a payment of its conversation was never made.
 * The task fails for a reason that the program does not contain, or does not finish.
 
-`in_memory.py` adds crashes, and treats a fork as a retry. `on_node.py` uses the forks, previews, children and graphs of a real node.
+`in_memory.py` adds crashes, and treats a fork as a retry. `on_node.py` uses the forks, previews, children and graphs of a node.
 """
