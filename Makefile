@@ -44,7 +44,7 @@ pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml) $(if
 WORKERS := --numprocesses $(shell echo $$(( $(CORES) > 4 ? 8 : 2 * $(CORES) ))) --dist loadfile
 
 ##: help	List the targets
-EVERYDAY := run dev quick test precheck fix lint reference docs clean
+EVERYDAY := run dev quick test targets precheck fix lint reference docs clean
 PRINT_TARGET = { printf "make %-24s %s\n", $$1, $$2 }
 .PHONY: help
 help:
@@ -471,6 +471,12 @@ reference: dev javascript
 
 # ---- measuring ---------------------------------------------------------------------------------------------------
 
+##: targets	Measure the nine design targets on real nodes, and write bench/out/targets.html (under ten minutes) [ONLY=a,b]
+.PHONY: targets
+targets: build
+	@$(ON_LINUX) $(MAKE) --no-print-directory lossyfs
+	$(BIN)/python -m bench.targets $(if $(ONLY),--only $(ONLY))
+
 ##: bench	Run the microbenchmarks and a three-node benchmark, and write bench/out/bench.html (about 5 minutes)
 .PHONY: bench
 bench: build
@@ -523,7 +529,7 @@ bench-all: build .venv/.peers
 soak-agents: build
 	$(BIN)/python -m tests.soak_agents --minutes $(or $(MINUTES),60) --agents 4
 
-##: loadtest	Run Locust against three nodes for 30 seconds, and write loadtest/out/load.html
+##: loadtest	Run Locust against three nodes for 30 seconds, compare with the targets, and write loadtest/out/load.html
 .PHONY: loadtest
 loadtest: build
 	$(BIN)/python -m loadtest.run

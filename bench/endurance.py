@@ -161,8 +161,15 @@ def _not_run(acknowledged: Sequence[str], ledger: Ledger) -> set[str]:
 
 
 async def chaos(cluster: Cluster, minutes: float, down: int = 1) -> Figures:
-    """Submits tasks while nodes fail. Each submit has a client-chosen id and is retried on the next node until it is accepted."""
-    ledger, counted, acknowledged, failed_at = Ledger(), Counter[str](), [], Counter[int]()
+    return await submit_during_faults(cluster, minutes, down, [])
+
+
+async def submit_during_faults(cluster: Cluster, minutes: float, down: int, acknowledged: list[str]) -> Figures:
+    """Submits tasks while nodes fail, and adds the ids of those that were accepted to `acknowledged`.
+
+    Each submit has a client-chosen id and is retried on the next node until it is accepted.
+    """
+    ledger, counted, failed_at = Ledger(), Counter[str](), Counter[int]()
     pools = [Pool(node.http_port, 16) for node in cluster.nodes.values()]
 
     async def request(number: int) -> bool:

@@ -16,12 +16,14 @@ import contextlib
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import orjson
 
 from bench.agent import Attempt, Message, RawAgent
+from bench.agreement import compare
 from bench.cluster import WarmCluster
 from bench.load import TASK, open_loop, submits
 from bench.processes import ThreadTimes, cpu_seconds
@@ -130,11 +132,30 @@ def work_done(node: Node) -> tuple[float, float]:
     return metric(page, "raft_round_seconds_count"), metric(page, "apply_batch_entries_sum")
 
 
-async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seconds: float) -> bool:
-    """Runs `rate` tasks per second and prints the measurements on one line.
+def lags_by_node(nodes: Sequence[Node], began: float, ended: float) -> dict[str, list[float]]:
+    """Returns the lags of traced nodes, for the entries that were committed between two monotonic times."""
+    commits, applies = read_trace([node.log.with_suffix(".trace") for node in nodes])
+    window = [commit for commit in commits if began <= commit[0] / 1e6 <= ended]
+    return {node.name: lags(window, applies.get(node.name, [])) for node in nodes}
 
-    Returns True if the cluster kept up with that rate and every node's p99 lag stayed below `LAG_P99_MAX_MS`.
-    """
+
+@dataclass(frozen=True)
+class Measured:
+    """The figures for one offered rate. `lag_p99_ms` is that of the slowest node, and `line` has all figures as text."""
+
+    offered_per_s: float
+    completed_per_s: float
+    lag_p99_ms: float | None
+    line: str
+
+    @property
+    def keeps_up(self) -> bool:
+        is_current = self.lag_p99_ms is not None and self.lag_p99_ms < LAG_P99_MAX_MS
+        return is_current and self.completed_per_s >= 0.98 * self.offered_per_s
+
+
+async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seconds: float) -> Measured:
+    """Runs `rate` tasks per second."""
     voters, leader = cluster.alive, cluster.leader()
     groups = [[node.pid for node in nodes] for nodes in (voters, observers)]
     async with working([leader]) as agent:
@@ -152,19 +173,13 @@ async def measure(cluster: Cluster, observers: Sequence[Node], rate: float, seco
     await asyncio.sleep(1)
     line = f"{completed / (ended - began):5.1f} of {rate:3g} tasks/s; cores: voters {cores[0]:.2f}, observers {cores[1]:.2f}"
     if not rate:
-        print(line, flush=True)
-        return False
-    commits, applies = read_trace([node.log.with_suffix(".trace") for node in (*voters, *observers)])
-    window = [commit for commit in commits if began <= commit[0] / 1e6 <= ended]
-    members = [lags(window, applies.get(node.name, [])) for node in (*voters, *observers)]
+        return Measured(rate, 0, None, line)
+    members = lags_by_node([*voters, *observers], began, ended).values()
     worst, everyone = max(percentile(found, 0.99) for found in members), [lag for found in members for lag in found]
     line += f"; lag in ms: p50 {percentile(everyone, 0.5):.0f}, p99 {percentile(everyone, 0.99):.0f}"
     round_us, entry_us = 1e6 * used_s.get("tq-raft", 0) / rounds, 1e6 * used_s.get("tq-apply", 0) / entries
-    print(
-        f"{line}, slowest member's p99 {worst:.0f}; leader's CPU in µs: {round_us:.0f} a round, {entry_us:.0f} an entry",
-        flush=True,
-    )
-    return worst < LAG_P99_MAX_MS and completed >= 0.98 * rate * seconds
+    line += f", slowest member's p99 {worst:.0f}; leader's CPU in µs: {round_us:.0f} a round, {entry_us:.0f} an entry"
+    return Measured(rate, completed / (ended - began), worst, line)
 
 
 async def survive(cluster: Cluster, observers: Sequence[Node]) -> bool:
@@ -189,34 +204,20 @@ async def survive(cluster: Cluster, observers: Sequence[Node]) -> bool:
                 return True
         return False
 
-    async def missing(node: Node) -> int:
-        waits = (f"/tasks/distributed/{task}?wait_ms=10000" for task in acknowledged)
-        answers = [await pools[node].call("GET", path) for path in waits]
-        return sum(status != 200 or orjson.loads(body)["status"] != "completed" for status, body in answers)
-
     async with working([node for node in survivors if node in observers][:3]):
         outcome = await open_loop(FAULT_RATE, FAULT_S, submit)
-        lost = [await missing(node) for node in survivors]
+        found = await asyncio.to_thread(compare, survivors, acknowledged)
     for pool in pools.values():
         pool.close()
-    print(
-        f"killed {len(victims)} of {len(nodes)} nodes; {len(acknowledged)} submits acknowledged, {outcome.failed} not", end="; "
-    )
-    print(f"{sum(lost)} of {len(acknowledged) * len(survivors)} reads from {len(survivors)} survivors lacked a completed task")
-    return not any(lost) and len(acknowledged) > FAULT_RATE * FAULT_S / 2
+    print(f"killed {len(victims)} of {len(nodes)} nodes; {len(acknowledged)} submits acknowledged, {outcome.failed} not; {found}")
+    return found.is_unanimous and len(acknowledged) > FAULT_RATE * FAULT_S / 2
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--observers", type=int, default=96)
-    parser.add_argument("--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 20, 30, 50, 167])
-    parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
-    given = parser.parse_args(arguments)
-    if given.observers < 3 or given.seconds <= 0 or min(given.rates) < 0:
-        parser.error("--observers must be at least 3, --seconds must be positive, and no rate may be negative")
-    cluster = WarmCluster(5, keep=given.keep)
-    observers = [traced(observer_node(cluster, f"observer-{number}")) for number in range(1, given.observers + 1)]
+@contextlib.contextmanager
+def large_cluster(observer_count: int, keep: bool = False) -> Iterator[tuple[Cluster, list[Node]]]:
+    """Runs five traced voters and the observers, and yields them once all observers follow."""
+    cluster = WarmCluster(5, keep=keep)
+    observers = [traced(observer_node(cluster, f"observer-{number}")) for number in range(1, observer_count + 1)]
     for voter in cluster.nodes.values():
         traced(voter)
     with cluster, contextlib.ExitStack() as stack:
@@ -228,7 +229,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
             cluster.wait_ready(*starting)
         until(lambda: are_following(cluster, len(observers)), "all observers follow", 120.0)
         print(f"{os.cpu_count()} cores; {len(observers)} observers have joined in {time.monotonic() - began:.0f} s", flush=True)
-        passed = [rate for rate in given.rates if asyncio.run(measure(cluster, observers, rate, given.seconds))]
+        yield cluster, observers
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--observers", type=int, default=96)
+    parser.add_argument("--rates", type=lambda text: [float(rate) for rate in text.split(",")], default=[0, 10, 20, 30, 50, 167])
+    parser.add_argument("--seconds", type=float, default=30.0)
+    parser.add_argument("--keep", action="store_true", help="keep the data directories and logs after the run")
+    given = parser.parse_args(arguments)
+    if given.observers < 3 or given.seconds <= 0 or min(given.rates) < 0:
+        parser.error("--observers must be at least 3, --seconds must be positive, and no rate may be negative")
+    with large_cluster(given.observers, given.keep) as (cluster, observers):
+        passed = []
+        for rate in given.rates:
+            measured = asyncio.run(measure(cluster, observers, rate, given.seconds))
+            print(measured.line, flush=True)
+            if measured.keeps_up:
+                passed.append(rate)
         print(f"highest rate with every member's p99 lag under {LAG_P99_MAX_MS:g} ms: {max(passed, default='none')}", flush=True)
         return 0 if asyncio.run(survive(cluster, observers)) else 1
 

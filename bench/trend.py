@@ -2,8 +2,8 @@
 
     python -m bench.trend FOLDER [--bench bench/out] [--load loadtest/out]
 
-Reads any results of `make bench`, `make loadtest` and `make bench-scheduling`, and writes FOLDER/index.html. A figure is flagged
-if it is more than 10 % worse than at the previous commit on the same kind of machine.
+Reads any results of `make targets`, `make bench`, `make loadtest` and `make bench-scheduling`, and writes FOLDER/index.html. A
+figure is flagged if it is more than 10 % worse than at the previous commit on the same kind of machine.
 """
 
 import argparse
@@ -41,6 +41,13 @@ def figures(bench: Path, load: Path) -> dict[str, dict[str, Any]]:
     found: dict[str, dict[str, Any]] = {}
     if (harness := bench / "bench.json").exists():
         found.update(_marks(json.loads(harness.read_text())["marks"], "figure", "measured"))
+    if (targets := bench / "targets.json").exists():
+        for row in json.loads(targets.read_text())["results"]:
+            if row["value"] is not None:
+                found[f"Target: {row['figure']}"] = {"value": row["value"], "more_is_better": row["more_is_better"]}
+    if (micro := bench / "micro.json").exists():
+        for test in json.loads(micro.read_text())["benchmarks"]:
+            found[f"pytest-benchmark: {test['name']}, µs"] = {"value": 1e6 * test["stats"]["median"], "more_is_better": False}
     for path in sorted((bench / "scheduling").glob("*.json")):
         report = json.loads(path.read_text())
         found.update(_marks(report["marks"], "group", "value", f"scheduling {report['set']}: "))

@@ -1,162 +1,85 @@
-"""Locust users that behave like typical clients and agents: they submit tasks, read their status and complete them.
+"""A Locust test for any cluster (docs/reference/performance.md). It prints its rate and latency beside their targets.
 
-Every unexpected response counts as a failure. A 429 or 503 with a Retry-After header is backpressure and does not count.
+    TASKQUORUM_TOKEN=... locust -f loadtest/locustfile.py --headless -u 24 -r 24 -t 30s -H https://node-1:8080,https://node-2:8080
+
+It deletes its tasks when it stops. The exit code is 1 if a target is missed or a request fails.
 """
 
-import contextlib
-import itertools
+import dataclasses
 import json
 import os
-import random
+import sys
+import time
 import uuid
+from pathlib import Path
+from typing import Any
 
-import gevent
-from locust import HttpUser, constant_throughput, task
-from locust.exception import StopUser
+from locust import events
+from locust.env import Environment
+from locust.exception import StopTest
+from locust.runners import LocalRunner
 
-NODES = os.environ.get("TASKQUORUM_SERVERS", "http://127.0.0.1:8080").split(",")
-PUSHED_BACK = (429, 503)
-RETRY_S = 0.1
-_numbers = itertools.count()
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from loadtest.summary import Summary
+from loadtest.target import Target, UnusableCluster, servers_in
+from loadtest.users import SINGLE, Run
+from loadtest.users import MixedClient as MixedClient
+from loadtest.users import Submitter as Submitter
+from loadtest.users import Watcher as Watcher
+from loadtest.users import Worker as Worker
 
-class OnSomeNode(HttpUser):
-    """Base class that assigns users to the nodes in round-robin order."""
-
-    abstract = True
-
-    def __init__(self, environment) -> None:
-        self.host = NODES[next(_numbers) % len(NODES)]
-        super().__init__(environment)
-
-    def ask(self, method: str, path: str, name: str, expected: tuple[int, ...], body: object = None):
-        """Sends a request and returns the parsed body. Returns None after backpressure or a failure."""
-        with self.client.request(method, f"/api/v1{path}", name=name, json=body, catch_response=True) as answer:
-            return answer.json() if self.judge(answer, expected) else None
-
-    def judge(self, answer, expected: tuple[int, ...]) -> bool:
-        """Records a response as a success or a failure, and returns whether its status is one of `expected`."""
-        if answer.status_code in expected or (answer.status_code in PUSHED_BACK and "Retry-After" in answer.headers):
-            answer.success()
-        else:
-            answer.failure(f"{answer.status_code}: {answer.text[:200]}")
-        return answer.status_code in expected
-
-    def fail(self, name: str, error: BaseException) -> None:
-        """Records a failure that the status of a response does not show."""
-        self.environment.events.request.fire(
-            request_type="POST", name=name, response_time=0, response_length=0, exception=error, context={}
-        )
+DEFAULT_SERVER = "http://127.0.0.1:8080"
 
 
-class Submitter(OnSomeNode):
-    """Submits single tasks and batches, and reads the tasks that it submitted."""
-
-    weight = 4
-    wait_time = constant_throughput(20)
-
-    def on_start(self) -> None:
-        self.mine: list[str] = []
-
-    @task(10)
-    def submit_one(self) -> None:
-        done = self.ask(
-            "POST", "/tasks/distributed", "submit one", (202,), {"task_type": "load", "priority": random.randint(-2, 2)}
-        )
-        if done:
-            self.mine = [*self.mine[-99:], done["id"]]
-
-    @task(1)
-    def submit_many(self) -> None:
-        body = [{"task_type": "load", "task_data": number} for number in range(50)]
-        done = self.ask("POST", "/tasks/distributed", "submit 50", (202,), body)
-        if done and any("error" in item for item in done["items"]):
-            self.fail("submit 50", ValueError("an item failed"))
-
-    @task(5)
-    def read_mine(self) -> None:
-        if self.mine:
-            self.ask("GET", f"/tasks/distributed/{random.choice(self.mine)}", "read a task", (200,))
-
-    @task(1)
-    def submit_twice(self) -> None:
-        """Submits the same id and body twice. Both requests must succeed."""
-        body = {"id": str(uuid.uuid4()), "task_type": "load"}
-        for _ in range(2):
-            self.ask("POST", "/tasks/distributed", "submit twice", (202,), body)
+@events.init_command_line_parser.add_listener
+def add_options(parser: Any) -> None:
+    parser.add_argument("--keep-tasks", action="store_true", help="Do not delete the run's tasks.")
+    parser.add_argument("--summary-file", default="", help="Write the rate and the latency to this file as JSON.")
 
 
-class Watcher(OnSomeNode):
-    """Acts like an operator's dashboard, which polls the status, nodes, statistics and newest tasks."""
-
-    weight = 1
-    wait_time = constant_throughput(2)
-
-    @task
-    def status(self) -> None:
-        self.ask("GET", "/cluster/status", "cluster status", (200,))
-
-    @task
-    def nodes(self) -> None:
-        self.ask("GET", "/cluster/nodes", "cluster nodes", (200,))
-
-    @task
-    def stats(self) -> None:
-        self.ask("GET", "/coordination/stats", "stats", (200,))
-
-    @task
-    def newest(self) -> None:
-        self.ask("GET", "/tasks/distributed?limit=20", "list tasks", (200,))
+@events.test_start.add_listener
+def start(environment: Environment, **_: Any) -> None:
+    given = environment.host or os.environ.get("TASKQUORUM_SERVERS") or os.environ.get("TASKQUORUM_SERVER") or DEFAULT_SERVER
+    target = Target(servers_in(given), uuid.uuid4().hex[:12])
+    try:
+        if not isinstance(environment.runner, LocalRunner):
+            raise UnusableCluster("it runs in one process. For more load, start it several times")
+        if not environment.parsed_options.keep_tasks:
+            target.check()
+    except UnusableCluster as error:
+        print(f"The load test cannot start, because {error}", file=sys.stderr)
+        environment.process_exit_code = 2
+        raise StopTest from None
+    environment.run = Run(target)
 
 
-class Worker(OnSomeNode):
-    """An agent that completes every assignment. Like the SDK, it uses a stream, batched reports and heartbeats."""
+@events.test_stop.add_listener
+def stop(environment: Environment, **_: Any) -> None:
+    run: Run | None = vars(environment).pop("run", None)
+    if run is None:
+        return
+    submits = environment.stats.get(SINGLE, "POST")
+    summary = environment.summary = Summary(
+        tasks_per_minute=60 * run.completed / (time.monotonic() - run.started_at),
+        submit_p99_ms=submits.get_response_time_percentile(0.99) if submits.num_requests > submits.num_failures else None,
+        failed_requests=environment.stats.total.num_failures,
+    )
+    environment.process_exit_code = 0 if summary.is_met else 1
+    if path := environment.parsed_options.summary_file:
+        Path(path).write_text(json.dumps(dataclasses.asdict(summary)))
+    if not environment.parsed_options.keep_tasks:
+        print(f"Deleting the tasks of the type {run.target.task_type}.", flush=True)
+        try:
+            print(f"Deleted {run.target.delete_tasks():,} tasks.")
+        except UnusableCluster as error:
+            print(f"Some of the run's tasks remain, because {error}", file=sys.stderr)
+            environment.process_exit_code = 2
 
-    weight = 3
-    wait_time = constant_throughput(50)
 
-    def on_start(self) -> None:
-        self.path = f"/agents/load-{uuid.uuid4()}"
-        body = {"id": self.path.removeprefix("/agents/"), "resources": {"slots": 64}, "task_types": ["load"]}
-        answer = self.ask("POST", "/agents", "register", (200, 201), body)
-        if not answer:
-            raise StopUser
-        self.agent_epoch = answer["agent_epoch"]
-        # The attempts whose results have not been acknowledged yet, oldest first.
-        self.held: list[dict] = []
-        self.background = [gevent.spawn(self.listen), gevent.spawn(self.beat)]
-        for greenlet in self.background:
-            greenlet.link_exception(lambda failed: self.fail("agent", failed.exception))
-
-    def on_stop(self) -> None:
-        gevent.killall(getattr(self, "background", []))
-        self.ask("DELETE", self.path, "leave", (200,))
-
-    def listen(self) -> None:
-        for sequence in itertools.count(1):
-            body = {"agent_epoch": self.agent_epoch, "seq": sequence, "held": self.held}
-            with self.client.post(
-                f"/api/v1{self.path}/stream", name="open stream", json=body, stream=True, catch_response=True
-            ) as answer:
-                is_open = self.judge(answer, (200,))
-            with contextlib.closing(answer):
-                for line in answer.iter_lines(chunk_size=None) if is_open else ():
-                    if assignment := json.loads(line).get("assign"):
-                        self.held.append({"task_id": assignment["task_id"], "epoch": assignment["epoch"]})
-            gevent.sleep(RETRY_S)
-
-    def beat(self) -> None:
-        while True:
-            body = {"agent_epoch": self.agent_epoch, "held": self.held}
-            answer = self.ask("POST", f"{self.path}/heartbeat", "heartbeat", (200,), body)
-            gevent.sleep(answer["heartbeat_ms"] / 1000 if answer else RETRY_S)
-
-    @task
-    def report(self) -> None:
-        results = [{**attempt, "status": "completed", "result": {"ok": True}} for attempt in self.held]
-        body = {"agent_epoch": self.agent_epoch, "results": results}
-        if results and (answer := self.ask("POST", f"{self.path}/report", "report", (200,), body)):
-            del self.held[: len(results)]
-            for item in answer["results"]:
-                if not item["accepted"]:
-                    self.fail("report", ValueError(f"a result was rejected with {item['problem']['code']}"))
+@events.init.add_listener
+def print_summary_at_exit(environment: Environment, **_: Any) -> None:
+    @events.quit.add_listener
+    def print_summary(**_: Any) -> None:
+        if summary := getattr(environment, "summary", None):
+            print(*summary.lines(), sep="\n")

@@ -19,7 +19,7 @@ concurrency:
 jobs:
   history:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 135
     environment:
       name: github-pages
       url: ${{ steps.page.outputs.page_url }}
@@ -39,6 +39,9 @@ jobs:
       - run: make bench
         timeout-minutes: 60
       # A step that fails or hangs must not hide the charts of the others. It still fails the job.
+      - if: ${{ !cancelled() }}
+        run: make targets
+        timeout-minutes: 15
       - if: ${{ !cancelled() }}
         run: make loadtest
         timeout-minutes: 10

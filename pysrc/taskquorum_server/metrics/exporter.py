@@ -51,8 +51,9 @@ RENAMED: Final = {
 """Maps metric names that break the Prometheus conventions to their replacements. Both names are exported."""
 STAGES: Final = {
     "consensus": "commit_us", "assignment": "assignment_us", "propagation": "propagation_us", "recovery": "recovery_us",
+    "placement": "placement_us",
 }  # fmt: skip
-"""Maps each stage of a task to the histogram that measures it. The histograms are described in `runtime::Counters`."""
+"""Maps each stage of a task to the histogram that measures it. `runtime::Counters` and `PlacementLatency` describe them."""
 RECOVERY: Final = {
     "leader_known": "recovery_us", "leader_serves": "takeover_us",
     "agent_lost": "agent_loss_us", "task_reassigned": "reassignment_us",

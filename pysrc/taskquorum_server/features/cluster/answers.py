@@ -289,8 +289,10 @@ class CacheUse(Struct):
 class Stats(Struct):
     """A node's counters and percentiles.
 
-    `latency_us` has an entry per stage (consensus, assignment, propagation, recovery), and `recovery_us` an entry per recovery
-    step. An entry is null if nothing was measured.
+    `latency_us` has an entry per stage (consensus, assignment, placement, propagation, recovery), and `recovery_us` an entry per
+    recovery step. `assignment` is the time from ready to assigned, including the wait for a free agent. `placement` counts only
+    from when an agent has room until the assignment is committed, and only the leader measures it. An entry is null if nothing
+    was measured.
     """
 
     observed_by: str
