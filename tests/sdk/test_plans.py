@@ -55,10 +55,10 @@ def test_a_plan_may_be_the_text_of_a_reply(form):
         (b"\xff", "not valid JSON"),
         (object(), "not valid JSON"),
         ({"tasks": []}, "has 0 tasks"),
-        ({"tasks": ["a"]}, "no list of tasks"),
+        ({"tasks": [None]}, "each task must be an object"),
         ([task(f"t{n}") for n in range(1_001)], "from 1 to 1000"),
-        ([{"task_type": "port"}], "task number 1 has no name"),
-        ([task(name=["a"])], "task number 1 has no name"),
+        ([{"task_type": "port"}], "task number 1 has no string as its name"),
+        ([task(name=["a"])], "task number 1 has no string as its name"),
         ([task(), task()], "more than one task is named 'a'"),
         ([task(task_type="prot")], "Did you mean 'port'?"),
         ([task(task_type=["x"])], "Use one of port, review"),
@@ -74,6 +74,11 @@ def test_a_plan_may_be_the_text_of_a_reply(form):
 )
 def test_a_fault_is_described(plan, words):
     assert words in faults_of(plan, completed={"old": AN_ID})
+
+
+def test_a_level_is_not_limited_while_the_type_has_no_agent():
+    away = [{"name": "port", "agents": 0, "capabilities": {}}]
+    assert Dag.from_plan([task(capabilities={"python": 0.9})], types=away).tasks[0].capabilities == {"python": 0.9}
 
 
 class Range(BaseModel):
@@ -98,6 +103,7 @@ def test_the_schema_checks_the_data_of_each_type():
     assert accepts(right) and len(Dag.from_plan(right, types=types).tasks) == 1
     assert accepts(plan("review", "anything")) and accepts(plan("tree", {"below": [{"below": []}]}))
     assert not accepts(plan("port", {"lines": [{"first": "1"}]}, capabilities={"python": 0}))
+    assert not accepts(plan("port", {"lines": [{"first": 1, "last": 2}]}, capabilities={"python": 0}))
     assert not accepts(plan("port", {"lines": []}, capabilities={"python": 0.9}))
     assert not accepts(plan("tree", {"below": [1]})) and not accepts(plan("other", {}))
 

@@ -876,14 +876,12 @@ class Context:
         """
         return task_types.read(self._state, names)  # type: ignore[no-any-return]
 
-    @property
-    def plan_faults(self) -> str:
-        """For the planner of `Task.planned_by`, why its last plan was refused, or an empty string.
+    def plan_faults(self) -> Coroutine[Any, Any, str]:
+        """For the planner of `Task.planned_by`, returns why its last plan was refused, or an empty string.
 
-        Pass it only to the planner's last step, because the steps before that are replayed (docs/guides/graphs.md).
+        The text is recorded. After another refusal, the steps that follow this call run again (docs/guides/graphs.md).
         """
-        faults: str = self._state.assignment.get("plan_faults", "")
-        return faults
+        return self._recorded("plan_faults", lambda: self._state.assignment.get("plan_faults", ""), str)
 
     # ---- questions and signals ------------------------------------------------------------------
 

@@ -95,6 +95,8 @@ class SyncContext(Context):
 
         def task_types(self, names: Iterable[str] | None = None) -> list[responses.TaskTypeShown]: ...  # type: ignore[override]
 
+        def plan_faults(self) -> str: ...  # type: ignore[override]
+
         def ask(self, prompt: str, **options: Any) -> Any: ...
 
         def wait_for_signal(self, name: str, **options: Any) -> Any: ...

@@ -11,6 +11,8 @@ from typing import Any, Final
 from taskquorum.client.plans import TaskTypes, described
 
 _DEFINITIONS: Final = ("$defs", "definitions")
+_EXTENDING: Final = ("allOf", "anyOf", "oneOf", "$ref", "if")
+"""The keywords that can give an object more fields than its `properties`."""
 _ANY_JSON: Final[tuple[dict[str, Any], ...]] = (
     {"type": "object"},
     {"type": "array", "items": {}},
@@ -70,12 +72,14 @@ def _data_schema(schema: Mapping[str, Any] | None, prefix: str, definitions: dic
 
 
 def _relocated(part: Any, prefix: str, targets: set[str]) -> Any:
-    """Copies a schema with new references, and collects the names of the definitions that they lead to in `targets`."""
+    """Copies a schema with closed objects and new references. `targets` gets the names of the definitions that those lead to."""
     if isinstance(part, list):
         return [_relocated(item, prefix, targets) for item in part]
     if not isinstance(part, Mapping):
         return part
     copy = {name: _relocated(value, prefix, targets) for name, value in part.items()}
+    if part.get("type") == "object" and "properties" in part and part.keys().isdisjoint(_EXTENDING):
+        copy.setdefault("additionalProperties", False)
     reference = part.get("$ref")
     if isinstance(reference, str) and reference[:2] in ("#", "#/"):
         path = reference.split("/")[1:]

@@ -69,8 +69,11 @@ class Plan:
             self._add(f"the plan is not valid JSON ({error}): {_SHAPE}")
             return []
         tasks = value.get("tasks") if isinstance(value, dict) else value
-        if not isinstance(tasks, list) or not all(isinstance(task, dict) for task in tasks):
+        if not isinstance(tasks, list):
             self._add(f"the plan has no list of tasks: {_SHAPE}")
+            return []
+        if not all(isinstance(task, dict) for task in tasks):
+            self._add(f"each task must be an object: {_SHAPE}")
             return []
         if not 1 <= len(tasks) <= max_tasks:
             self._add(f"the plan has {len(tasks)} tasks, but it must have from 1 to {max_tasks}")
@@ -81,7 +84,7 @@ class Plan:
         """Checks one task, and adds its valid dependencies to `dependencies`."""
         name = task.get("name")
         if not isinstance(name, str) or not name:
-            self._add(f"task number {position + 1} has no name. Give each task a unique name")
+            self._add(f"task number {position + 1} has no string as its name. Give each task a unique name")
             return
         subject = f"the task {name[:100]!r}"
         if name in dependencies:
@@ -112,7 +115,8 @@ class Plan:
             self._add(f"capabilities of {subject} must map names to levels from 0 to 1, got {levels!r:.80}")
             return
         offered = self._types[task_type].get("capabilities")
-        if offered is None:
+        has_no_agent = self._types[task_type].get("agents") == 0
+        if offered is None or has_no_agent:
             return
         for name, level in levels.items():
             if level > (highest := offered.get(name, 0)):

@@ -29,6 +29,7 @@ from taskquorum.agent.runner.results import completed
 from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import is_async, running_loop
 from taskquorum.agent.runtime.tracebacks import users_frames
+from taskquorum.client.task import Dag
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.task_history import TaskHistory
@@ -143,6 +144,7 @@ class _Run:
         self._environment = TaskEnvironment()
         self._environment._restore(history)
         self._missing: list[str] = list(history.missing)
+        self._has_planned = False
         self._stack: TracebackType | None = None
 
     def to_end(self) -> ReplayReport:
@@ -188,7 +190,7 @@ class _Run:
 
         async def awaited(context: Context, data: Any) -> Any:
             try:
-                return await self._function(context, data)
+                return self._note_plan(await self._function(context, data))
             except BaseException as error:
                 self._stack = error.__traceback__
                 raise
@@ -198,7 +200,7 @@ class _Run:
             if isinstance(getattr(tracer, "__self__", None), bdb.Bdb):
                 sys.settrace(tracer)
             try:
-                return self._function(context, data)
+                return self._note_plan(self._function(context, data))
             except BaseException as error:
                 self._stack = error.__traceback__
                 raise
@@ -206,6 +208,10 @@ class _Run:
                 sys.settrace(before)
 
         return functools.update_wrapper(awaited if is_async(self._function) else plain, self._function, (), ())
+
+    def _note_plan(self, returned: Any) -> Any:
+        self._has_planned = isinstance(returned, Dag)
+        return returned
 
     def _report(self, engine: CheckedReplay, result: Any, error: BaseException | None) -> ReplayReport:
         is_suspended = isinstance(engine.ledger.ending, Suspended)
@@ -266,7 +272,8 @@ class _Run:
         if has_completed and new:
             message = f"the function calls {new[0].title}, which the recorded run did not call."
             return Difference("new_step", message, new[0].name, None, place)
-        if has_completed and ending == "completed" and not task.get("join") and result != task.get("result"):
+        has_own_result = not task.get("join") and not self._has_planned  # The cluster keeps a planner's graph, not its result.
+        if has_completed and ending == "completed" and has_own_result and result != task.get("result"):
             was, now = (encode(one, "result").decode()[:_SHOWN_MAX] for one in (task.get("result"), result))
             return Difference("result_changed", f"the function returns {now}, but the recorded result is {was}.")
         return None

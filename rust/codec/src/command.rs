@@ -318,7 +318,9 @@ impl Body {
 
     fn is_of_version_14(&self) -> bool {
         let is_new = match self {
-            Self::CallTasks(call) => call.is_graph || call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty()),
+            Self::CallTasks(call) => {
+                call.is_graph || call.only_continues || call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty())
+            }
             Self::Fail(fail) => fail.refuses_plan,
             Self::Txn(txn) => txn.settles_reads,
             Self::Assign(assign) => assign.direct.iter().any(DirectType::is_ranked),

@@ -262,6 +262,7 @@ def test_a_retry_of_the_caller_keeps_the_completed_members_and_a_fork_keeps_the_
     site.serve(lead, part)
     task_id = site.submit(lead)
     assert_failed(site.finish(task_id), "child_failed", "offline")
+    assert site.client.get(task_id).error["message"].count("offline") == 1
     site.client.retry(task_id)
     assert result_of(site.finish(task_id)) == {"b": "b"}
     fork = site.client.fork(task_id, from_step=site.number_of(task_id, "last"))
@@ -343,3 +344,75 @@ def test_a_member_that_expands_gives_the_graph_its_leaves(site):
 
     site.serve(lead, stage, double)
     assert result_of(site.run(lead)) == {"stage": {'a "leaf"': 4}}
+
+
+@pytest.mark.parametrize("pays", ["before the timeout", "after the timeout"])
+def test_the_replacement_of_a_graph_that_timed_out_does_not_repeat_its_effect(site, pays):
+    paid = []
+
+    async def pay(ctx, is_first):
+        if is_first and pays == "after the timeout":
+            await ctx.wait_for_signal("pay")
+        await ctx.effect("pay", paid.append, 7, key=7, verify=lambda _: bool(paid) and "found")
+        if is_first:
+            await ctx.wait_for_signal("never")
+
+    async def lead(ctx, data):
+        with pytest.raises(TimeoutError):
+            async with ctx.timeout(HOUR):
+                await ctx.call(Dag([member(site, "slow", pay, True)]))
+        await ctx.wait_for_signal("plan again")
+        return await ctx.call(Dag([member(site, "again", pay, False)]))
+
+    site.serve(lead, pay)
+    task_id = site.submit(lead)
+    [slow] = until(lambda: site.client.list(task_type=site.prefix + "pay", status="input_required").items, "the member waits")
+    site.reach(task_id, "waiting")
+    site.cluster.skip_time(HOUR + 1)
+    site.reach(task_id, "input_required")
+    site.client.signal("pay", task_id=slow["id"])
+    until(lambda: paid, "the first graph has paid")
+    site.client.signal("plan again", task_id=task_id)
+    assert site.finish(task_id).succeeded and paid == [7]
+
+
+def test_a_queued_task_sees_the_types_of_its_new_agent_as_published(site):
+    async def lead(ctx, data):
+        return [one["published"] for one in await ctx.task_types(names)]
+
+    names = [f"{site.prefix}type{number}" for number in range(8)]
+    task_id = site.client.submit(site.task(lead)).id
+    agent = Agent(site.cluster.url, publish=True)
+    agent.add(site.prefix + "lead", lead)
+    for name in names:
+        agent.add(name, double)
+    site.cluster.start_agent(agent)
+    try:
+        assert site.finish(task_id).result == [True] * 8
+    finally:
+        site.cluster.stop_agent(agent)
+
+
+def test_a_retry_of_the_caller_continues_its_graph_while_the_workers_are_away(site):
+    calls = Counter()
+
+    async def part(ctx, name):
+        calls[name] += 1
+        if name == "b" and calls[name] == 1:
+            raise TaskFailed("offline", retryable=False)
+        return name
+
+    async def lead(ctx, data):
+        return await ctx.call(Dag([member(site, "a", part, "a"), member(site, "b", part, "b", after=["a"])]))
+
+    site.serve(lead, part)
+    task_id = site.submit(lead)
+    assert_failed(site.finish(task_id), "child_failed", "offline")
+    site.stop_agents()
+    site.serve(lead)
+    until(lambda: not site.client.plan(Dag([member(site, "a", part)]))["tasks"][0]["agents"], "the worker has left")
+    site.client.retry(task_id)
+    site.reach(task_id, "waiting")
+    site.serve(part)
+    assert result_of(site.finish(task_id)) == {"b": "b"}
+    assert calls == {"a": 1, "b": 2}

@@ -4,6 +4,7 @@ import httpx
 import pytest
 
 from taskquorum import Dag, Task
+from taskquorum.testing import replay
 from tests.support.replaying import in_both_modes
 from tests.support.waiting import until
 
@@ -26,7 +27,7 @@ def submit_job(site, planner, **options):
 
 
 @in_both_modes
-def test_the_last_step_runs_again_with_the_faults_and_a_later_question_is_asked_again(site):
+def test_the_steps_that_follow_the_faults_run_again_and_a_later_question_is_asked_again(site):
     calls = []
 
     def model(faults):
@@ -37,7 +38,8 @@ def test_the_last_step_runs_again_with_the_faults_and_a_later_question_is_asked_
         await ctx.step("survey", calls.append, "survey")
         await ctx.effect("announce", calls.append, "announce")
         await ctx.ask("Which goal?")
-        has_cycle = await ctx.step("model", model, ctx.plan_faults)
+        has_cycle = await ctx.step("model", model, await ctx.plan_faults())
+        has_cycle = await ctx.step("parse", bool, has_cycle)
         await ctx.now()
         await ctx.ask("Approve?")
         return plan_of(site, has_cycle=has_cycle)
@@ -49,13 +51,14 @@ def test_the_last_step_runs_again_with_the_faults_and_a_later_question_is_asked_
     assert site.asked == ["Which goal?", "Approve?", "Approve?"]
     assert calls[:3] == ["survey", "announce", ""] and len(calls) == 4
     assert "cycle" in calls[3] and "(the task 'a')" in calls[3]
+    replay(site.client.history(planner_id), planner).check()
 
 
 def test_a_hopeless_planner_stops_and_a_manual_retry_asks_again(site):
     calls = []
 
     async def planner(ctx, data):
-        await ctx.step("model", calls.append, ctx.plan_faults)
+        await ctx.step("model", calls.append, 1)
         return plan_of(site, has_cycle=len(calls) <= 3)
 
     site.serve(planner, part, strict_replay=True)
@@ -68,7 +71,7 @@ def test_a_hopeless_planner_stops_and_a_manual_retry_asks_again(site):
 
 def test_a_planner_gets_the_faults_of_from_plan(site):
     async def planner(ctx, data):
-        task_type = site.prefix + ("part" if "Did you mean" in ctx.plan_faults else "prat")
+        task_type = site.prefix + ("part" if "Did you mean" in await ctx.plan_faults() else "prat")
         return Dag.from_plan([{"name": "a", "task_type": task_type}], types=[site.prefix + "part"])
 
     site.serve(planner, part)
@@ -88,3 +91,21 @@ def test_a_plan_waits_for_a_published_type_unless_the_submit_was_strict(site):
     until(lambda: site.prefix + "part" in site.client.demand()["task_types"], "there is demand for the type")
     site.serve(part)
     assert site.finish(job_id).succeeded
+
+
+@pytest.mark.parametrize(("reads_faults", "model_calls"), [(False, 1), (True, 2)])
+def test_a_plan_whose_worker_starts_late_is_made_again_only_if_the_planner_reads_the_faults(site, reads_faults, model_calls):
+    calls = []
+
+    async def planner(ctx, data):
+        await ctx.step("model", calls.append, await ctx.plan_faults() if reads_faults else "")
+        if ctx.attempt > 1:
+            await ctx.wait_for_signal("the worker runs")
+        return plan_of(site, has_cycle=False)
+
+    site.serve(planner)
+    job_id, planner_id = submit_job(site, planner)
+    site.reach(planner_id, "input_required")
+    site.serve(part)
+    site.client.signal("the worker runs", task_id=planner_id)
+    assert site.finish(job_id).succeeded and len(calls) == model_calls

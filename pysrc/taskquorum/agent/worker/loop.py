@@ -41,6 +41,9 @@ DISRUPTED_S = 3.0
 
 log = logging.getLogger("taskquorum.agent")
 
+PUBLISHING_S = 1.0
+"""A new agent waits at most this long for its task types to be published before it takes tasks."""
+
 
 class AgentLoop:
     """Runs one agent in the current event loop."""
@@ -113,6 +116,8 @@ class AgentLoop:
                 granted = registered.result()
                 if self._publications and self._publishing is None:
                     self._publishing = asyncio.create_task(publish(self._link, self._publications, self._config.labels))
+                    # A task that is already queued could otherwise record this agent's own types without their schemas.
+                    await asyncio.wait({self._publishing}, timeout=PUBLISHING_S)
                 await self._serve(granted, stopping)
         finally:
             if self._publishing is not None:

@@ -33,8 +33,6 @@ from taskquorum_server.node.node import Outcome
 _body: Final = msgspec.json.Decoder(GraphCallBody)
 _graph: Final = msgspec.json.Decoder(DagSubmit)
 
-_UNKNOWN_DEPENDENCY: Final = "this dependency does not exist, or has been deleted. Add a task that does its work"
-
 
 async def call_graph(call: Call, planning: NodeContext, room: Room) -> None:
     task_id = call.task_id()
@@ -54,6 +52,13 @@ async def call_graph(call: Call, planning: NodeContext, room: Room) -> None:
     if outcome.refusal:
         raise problems.from_outcome(outcome)
     show_change(call, outcome)
+
+
+def _faults_of(problem: ProblemError) -> list[Fault]:
+    if problem.code == "unknown_dependency":
+        # The error for another tenant's task has no field, and must look like that for a missing task.
+        return [Fault(problem.code, "", f"{problem.detail}. If that dependency has been deleted, add a task that does its work")]
+    return plan_faults.faults_of(problem)
 
 
 class _GraphCall:
@@ -76,7 +81,8 @@ class _GraphCall:
         try:
             outcome = await self._propose(command)
         except ProblemError as error:
-            if error.code != "unknown_dependency":
+            is_final = error.code == "unknown_dependency" or (bool(faults) and error.status == 403)
+            if not is_final:
                 raise
             problem: ProblemError | None = error
         else:
@@ -84,12 +90,13 @@ class _GraphCall:
             if problem is None:
                 return outcome
         assert problem is not None
-        if problem.code == "unknown_dependency":
-            return await self.record_refusal([Fault(problem.code, problem.field or "", _UNKNOWN_DEPENDENCY)], names)
-        return await self.record_refusal(plan_faults.faults_of(problem), names)
+        return await self.record_refusal(faults or _faults_of(problem), names)
 
     def _checked(self, dag: DagSubmit) -> tuple[cmd.CallTasks | None, list[Fault]]:
-        """Returns the command, or else all faults that can be found without proposing it."""
+        """Returns the command unless the graph is malformed, and all faults that can be found without proposing it.
+
+        A graph from before a retry continues despite such faults, so that it keeps its completed tasks while an agent is away.
+        """
         state = self._call.state
         body = self._body
         tenant, budget = state.task_budget(uuid_bytes(self._task_id))
@@ -100,14 +107,13 @@ class _GraphCall:
             parent, members = normalize.awaited_graph(dag, estimator)
         except ProblemError as problem:
             return None, plan_faults.faults_of(problem) + faults
-        if faults:
-            return None, faults
         command = cmd.CallTasks(self._task_id, body.epoch, body.agent_id, body.generation, [self._step], [parent])
         command.reads = body.read_revisions
         command.entries = [self._entry]
         command.is_graph = True
         command.members = members
-        return command, []
+        command.only_continues = bool(faults)
+        return command, faults
 
     async def record_refusal(self, faults: Sequence[Fault], names: Sequence[str]) -> Outcome:
         """Fails the step. Nothing changes if an earlier request has already added the graph."""

@@ -18,6 +18,8 @@ CHILDREN_READ_MAX: Final = 8
 """Maximum number of failed children that are read when looking for the cause of a parent's failure. They are read in submit
 order, so the original failure is usually among the first.
 """
+QUOTED_LENGTH: Final = 200
+"""A recorded message may be cut off, so only this many characters of a cause are looked for in it."""
 
 
 class _Error(Struct):
@@ -56,7 +58,8 @@ def with_cause(native: Native, text: bytes) -> bytes:
         return text
     members = msgspec.json.decode(text, type=dict[str, Raw])
     error: dict[str, Any] = msgspec.json.decode(members["error"])
-    error["message"] = f"{error['message'].partition('; the last')[0]}: {describe(cause)}"
+    if describe(cause)[:QUOTED_LENGTH] not in error["message"]:  # The error of an awaited child already has its cause.
+        error["message"] = f"{error['message'].partition('; the last')[0]}: {describe(cause)}"
     reason = cause.error or _Error(cause.status, "")
     error["cause"] = {
         "task_id": cause.id, "name": cause.name, "task_type": cause.task_type, "code": reason.code, "message": reason.message,

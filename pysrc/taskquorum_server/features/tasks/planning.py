@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 STRICT_LABEL: Final = "taskquorum.strict"
 """The label of a planning task that was submitted with `strict=true`. Its plan does not wait for agents that are away."""
+_PASSING_FAULTS: Final = ("no_agent", "deadline_missed", "unknown_budget")
+"""The codes of the faults that can disappear while the plan stays the same."""
 
 Completion = tuple[cmd.Complete, str]
 """The command that completes an attempt, and the JSON pointer of its result."""
@@ -118,12 +120,14 @@ class _Plan(msgspec.Struct):
     def refuse(self, call: Call, problem: ProblemError) -> None:
         """Replaces the command with one that fails the attempt."""
         complete = self.complete
-        message = "; ".join(plan_faults.describe(plan_faults.faults_of(problem), _names_in(complete.result)))
+        faults = plan_faults.faults_of(problem)
+        message = "; ".join(plan_faults.describe(faults, _names_in(complete.result)))
         fail = cmd.Fail(complete.task_id, complete.epoch, complete.agent_id, plan_faults.CODE, message, retryable=True)
         fail.cost = complete.cost
         if call.node.has_machine_version(FLEET_VERSION):
             fail.refuses_plan = True
-            fail.needs_new_plan = problem.status in (400, 413, 422) and problem.code != "unknown_budget"
+            can_pass_later = all(fault.code in _PASSING_FAULTS for fault in faults)
+            fail.needs_new_plan = problem.status in (400, 413, 422) and not can_pass_later
         self.command = fail
         self.problem = problem.with_traceback(None)
 

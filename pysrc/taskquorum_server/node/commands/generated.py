@@ -679,6 +679,7 @@ class CallTasks(Command):
     entries: Sequence[Entry] = []
     is_graph: bool = False
     members: Sequence[TaskSpec] = []
+    only_continues: bool = False
 
 
 class HandBack(Part):

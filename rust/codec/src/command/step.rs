@@ -276,6 +276,9 @@ pub struct CallTasks {
     /// The tasks of that graph, in the same form as in [`super::Expand`].
     #[prost(message, repeated, tag = "10")]
     pub members: Vec<TaskSpec>,
+    /// True if the graph may only continue the same one from before a retry. A new graph is then refused as invalid.
+    #[prost(bool, tag = "11")]
+    pub only_continues: bool,
 }
 
 /// Ends the attempt and suspends the task until one of the conditions is met. With no condition, the task is ready immediately.

@@ -13,7 +13,8 @@ pub struct UnlistedEffects {
     /// Always `None` before machine version 13.
     #[prost(message, optional, tag = "3")]
     pub dropped: Option<DroppedChildren>,
-    /// The awaited graphs that did not complete. Their effects are in doubt for later graphs. Added in machine version 14.
+    /// The graphs that did not complete while the task awaited them. Their effects are in doubt for later graphs. Added in
+    /// machine version 14.
     #[prost(message, optional, tag = "4")]
     pub failed_graphs: Option<DroppedChildren>,
 }

@@ -80,6 +80,7 @@ impl ApplyContext<'_> {
                     self.reopen_ended(earlier)?;
                     reopened = true;
                 }
+                None if command.only_continues => return refuse(Refusal::Invalid, "", "the step has no graph to continue"),
                 None => {
                     // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
                     // children, in the order in which they were called.

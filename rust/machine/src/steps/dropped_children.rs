@@ -6,7 +6,7 @@
 //! A new child with the same spec *claims* a dropped one. Once all are claimed, only the effects with a key stay in doubt, so
 //! that the later items of a loop need no decision. The doubts end when the task forgets its steps for the second time.
 //!
-//! The effects of an awaited graph that did not complete are remembered for as long, but are in doubt only for later graphs.
+//! The effects of a graph that failed or is no longer awaited are remembered for as long, but are in doubt only for later graphs.
 
 use codec::TaskId;
 use codec::command::StepState;
@@ -63,7 +63,18 @@ fn age(children: &mut Option<DroppedChildren>) -> Option<DroppedChildren> {
 }
 
 impl ApplyContext<'_> {
-    /// Remembers the effects of a child that did not complete, if it is an awaited graph. Its caller may plan the same work again.
+    /// Remembers the effects of a running graph if its caller has stopped waiting for it, as after a timeout.
+    pub(super) fn doubt_abandoned_graph(&mut self, caller: TaskId, child: TaskId) -> ApplyResult {
+        let graph = self.task(child)?;
+        let Some(step) = graph.call.clone().filter(|_| graph.is_awaited_graph()) else { return Ok(()) };
+        let Some(index) = self.find_step(caller, &step)? else { return Ok(()) };
+        if self.step_row(caller, index.number)?.cancelled_after.is_some() {
+            self.doubt_failed_graph(caller, child)?;
+        }
+        Ok(())
+    }
+
+    /// Remembers the effects of a child if it is an awaited graph, because its caller may plan the same work again.
     pub(super) fn doubt_failed_graph(&mut self, caller: TaskId, child: TaskId) -> ApplyResult {
         let graph = self.task(child)?;
         let started = started_by(graph);

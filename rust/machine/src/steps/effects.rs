@@ -139,6 +139,7 @@ impl ApplyContext<'_> {
         }
         while let Some(parent) = parent_of(self.task(id)?).filter(|parent| self.is_live(*parent)) {
             self.note_unlisted_effect(parent, step)?;
+            self.doubt_abandoned_graph(parent, id)?;
             id = parent;
         }
         Ok(())

@@ -8,20 +8,31 @@ use codec::TaskId;
 use codec::row::{Cf, Status, TaskRow, ValueKind, key};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
-use crate::core::limits::STEP_RESULT_BYTES_MAX;
+use crate::core::limits::{CHILDREN_MAX, STEP_RESULT_BYTES_MAX};
 use crate::tasks::task::{dependencies_of, status_of};
 
 const NULL: &[u8] = b"null";
+/// One result is assembled from at most this many tasks, including nested ones, because no other command is applied meanwhile.
+const ROWS_MAX: usize = 2 * CHILDREN_MAX;
 
 impl ApplyContext<'_> {
-    /// Returns the result of a completed graph, or `None` if it is larger than a step's result or two leaves share a name. A read
-    /// of the step then assembles it.
+    /// Returns the result of a completed graph, or `None` if it is larger than a step's result, if it has too many nested tasks,
+    /// or if two leaves share a name. A read of the step then assembles it.
     pub(super) fn graph_result(&self, id: TaskId, graph: &TaskRow) -> ApplyResult<Option<Vec<u8>>> {
+        self.assemble(id, graph, &mut 0)
+    }
+
+    fn assemble(&self, id: TaskId, graph: &TaskRow, rows_read: &mut usize) -> ApplyResult<Option<Vec<u8>>> {
+        let children = self.all_children(id)?;
+        *rows_read += children.len();
+        if *rows_read > ROWS_MAX {
+            return Ok(None);
+        }
         let mut labels = BTreeSet::new();
         let mut json = vec![b'{'];
-        for leaf in self.leaves(id, graph)? {
+        for leaf in self.leaves(children, graph)? {
             let Some(row) = self.peek_task(leaf)? else { continue };
-            let Some(result) = self.member_result(leaf, &row)? else { return Ok(None) };
+            let Some(result) = self.member_result(leaf, &row, rows_read)? else { return Ok(None) };
             let label = if row.name.is_empty() { leaf.to_string() } else { row.name };
             json.extend((json.len() > 1).then_some(b','));
             json.extend(serde_json::Value::from(label.as_str()).to_string().bytes());
@@ -36,10 +47,10 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the children on which no other child depends.
-    fn leaves(&self, id: TaskId, graph: &TaskRow) -> ApplyResult<Vec<TaskId>> {
+    fn leaves(&self, children: Vec<TaskId>, graph: &TaskRow) -> ApplyResult<Vec<TaskId>> {
         let mut members = Vec::new();
         let mut inner = BTreeSet::new();
-        for child in self.all_children(id)? {
+        for child in children {
             if let Some(row) = self.peek_task(child)?.filter(|row| graph.joins(row)) {
                 inner.extend(dependencies_of(&row));
                 members.push(child);
@@ -49,7 +60,7 @@ impl ApplyContext<'_> {
         Ok(members)
     }
 
-    fn member_result(&self, id: TaskId, row: &TaskRow) -> ApplyResult<Option<Vec<u8>>> {
+    fn member_result(&self, id: TaskId, row: &TaskRow, rows_read: &mut usize) -> ApplyResult<Option<Vec<u8>>> {
         if status_of(row) != Status::Completed {
             return Ok(Some(NULL.to_vec()));
         }
@@ -59,6 +70,6 @@ impl ApplyContext<'_> {
         };
         let own = own.unwrap_or_else(|| NULL.to_vec());
         let is_assembled = row.join.is_some() && own == NULL;
-        if is_assembled { self.graph_result(id, row) } else { Ok(Some(own)) }
+        if is_assembled { self.assemble(id, row, rows_read) } else { Ok(Some(own)) }
     }
 }

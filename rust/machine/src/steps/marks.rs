@@ -103,6 +103,12 @@ impl ApplyContext<'_> {
     ) -> ApplyResult<StepRow> {
         let mut row = if row.state() == StepState::Asked { without_outcome(row, StepState::Open) } else { row };
         row.cancelled_after = Some(record.cancelled_after);
+        if let Ok(child) = TaskId::from_slice(&row.child_id)
+            && self.state.describes_failed_graphs()
+            && self.find_task(child)?.is_some()
+        {
+            self.doubt_failed_graph(id, child)?;
+        }
         if record.cancel_child && row.state() == StepState::Called {
             deferred.cancelled_children.extend(TaskId::from_slice(&row.child_id));
         }

@@ -11,6 +11,8 @@ use crate::tasks::task::status_of;
 
 /// The start of the names under which the SDKs record their own values, such as the time.
 const SDK_STEP_PREFIX: &str = "ctx.";
+/// The step in which a planner reads the faults of its last plan. The work after it depends on them.
+const FAULTS_STEP: &str = "ctx.plan_faults";
 
 /// Returns whether the task's function has called this step or child directly, and has received its result.
 fn is_own_result(row: &StepRow) -> bool {
@@ -28,26 +30,34 @@ impl ApplyContext<'_> {
         let has_ended = status_of(row).ended();
         let refusals = row.plan_refusals.get_or_insert_default();
         refusals.count += 1;
-        if has_ended || !command.needs_new_plan {
+        if has_ended {
             return Ok(());
         }
         refusals.faults = cut(&command.message, MESSAGE_BYTES_MAX);
-        if let Some(number) = self.planning_step(id)? {
+        if let Some(number) = self.first_step_to_repeat(id, command.needs_new_plan)? {
             self.rewind(id, number, true)?;
         }
         Ok(())
     }
 
-    /// Returns the number of the step that finished last, or of the last awaited child if the task has no step.
-    fn planning_step(&self, id: TaskId) -> ApplyResult<Option<u32>> {
-        let mut candidates = Vec::new();
+    /// Returns the number of the step from which a planner starts again, or `None` if it replays its plan.
+    ///
+    /// That is its read of the faults. For a fault in the plan itself, it is at the latest the step that finished last, or the
+    /// last awaited child if the task has no step.
+    fn first_step_to_repeat(&self, id: TaskId, needs_new_plan: bool) -> ApplyResult<Option<u32>> {
+        let mut results = Vec::new();
+        let mut reads = Vec::new();
         for index in self.all_steps(id)?.into_iter().filter(|index| index.state() == StepState::Completed) {
             let row = self.step_row(id, index.number)?;
+            let place = (row.outcome_order(index.number), index.number);
             if is_own_result(&row) {
                 let is_step = row.child_id.is_empty();
-                candidates.push((is_step, row.outcome_order(index.number), index.number));
+                results.push((is_step, place));
+            } else if row.parent.is_none() && row.id.is_some_and(|step| step.name == FAULTS_STEP) {
+                reads.push(place);
             }
         }
-        Ok(candidates.into_iter().max().map(|(_, _, number)| number))
+        let last = results.into_iter().max().filter(|_| needs_new_plan).map(|(_, place)| place);
+        Ok(reads.into_iter().chain(last).min().map(|(_, number)| number))
     }
 }

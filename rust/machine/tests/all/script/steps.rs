@@ -146,6 +146,7 @@ impl Scenario {
                     entries,
                     is_graph: true,
                     members,
+                    only_continues: false,
                 })
             }
             // Syntax: `await TASK [calls=] [ms=] [needs=] [ceiling=] [cost=] [seen=NUMBER]`
