@@ -72,6 +72,7 @@ def attempt_requests(task_id: str, agent_id: str) -> dict[str, tuple[str, Any]]:
         "record_steps": {"steps": [{"name": "forged", "result": 1}]},
         "begin_step": {"name": "forged"},
         "call_tasks": {"calls": [{"name": "forged", "task": child}]},
+        "call_graph": {"call": {"name": "forged", "graph": {"tasks": [child]}}},
         "forget_steps": {},
         "expand_task": {"tasks": [child]},
         "reserve_budget": {"cost": {"tokens": 1}},

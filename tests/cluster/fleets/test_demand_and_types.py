@@ -270,7 +270,7 @@ def test_the_list_has_published_types_and_those_of_live_agents(red: Tenant, blue
     red.pool.publish_task_type("summarize/ü", "Summarizes a text.", input_schema=SCHEMA, output_schema={"type": "string"})
     red.agent(["bare", "summarize/ü"])
     red.agent(["bare"])
-    unused = {"p50_ms": None, "p90_ms": None}
+    unused = {"p50_ms": None, "p90_ms": None, "capabilities": {}, "mean_cost": {}}
     assert red.owner.task_types() == [
         {
             "name": "bare", "published": False, "description": "", "input_schema": None, "output_schema": None, "agents": 2,

@@ -47,6 +47,8 @@ def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -
                 assert now["status"] in (*HELD, "ready", "cancelled"), task
                 assert (now["task_data"], now["task_type"]) == (was["task_data"], was["task_type"])
             else:
+                if join := was["join"]:
+                    was["progress"] = join["completed"] / join["children"]  # Earlier releases did not count the children.
                 # Ignore fields that later releases added to a task.
                 assert {name: now[name] for name in was} == was, task
         _shared_is_there(node, expected)

@@ -95,7 +95,7 @@ def test_coordination_stats(node: Node) -> None:
 
     until(applied, "the node's counters show the applied index")
     stats = node.call("GET", "/coordination/stats")
-    assert set(stats.body["latency_us"]) == {"consensus", "assignment", "propagation", "recovery"}
+    assert set(stats.body["latency_us"]) == {"consensus", "assignment", "placement", "propagation", "recovery"}
     assert stats.body["latency_us"]["propagation"]["count"] > 0
     assert set(stats.body["utilisation"]) == {"slots_total", "slots_taken", "utilisation", "offered_load"}
 

@@ -32,6 +32,7 @@ def start(cluster, agent_id, task_type, function):
 
 def test_a_graph_names_its_incomplete_gang_until_another_task_completes_it(cluster):
     client = cluster.client
+    start(cluster, "single", "member", lambda ctx, data: None)  # Its one slot cannot start the gang.
     graph = Dag()
     gang = {"id": "pair", "size": 2}
     graph.add(Task("member", gang=gang), after=[graph.add(Task("member", gang=gang))])
@@ -62,7 +63,7 @@ def test_a_last_attempt_explains_that_it_waits_for_another_agent(cluster):
     client.wait(client.submit(Task("work", 0.05)).id, timeout_s=30)
     cluster.wait_for(client.submit(Task("work", 120)).id, "running")
     start(cluster, "broken", "work", broken)
-    task_id = client.submit(Task("work", 0, retry={"max_attempts": 2})).id
+    task_id = client.submit(Task("work", 0, retry={"max_attempts": 3})).id
     until(lambda: "its last attempt waits up to 30 s for another" in client.explain(task_id)["why"], "the wait is explained")
     candidates = {candidate["agent_id"]: candidate for candidate in client.explain(task_id)["candidates"]}
     assert [lack["constraint"] for lack in candidates["broken"]["lacks"]] == ["failed_before"]
