@@ -112,22 +112,13 @@ class Watcher(OnSomeNode):
     """Acts like an operator's dashboard, which polls the status, nodes, statistics and newest tasks."""
 
     weight = 1
-    wait_time = constant_throughput(2)
+    wait_time = constant_throughput(0.5)
 
     @task
-    def status(self) -> None:
+    def refresh(self) -> None:
         self.ask("GET", "/cluster/status", "cluster status", (200,))
-
-    @task
-    def nodes(self) -> None:
         self.ask("GET", "/cluster/nodes", "cluster nodes", (200,))
-
-    @task
-    def stats(self) -> None:
-        self.ask("GET", "/coordination/stats", "stats", (200,))
-
-    @task
-    def newest(self) -> None:
+        self.ask("GET", "/coordination/stats", "stats", (200, 403))  # A token for one tenant may not read them.
         self.ask("GET", "/tasks/distributed?limit=20", "list tasks", (200,))
 
 

@@ -70,7 +70,8 @@ def test_locust_leaves_the_work_of_a_cluster_alone(guarded, serving, tmp_path):
         token = client.create_token(["read", "submit", "work", "operate"])["token"]
         ended = locust(guarded, token, tmp_path)
         assert ended.returncode == 1, ended.stderr
-        assert "MISSED  Tasks submitted singly and completed" in ended.stdout and "met     Failed requests: 0" in ended.stdout
+        assert "MISSED  Tasks submitted singly and completed" in ended.stdout
+        assert "met     Failed requests: 0" in ended.stdout, ended.stderr[-2000:]
         assert "Deleted 0 tasks" not in ended.stdout
         assert {task["id"]: task["status"] for task in client.list().items} == {done.id: "completed", waiting.id: "ready"}
         assert [agent["agent_id"] for agent in client.agents().items] == ["takes-any-type"]
