@@ -57,6 +57,7 @@ __all__ = [
     "Refusal",
     "StateReader",
     "TaskStatus",
+    "VirtualNode",
     "__version__",
     "check_config",
     "inspect_directory",
