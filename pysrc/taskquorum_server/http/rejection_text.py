@@ -16,6 +16,7 @@ REASONS: dict[str, str] = {
         "Raise that limit, or send the signal when the task waits for it."
     ),
     "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
+    "no_graph_to_continue": "the step has no earlier graph that could continue.",
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",
     "session_in_use": (
         "the state cannot be changed and items cannot be removed while the turn {0} runs. Wait for it, or only append."

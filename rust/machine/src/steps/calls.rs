@@ -10,7 +10,7 @@ use codec::{Message, Outcome, Refusal, StepOutcome, TaskId};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::admission::budget::Funding;
-use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse, refuse_for};
 use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
 use crate::core::state_context::StateContext;
 use crate::steps::graph_calls::hash_of_graph;
@@ -80,7 +80,7 @@ impl ApplyContext<'_> {
                     self.reopen_ended(earlier)?;
                     reopened = true;
                 }
-                None if command.only_continues => return refuse(Refusal::Invalid, "", "the step has no graph to continue"),
+                None if command.only_continues => return refuse_for(Refusal::Invalid, "", "no_graph_to_continue", &[]),
                 None => {
                     // Offset the position by `CHILDREN_MAX`, so that awaited children are listed after the parent's other
                     // children, in the order in which they were called.
