@@ -200,12 +200,14 @@ class Model:
                 self.sizes.setdefault(row["klass"], []).append(ln_size(row))
                 self.times.size[row["klass"]] = sum(self.sizes[row["klass"]]) / len(self.sizes[row["klass"]])
         ended = []
+        has_known_run = False
         for row in batch.rows:
+            has_known_run |= bool(row.get("run_us")) and row["task"] in self.tasks
             self._row(row, now, ended)
         for klass, run_us, size, expected, bound, held in ended:
             one = [np.array([value], np.int64) for value in (klass, run_us, expected, bound, held)]
             self.predictor.learn(self.kind, self.times, Runs(one[0], one[1], np.array([size]), *one[2:]))
-        if ended or any(row.get("run_us") for row in batch.rows):
+        if has_known_run:
             self._predict(now)
         if (table := self.reliability.table(now)) is not None:
             self.records = {(kind, agent): (rate, paused) for kind, agent, rate, paused in table.tolist()}
@@ -428,11 +430,15 @@ class Model:
             area = area / (1.0 + turns * turns)
         return area / k.PRIORITY_FACTOR ** (priority - (9, 5, 0, -10)[lane_of(priority)])
 
-    def _competing(self, closed: set) -> list[tuple[int, dict]]:
-        """Returns the tasks that may be scheduled next, ignoring the groups in `closed`."""
-        waiting = [
+    def _open(self, closed: set) -> list[tuple[int, dict]]:
+        """Returns the queued tasks, ignoring the groups in `closed`."""
+        return [
             (number, task) for number, task in self.tasks.items() if task["state"] == "queued" and group_of(task) not in closed
         ]
+
+    def _competing(self, closed: set) -> list[tuple[int, dict]]:
+        """Returns the tasks that may be scheduled next."""
+        waiting = self._open(closed)
         slots = sum(dict(agent["resources"]).get("slots", 0) for agent in self.agents.values() if agent["placeable"])
         critical = sum(
             dict(self.classes[task["klass"]]["resources"]).get("slots", 0)
@@ -462,9 +468,12 @@ class Model:
         return min(heads)[-1]
 
     def _ends(self, task: dict, now: int, late: bool) -> int:
-        """Returns the predicted finish time of a running task. With `late`, uses the 90th percentile."""
+        """Returns the predicted finish time of a running task.
+
+        With `late`, uses the 90th percentile of its class, unless the task states its own duration or size.
+        """
         ends = task["ends"]
-        if late and not task.get("expected"):
+        if late and not task.get("expected") and not ln_size(task):
             ends = task["since"] + int(self.late[task["klass"]])
         return ends if ends > now else now + 1 + int((now - task["since"]) * k.OVERDUE)
 
@@ -509,7 +518,9 @@ class Model:
             ]
             if allowed := [one for one in self.candidates(task) if one[3] not in self.barred[number]]:
                 *_, agent, terms = allowed[0]
-                self._serve(task, [rival for _, rival in competing])
+                # A tenant whose critical tasks are capped keeps its credit while another tenant's critical task is served.
+                rivals = self._open(closed) if lane_of(task.get("priority", 0)) == 0 else competing
+                self._serve(task, [rival for _, rival in rivals])
                 task.update(state="pending", agent=agent)
                 self._start(task, now)
                 self.reservations = others

@@ -58,6 +58,19 @@ def test_outcomes_do_not_count_for_a_capability_that_no_agent_had_declared() -> 
     assert told(policy, 2)["candidates"][0]["terms"][SCORE_TERMS[k.MATCH]] == 0.8
 
 
+def test_a_report_about_an_unknown_task_leaves_the_order_alone() -> None:
+    """Task 2 was predicted to be shorter than task 3. The report is no reason to predict its duration again."""
+    first = FakeBatch(reset=True, told_classes=[class_told(0)], told_agents=[agent_told(0, resources=[["slots", 1]])])
+    first.add("taken", 1, klass=0, agent=0)
+    first.add("ready", 2, klass=0)
+    second = FakeBatch()
+    second.add("freed", 9, agent=0, run_us=5000)
+    third = FakeBatch()
+    third.add("freed", 1, agent=0)
+    third.add("ready", 3, klass=0, order=1, expected=1 << 20)
+    assert explain_and_decide([first, second, third])[1] == [(2, 0)]
+
+
 @undivided
 def explain_and_decide(batches: list[FakeBatch]) -> tuple[dict[int, list[int]], list[tuple[int, int]]]:
     """Explains each waiting task before every slice and compares the result with the reference model.
