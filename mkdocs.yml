@@ -1,6 +1,6 @@
 # The website that `make docs` builds from docs/. Set DOCS_URL to the address where you publish it.
 site_name: taskquorum
-site_description: taskquorum runs the tasks of your AI agents so that they survive crashes, stay within a budget and can wait for people.
+site_description: A distributed task coordination engine for AI agents, built on Raft, whose tasks survive crashes and stay within a budget.
 site_url: !ENV [DOCS_URL, "http://localhost:8000/"]
 site_dir: build/site
 
@@ -37,7 +37,14 @@ nav:
       - getting-started/tutorial.md
       - getting-started/examples.md
   - Guides:
-      - Writing tasks:
+      - Coordinating agents:
+          - guides/fleets.md
+          - guides/graphs.md
+          - guides/keys.md
+          - guides/locks.md
+          - guides/conflicts.md
+          - guides/negotiation.md
+      - Writing durable tasks:
           - guides/steps.md
           - guides/model-calls.md
           - guides/approvals.md
@@ -68,13 +75,6 @@ nav:
       - TypeScript:
           - guides/typescript.md
           - guides/typescript-agents.md
-      - Advanced coordination:
-          - guides/fleets.md
-          - guides/graphs.md
-          - guides/keys.md
-          - guides/locks.md
-          - guides/conflicts.md
-          - guides/negotiation.md
   - Integrations:
       - integrations/pydantic-ai.md
       - integrations/langchain.md

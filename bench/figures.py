@@ -22,6 +22,7 @@ _ENDURANCE: Final = {
     "idle": 1, "loris": 1, "dependents": 1, "restart": 3, "agents": 5, "seven": 5, "chaos": 30, "pauses": 60, "steady": 60,
 }  # fmt: skip
 COMMANDS: Final[dict[str, tuple[float, str]]] = {
+    "targets": (8, "python -m bench.targets"),
     "cluster": (5, "python -m bench.harness"),
     "codec": (2, "cargo run --release --locked --quiet -p codec --example frame_rate"),
     "machine": (3, "cargo run --release --locked --quiet -p machine --example apply_rate"),

@@ -13,9 +13,9 @@ from tools import response_types
 ROOT = Path(__file__).resolve().parents[2]
 TYPED = {
     "call_model(prompt):": "call_model(prompt: str) -> str:",
-    "call_model(messages):": "call_model(messages: list[str]) -> str:",
     "(ctx, complaint):": "(ctx: Context, complaint: str) -> str | None:",
-    "(ctx, text):": "(ctx: Context, text: str) -> str:",
+    "(ctx, file):": "(ctx: Context, file: str) -> str:",
+    "(ctx, data):": "(ctx: Context, data: None) -> str:",
     "import Agent": "import Agent, Context",
 }
 # With --strict, mypy reports a `type: ignore` that is not needed, so each one asserts an error.

@@ -1,12 +1,16 @@
 """Takes the screenshots of the dashboard for the manual: `make pictures`, or `python -m tools.docs.pictures [NAME ...]`.
 
-The screenshots show a real cluster of three nodes while it runs example tasks.
+The screenshots show real clusters while they run example tasks.
 """
 
 import argparse
+import re
+import subprocess
 import sys
 from pathlib import Path
 from typing import Final
+
+from playwright.sync_api import Browser
 
 from taskquorum import Agent, Client
 from tests.support.browser import Watched, browser, missing
@@ -18,6 +22,7 @@ from tools.docs.example_run import finished_run
 
 PICTURES: Final = {
     "dashboard-run": ("tasks/{run}?step=write+report", "light"),
+    "dashboard-fleet": ("tasks/{job}?step=graph", "light"),
     "dashboard-conversation": ("conversations/ann/parcel", "light"),
     "live-cluster": ("cluster", "light"),
     "live-cluster-dark": ("cluster", "dark"),
@@ -25,6 +30,7 @@ PICTURES: Final = {
     "live-task-dark": ("tasks/{running}", "dark"),
 }
 """The view and the colour scheme of each screenshot."""
+JOB_LINK: Final = re.compile(r"The job is at (?P<url>\S+)/ui/#/tasks/(?P<job>[\w-]+)")
 SIZE: Final = {"width": 1280, "height": 800}
 BYTES_MAX: Final = 160_000
 WORK_S: Final = 75.0
@@ -33,40 +39,56 @@ STEP_S: Final = 30.0
 """Duration of a task in the example graph, chosen so that the graph is half finished in its screenshot."""
 
 
+def shoot(chromium: Browser, url: str, file: Path, ids: dict[str, str]) -> None:
+    """Takes one screenshot. Raises RuntimeError if the file is too large or the page logged an error."""
+    place, scheme = PICTURES[file.stem]
+    page = Watched(chromium, url, viewport=SIZE, color_scheme=scheme)
+    page.open(place.format(**ids))
+    page.page.wait_for_timeout(1_500)
+    size = len(page.page.screenshot(path=file))
+    if size > BYTES_MAX or page.errors:
+        raise RuntimeError(f"{file.name} has {size:,} bytes (at most {BYTES_MAX:,}). Page errors: {page.errors}")
+    print(f"{file}: {size:,} bytes")
+    page.close()
+
+
+def take_fleet(folder: Path) -> None:
+    """Runs the fleet example, which has its own cluster, and takes the screenshot of its job."""
+    command = [sys.executable, "examples/fleet/run.py", "--keep"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as example, browser() as chromium:
+        try:
+            assert example.stdout is not None
+            link = next(found for line in example.stdout if (found := JOB_LINK.search(line)))
+            shoot(chromium, link["url"], folder / "dashboard-fleet.png", {"job": link["job"]})
+        finally:
+            example.terminate()
+
+
 def take(folder: Path, names: list[str], work_s: float) -> None:
-    """Takes the named screenshots. Raises RuntimeError if a file is too large or the page logged an error."""
-    folder.mkdir(parents=True, exist_ok=True)
+    """Takes those of the named screenshots that show a cluster of three nodes."""
     with Cluster(3, timers=PRODUCT_TIMERS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:
 
-            def shoot(name: str, ids: dict[str, str]) -> None:
-                place, scheme = PICTURES[name]
-                page = Watched(chromium, cluster.leader().url, viewport=SIZE, color_scheme=scheme)
-                page.open(place.format(**ids))
-                page.page.wait_for_timeout(1_500)
-                size = len(page.page.screenshot(path=folder / f"{name}.png"))
-                if size > BYTES_MAX or page.errors:
-                    raise RuntimeError(f"{name}.png has {size:,} bytes (at most {BYTES_MAX:,}). Page errors: {page.errors}")
-                print(f"{folder / name}.png: {size:,} bytes")
-                page.close()
+            def take_one(name: str, ids: dict[str, str]) -> None:
+                shoot(chromium, cluster.leader().url, folder / f"{name}.png", ids)
 
             # These come first, because the other examples include faults that raise alerts.
             if "dashboard-run" in names:
-                shoot("dashboard-run", {"run": finished_run(urls, client)})
+                take_one("dashboard-run", {"run": finished_run(urls, client)})
             if "dashboard-conversation" in names:
                 agent = Agent(urls, drain_grace_s=0)
                 agent.add("chat", chat)
                 with agent_in_thread(agent):
                     talk(client, "ann/parcel")
-                    shoot("dashboard-conversation", {})
+                    take_one("dashboard-conversation", {})
             if others := [name for name in names if name.startswith("live-")]:
                 ids = fill(client, STEP_S)
                 first = Watched(chromium, cluster.leader().url)
                 first.open("cluster")
                 first.page.wait_for_timeout(work_s * 1000)
                 for name in others:
-                    shoot(name, ids)
+                    take_one(name, ids)
 
 
 def main() -> int:
@@ -78,6 +100,9 @@ def main() -> int:
     if missing():
         print(missing(), file=sys.stderr)
         return 1
+    given.out.mkdir(parents=True, exist_ok=True)
+    if "dashboard-fleet" in given.names:
+        take_fleet(given.out)
     take(given.out, given.names, given.work)
     return 0
 
