@@ -1,11 +1,15 @@
 """Tests how a node finds its memory limit, and when the memory that it measures makes it refuse submits."""
 
+import asyncio
 import os
+from types import SimpleNamespace
 
 import pytest
 
+from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConfigError, UnavailableError
 from taskquorum_server.backlog.capacity import Capacity
+from taskquorum_server.backlog.waiting_parents import CHECK_S, WaitingParents
 from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.process import memory
 from taskquorum_server.settings.config import load_config
@@ -91,6 +95,22 @@ async def test_a_request_that_adds_tasks_is_refused_before_it_is_proposed(api, p
     refused = await api.call("POST", path, body)
     assert (refused.status, refused.json["code"]) == (507, "memory_full")
     assert api.native.proposed == []
+
+
+@pytest.mark.parametrize("applied", [("running", 3), ("ready", 2), ("delayed", 2), ("waiting", 0)])
+async def test_a_parent_is_woken_also_if_the_refusing_node_had_not_applied_its_assignment(applied):
+    task_id = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
+    states = [applied]
+    proposed = asyncio.Queue()
+    native = SimpleNamespace(task_status=lambda _: (9, STATUSES.index(states[-1][0]), states[-1][1]))
+    node = SimpleNamespace(native=native, propose=lambda commands, *_: proposed.put_nowait(commands))
+    waiting = WaitingParents(node, asyncio.get_running_loop(), has_room=lambda: True, is_next=lambda _: False)
+    waiting.add((("", task_id),), 3, b"", until_wall_us=1)
+    await asyncio.sleep(3 * CHECK_S)
+    assert proposed.empty()
+    states.append(("delayed", 4))
+    [command] = await asyncio.wait_for(proposed.get(), 10)
+    assert (command.task_id, command.not_before_wall_us) == (task_id, 0)
 
 
 def test_the_wait_for_another_voter_is_bounded_and_happens_only_once():

@@ -86,7 +86,7 @@ class Room:
         self._disk.check()
         self.check_reserve(body)
 
-    def check_children(self, parent_id: str, body: bytes, count: int, *, is_replayed: bool) -> None:
+    def check_children(self, parent_id: str, epoch: int, body: bytes, count: int, *, is_replayed: bool) -> None:
         """Raises StorageFullError if a running task has to wait before it adds `count` children.
 
         `is_replayed` is true for children that are awaited, because such a parent expects its function to run again.
@@ -110,7 +110,7 @@ class Room:
         if not may_run_again:
             raise self._refusal(reading)
         wait_us = round(self._next_wait_s() * 1e6)
-        self._waiting.add(lineage, body, time.time_ns() // 1000 + wait_us)
+        self._waiting.add(lineage, epoch, body, time.time_ns() // 1000 + wait_us)
         raise self._refusal(reading, resume_at_cluster_us=self._state.cluster_us() + wait_us)
 
     def _is_next(self, lineage: Lineage) -> bool:

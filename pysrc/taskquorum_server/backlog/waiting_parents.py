@@ -2,6 +2,8 @@
 
 A parent's function runs again whenever it wakes, so it must not poll. Its own timer is long, and only matters if this node stops.
 Parents are woken oldest first, in portions that double for as long as none of them is refused again.
+
+An agent can learn of an assignment before this node has applied it, so a refusal names the attempt by the epoch in its request.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from taskquorum.common.protocol import END_STATUSES
 from taskquorum_server.backlog.parents import Lineage, status_and_epoch
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Node
@@ -52,11 +55,11 @@ class WaitingParents:
         self._woken: dict[str, float] = {}
         self._portion = 1
 
-    def add(self, lineage: Lineage, body: bytes, until_wall_us: int) -> None:
+    def add(self, lineage: Lineage, epoch: int, body: bytes, until_wall_us: int) -> None:
         """Records a refusal. If the attempt keeps its slot and asks again, it is requeued for the time `until_wall_us`."""
         task_id = lineage[-1][1]
-        status, epoch = status_and_epoch(self._node.native, task_id)
-        if status not in _HELD:
+        status, applied_epoch = status_and_epoch(self._node.native, task_id)
+        if not _may_be_running(epoch, status, applied_epoch):
             return
         refusal = _Refusal(epoch, hash(body), self._clock())
         before = self._refusals.get(task_id)
@@ -67,7 +70,7 @@ class WaitingParents:
             heapq.heappush(self._order, lineage)
         if before is None or (before.epoch, before.body_hash) != (epoch, refusal.body_hash):
             self._refusals[task_id] = refusal
-        elif refusal.at - before.at >= REPEAT_S:
+        elif refusal.at - before.at >= REPEAT_S and status in _HELD and applied_epoch == epoch:
             self._propose([cmd.Reschedule(task_id, not_before_wall_us=until_wall_us)])
 
     def _wake(self) -> None:
@@ -92,7 +95,7 @@ class WaitingParents:
             task_id = self._order[0][-1][1]
             refusal = self._refusals[task_id]
             status, epoch = status_and_epoch(self._node.native, task_id)
-            is_running = status in _HELD and epoch == refusal.epoch
+            is_running = _may_be_running(refusal.epoch, status, epoch)
             is_suspended = status == "delayed" and epoch == refusal.epoch + 1
             is_suspending = is_running and self._clock() - refusal.at < SUSPENDING_S
             if len(due) >= count or is_suspending or (is_suspended and not may_wake(self._order[0])):
@@ -115,3 +118,8 @@ class WaitingParents:
     def _propose(self, commands: list[cmd.Reschedule]) -> None:
         """If the proposal fails, the parents' own timers wake them."""
         self._node.propose(commands, lambda outcomes: None, lambda problem: None)
+
+
+def _may_be_running(epoch: int, status: str, applied_epoch: int) -> bool:
+    """Returns whether the attempt with `epoch` has not ended, judging by the task's status and epoch on this node."""
+    return bool(status) and status not in END_STATUSES and applied_epoch <= epoch
