@@ -346,6 +346,18 @@ def test_a_member_that_expands_gives_the_graph_its_leaves(site):
     assert result_of(site.run(lead)) == {"stage": {'a "leaf"': 4}}
 
 
+def test_a_graph_with_tens_of_thousands_of_nested_tasks_returns_its_whole_result(site):
+    async def stage(ctx, data):
+        chain = [member(site, f"link{n}", nap, after=[f"link{n - 1}"] if n else []) for n in range(7_000)]
+        await ctx.expand([member(site, "quick", double, data), *chain], join="any")
+
+    async def lead(ctx, data):
+        return await ctx.call(Dag([member(site, f"stage{n}", stage, n) for n in (1, 2, 3)]))
+
+    site.serve(lead, stage, double, nap)
+    assert result_of(site.run(lead)) == {f"stage{n}": {"quick": 2 * n, "link6999": None} for n in (1, 2, 3)}
+
+
 @pytest.mark.parametrize("pays", ["before the timeout", "after the timeout"])
 def test_the_replacement_of_a_graph_that_timed_out_does_not_repeat_its_effect(site, pays):
     paid = []
