@@ -65,7 +65,7 @@ def take_fleet(folder: Path) -> None:
 
 
 def take(folder: Path, names: list[str], work_s: float) -> None:
-    """Takes those of the named screenshots that show a cluster of three nodes."""
+    """Starts three nodes, and takes the screenshots in `names` that need them. Other names are ignored."""
     with Cluster(3, timers=PRODUCT_TIMERS) as cluster, browser() as chromium:
         urls = [node.url for node in cluster.nodes.values()]
         with at_work(urls), Client(urls) as client:

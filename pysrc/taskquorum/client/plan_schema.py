@@ -72,7 +72,11 @@ def _data_schema(schema: Mapping[str, Any] | None, prefix: str, definitions: dic
 
 
 def _relocated(part: Any, prefix: str, targets: set[str]) -> Any:
-    """Copies a schema with closed objects and new references. `targets` gets the names of the definitions that those lead to."""
+    """Copies a task type's schema for use inside the plan's schema.
+
+    Objects forbid unknown fields by default, and each `$ref` points to a definition whose name starts with `prefix`. The names of
+    those definitions are added to `targets`.
+    """
     if isinstance(part, list):
         return [_relocated(item, prefix, targets) for item in part]
     if not isinstance(part, Mapping):

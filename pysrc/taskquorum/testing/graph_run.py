@@ -74,7 +74,8 @@ class GraphRun:
         """Returns the members that can start now, and ends those whose dependencies have failed."""
         ready = []
         while self._unblocked:
-            unblocked, self._unblocked = self._unblocked, []
+            unblocked = self._unblocked
+            self._unblocked = []
             for name in unblocked:
                 failed = next((one for one in self._sources(name) if one.error), None)
                 if failed is None or self.tasks[name].get("on_dependency_failure") == "run":

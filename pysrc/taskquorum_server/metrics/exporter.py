@@ -53,7 +53,7 @@ STAGES: Final = {
     "consensus": "commit_us", "assignment": "assignment_us", "propagation": "propagation_us", "recovery": "recovery_us",
     "placement": "placement_us",
 }  # fmt: skip
-"""Maps each stage of a task to the histogram that measures it. `runtime::Counters` and `PlacementLatency` describe them."""
+"""Maps each latency to the name of its histogram. `runtime::Counters` and `PlacementLatency` define the histograms."""
 RECOVERY: Final = {
     "leader_known": "recovery_us", "leader_serves": "takeover_us",
     "agent_lost": "agent_loss_us", "task_reassigned": "reassignment_us",
