@@ -8,6 +8,7 @@ use codec::command::{Assign, Assignment, Body, Forecast, OpenProposer, Revoke};
 use codec::log::{Bootstrap, BootstrapMember};
 use codec::{Command, EntryPayload, TaskId, json};
 use machine::{Machine, Signal};
+use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use runtime::feed::Feed;
@@ -25,9 +26,10 @@ const NODE_ID: &str = "virtual";
 const FIRST_WALL_US: u64 = 1_700_000_000_000_000;
 const EXPIRED_MAX: usize = 1_000;
 
-#[pyclass(module = "taskquorum_server._native", unsendable)]
+#[pyclass(module = "taskquorum_server._native")]
 pub struct VirtualNode {
-    machine: Machine,
+    /// Python may use or free an object on any thread, and a machine is not `Sync`.
+    machine: Mutex<Machine>,
     state: MemoryState,
     feed: Feed,
     term: u64,
@@ -43,11 +45,11 @@ pub struct VirtualNode {
 impl VirtualNode {
     fn apply(&mut self, bodies: Vec<Body>) -> PyResult<Vec<codec::Outcome>> {
         let commands = bodies.into_iter().map(|body| self.command(body)).collect();
-        let index = self.machine.applied_index() + 1;
+        let index = self.machine.get_mut().applied_index() + 1;
         let payload = EntryPayload { cluster_us: self.now_us, wall_us: self.wall_us(), seed: index, commands };
-        let applied = self.machine.apply(&*self.state.view(), index, self.term, &payload).map_err(failed)?;
+        let applied = self.machine.get_mut().apply(&*self.state.view(), index, self.term, &payload).map_err(failed)?;
         self.state.write_owned(applied.changes).map_err(failed)?;
-        self.feed.applied(&applied.signals, &self.machine);
+        self.feed.applied(&applied.signals, self.machine.get_mut());
         for signal in applied.signals {
             match signal {
                 Signal::Assigned { agent, .. } | Signal::Command { agent, .. } => drop(self.woken.insert(agent.to_string())),
@@ -92,7 +94,7 @@ impl VirtualNode {
         let state = MemoryState::new(&MemoryDisk::default());
         let bootstrap = Bootstrap { cluster_id: 1, members, wall_us: FIRST_WALL_US, seed: None };
         state.write_owned(Machine::bootstrap_rows(&bootstrap)).map_err(failed)?;
-        let machine = Machine::load(&*state.view()).map_err(failed)?;
+        let machine = Mutex::new(Machine::load(&*state.view()).map_err(failed)?);
         let feed = Feed::new(heartbeat_ms);
         let mut node = Self { machine, state, feed, term: 0, sequence: 0, now_us: 1, woken: BTreeSet::new(), ended: Vec::new() };
         node.elect()?;
@@ -107,20 +109,21 @@ impl VirtualNode {
 
     fn elect(&mut self) -> PyResult<()> {
         self.term += 1;
-        self.machine = Machine::load(&*self.state.view()).map_err(failed)?;
+        self.machine = Mutex::new(Machine::load(&*self.state.view()).map_err(failed)?);
         self.apply(Vec::new())?;
-        self.feed.role(true, self.term, &self.machine);
+        self.feed.role(true, self.term, self.machine.get_mut());
         Ok(())
     }
 
     fn next_timer_us(&self) -> Option<u64> {
-        let (cluster_us, wall_us) = self.machine.next_due();
+        let (cluster_us, wall_us) = self.machine.lock().next_due();
         cluster_us.into_iter().chain(wall_us.map(|at| at.saturating_sub(FIRST_WALL_US))).min()
     }
 
     fn advance(&mut self, to_us: u64) -> PyResult<()> {
         self.now_us = self.now_us.max(to_us);
-        match self.machine.due(self.now_us, self.wall_us(), EXPIRED_MAX) {
+        let due = self.machine.lock().due(self.now_us, self.wall_us(), EXPIRED_MAX);
+        match due {
             Some(expire) => self.decide(self.term, Body::Expire(expire)),
             None => Ok(()),
         }
