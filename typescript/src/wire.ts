@@ -672,7 +672,8 @@ export interface components {
          *         codes. `faults` lists all errors in a graph, and `cycle` the tasks in a dependency cycle. `limit` names the limit whose value
          *         `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
          *         describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
-         *         token needs one.
+         *         token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
+         *         until which a parent should be suspended, because there is no memory for its children.
          */
         Problem: {
             type: string;
@@ -696,6 +697,8 @@ export interface components {
             max?: number;
             circle?: components["schemas"]["Waits"][] | null;
             scopes?: string[];
+            current_turn?: string;
+            resume_at_cluster_us?: number;
         };
         /**
          * Question

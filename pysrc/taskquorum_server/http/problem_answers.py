@@ -57,7 +57,8 @@ class Problem(Struct):
     codes. `faults` lists all errors in a graph, and `cycle` the tasks in a dependency cycle. `limit` names the limit whose value
     `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
-    token needs one.
+    token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
+    until which a parent should be suspended, because there is no memory for its children.
     """
 
     type: str
@@ -80,3 +81,5 @@ class Problem(Struct):
     max: int | UnsetType = UNSET
     circle: list[Waits] | UnsetType | None = UNSET
     scopes: list[str] | UnsetType = UNSET
+    current_turn: str | UnsetType = UNSET
+    resume_at_cluster_us: int | UnsetType = UNSET
