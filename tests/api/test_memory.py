@@ -1,11 +1,13 @@
 """Tests how a node finds its memory limit, and when the memory that it measures makes it refuse submits."""
 
 import asyncio
+import json
 import os
 from types import SimpleNamespace
 
 import pytest
 
+from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConfigError, UnavailableError
 from taskquorum_server.backlog.capacity import Capacity
@@ -123,3 +125,47 @@ def test_the_wait_for_another_voter_is_bounded_and_happens_only_once():
     was_ready.check(["node-2"])
     now[0] = 60
     waiting.check(["node-2"])
+
+
+@pytest.mark.parametrize(
+    ("path", "children"),
+    [
+        ("expand", {"tasks": [{"name": "next", "task_type": "t"}]}),
+        ("steps/call", {"calls": [{"name": "next", "task": {"task_type": "t"}}]}),
+    ],
+)
+async def test_a_lagging_node_does_not_suspend_a_parent_that_has_just_expanded(api, monkeypatch, path, children):
+    """The suspension would cancel the first children. An older job is active, so a parent without children has to wait."""
+    older = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f501"
+    parent = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f502"
+    running = STATUSES.index("running")
+
+    def show(task_id, join):
+        task = {"id": task_id, "parent_task_id": None, "join": join, "retry": None}
+        api.native.shown[uuid_bytes(task_id)] = json.dumps(task).encode()
+
+    def accept(_, fields):
+        ids = [uuid_bytes(task["id"]) for task in fields["tasks"]]
+        return {"status": running, "ids": ids, "step": (0, "", 0, 1, 1, 0, 0, None, False)}
+
+    def add_children(task_id):
+        return api.call("POST", f"/tasks/{task_id}/{path}", {"agent_id": "a", "epoch": 1, **children})
+
+    def apply_the_expansion(timeout_ms):
+        show(parent, join={})
+        return read_index(timeout_ms)
+
+    api.native.decide = accept
+    api.native.waiting = (1_000, 200 * MIB, 100 * MIB)
+    monkeypatch.setattr(api.native, "task_status", lambda _: (9, running, 1))
+    show(older, join=None)
+    show(parent, join=None)
+    assert (await add_children(older)).status == 200
+    api.native.proposed.clear()
+    assert (await add_children(parent)).status == 507
+    assert api.native.proposed == []
+
+    read_index = api.native.read_index
+    monkeypatch.setattr(api.native, "read_index", apply_the_expansion)
+    assert (await add_children(parent)).status == 200
+    assert len(api.native.proposed) == 1

@@ -86,7 +86,9 @@ class Room:
         self._disk.check()
         self.check_reserve(body)
 
-    def check_children(self, parent_id: str, epoch: int, body: bytes, count: int, *, is_replayed: bool) -> None:
+    async def check_children(
+        self, caller: Caller, parent_id: str, epoch: int, body: bytes, count: int, *, is_replayed: bool
+    ) -> None:
         """Raises StorageFullError if a running task has to wait before it adds `count` children.
 
         `is_replayed` is true for children that are awaited, because such a parent expects its function to run again.
@@ -94,6 +96,8 @@ class Room:
         self._disk.check()
         if self.has_reserve(body):
             return
+        # The attempt may have expanded through another node, or this node may not have applied the parent yet.
+        await caller.catch_up()
         parent = read_parent(self._state, parent_id)
         if parent is None:
             raise self._refusal(self._capacity.read())
