@@ -234,7 +234,7 @@ test-pinned:
 ##: test	Run the Rust, Python and TypeScript tests, including those that kill real processes
 .PHONY: test
 test:
-	@echo "make: the tests take about 20 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
+	@echo "make: the tests take about 30 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
 	@$(MAKE) --no-print-directory -j2 build linear-check
 	@$(MAKE) --no-print-directory -j2 -o build -o linear-check test-python compile-rust-tests
 	@$(MAKE) --no-print-directory -o build test-rust test-typescript
