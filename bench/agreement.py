@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from tests.support.cluster import Node
 
 PATIENCE_S = 60.0
-"""A node that lags or does not respond is asked again for this long."""
+"""How long to retry a node that lags behind or does not respond."""
 PAGE_TASKS = 1_000
 
 

@@ -85,7 +85,7 @@ def migrate(client: Client, fleet: Fleet) -> str:
 
 
 def report(client: Client, job_id: str) -> bool:
-    """Prints the job's outcome and cost, and returns whether it has succeeded."""
+    """Prints the job's outcome and cost, and returns whether it succeeded."""
     job = client.get(job_id)
     budget = client.cost(job_id)["max_cost"]["money"]
     calls = sum(len(model_calls(client, task["id"])) for task in client.list(limit=TASKS_MAX).items)
@@ -97,7 +97,7 @@ def report(client: Client, job_id: str) -> bool:
 
 
 def check(folder: Path, moment: str) -> bool:
-    """Runs the shop's tests on the code in the folder, prints their verdict, and returns whether they have passed."""
+    """Runs the shop's tests on the code in the folder, prints their summary line, and returns whether they passed."""
     command = [sys.executable, "-B", "-m", "unittest", "checks"]
     tests = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=CHECK_TIMEOUT_S, check=False)
     verdict = tests.stderr.strip().rpartition("\n")[2]

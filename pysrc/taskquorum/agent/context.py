@@ -866,7 +866,9 @@ class Context:
         return entries.perform(self._state, calls, functools.partial(entries.outcomes, self._state, calls), finish)
 
     def task_types(self, names: Iterable[str] | None = None) -> Coroutine[Any, Any, list[responses.TaskTypeShown]]:
-        """Returns what the agents that serve this task's tenant offer, for a model that plans. The list is recorded.
+        """Returns the task types that this task's tenant can use, for example to describe them to a model that writes a plan.
+
+        The list is recorded, so a replay gets the same types.
 
         Args:
             names: The types to describe, in this order. By default, all types that are published or that a live agent names.
