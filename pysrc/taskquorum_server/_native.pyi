@@ -4,7 +4,7 @@ Most read methods return a tuple whose first item is the revision of this node's
 """
 
 from enum import IntEnum
-from typing import Any, Final, final
+from typing import Any, Final, TypeAlias, final
 
 from typing_extensions import disjoint_base
 
@@ -291,6 +291,8 @@ def verify_backup(path: str) -> bytes:
 def restore_backup(path: str, data_dir: str, node_id: str, cluster: list[str]) -> bytes:
     """Restores a backup into a new data directory and returns its manifest. On failure, cleans up and raises NativeError."""
 
+_Withheld: TypeAlias = tuple[list[bytes], list[tuple[bytes, int]]]
+
 @final
 class AgentStream:
     """Tracks which updates have been sent on one agent connection and which are outstanding. Not thread-safe."""
@@ -300,17 +302,18 @@ class AgentStream:
 
         The arguments come from a `Notice.AGENT` notice. In a new stream, everything counts as changed.
         """
-    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, list[bytes]]:
-        """Reads all outstanding updates for a poll or heartbeat, and returns (revision, assignments, commands, calls, foreign).
+    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, _Withheld | None]:
+        """Reads all outstanding updates for a poll or heartbeat, and returns (revision, assignments, commands, calls, withheld).
 
         `assignments`, `commands` and `calls` are JSON arrays. Calls for bids are only read if the `calls` argument is true.
         """
-    def read(self, bytes_max: int) -> tuple[bytes, bool, list[bytes], str]:
-        """Reads outstanding updates and returns (lines, more, foreign, over).
+    def read(self, bytes_max: int) -> tuple[bytes, bool, _Withheld | None, str]:
+        """Reads outstanding updates and returns (lines, more, withheld, over).
 
         `lines` has one JSON object per line, up to `bytes_max` bytes but at least one line. `more` is true if further updates are
-        ready. `foreign` lists the 16-byte ids of other tenants' tasks that were assigned to the agent. `over` is `unknown_agent`
-        or `stale_agent` if the agent must register again.
+        ready. `withheld` lists the 16-byte ids of the assigned tasks that belong to other tenants, and the ids and epochs of
+        those that were cancelled before they were sent. `over` is `unknown_agent` or `stale_agent` if the agent must register
+        again.
         """
 
 @final

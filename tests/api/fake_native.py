@@ -457,7 +457,7 @@ class FakeAgentStream:
     def note(self, agent: bool, tasks: bytes | None) -> None:
         self.noted.append((agent, tasks))
 
-    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, list[bytes]]:
+    def poll(self, assignments_max: int, calls: bool) -> tuple[int, bytes, bytes, bytes, Any]:
         """Returns the node's `work` and `called`, without the tasks of other tenants."""
         native = self._native
         native.held_seen.append(self.held)
@@ -471,14 +471,14 @@ class FakeAgentStream:
 
         assigned, called = json.loads(native.work[0]), json.loads(native.called) if calls else []
         foreign = [uuid_bytes(item["task_id"]) for item in assigned if is_foreign(item)]
-        return 9, shown("Assignment", assigned[:assignments_max]), native.work[1], shown("Call", called), foreign
+        return 9, shown("Assignment", assigned[:assignments_max]), native.work[1], shown("Call", called), (foreign, [])
 
-    def read(self, bytes_max: int) -> tuple[bytes, bool, list[bytes], str]:
+    def read(self, bytes_max: int) -> tuple[bytes, bool, Any, str]:
         self.reads += 1
         self._called.set()
         line = self.lines.pop(0) if self.lines else b""
         foreign, self.foreign = self.foreign, []
-        return line, bool(self.lines), foreign, "" if self.lines else self.over
+        return line, bool(self.lines), (foreign, []), "" if self.lines else self.over
 
 
 class FakeBackup:

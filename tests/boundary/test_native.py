@@ -137,14 +137,14 @@ def test_a_clone_gets_the_payload_of_its_task(node: Running) -> None:
 def test_an_agent_stream_sends_the_changes_named_in_notifications(node: Running) -> None:
     agent_epoch = register(node)
     stream = node.native.agent_stream("a", agent_epoch, b"[]", "")
-    assert stream.read(1 << 20) == (b"", False, [], "")
+    assert stream.read(1 << 20) == (b"", False, None, "")
     node.native.watch_agent("a", True)
     task_id = submit(node, payload={"n": 1})
     assign(node, task_id)
     _, _, *news = node.until(lambda notice: notice[0] == Notice.AGENT)
     stream.note(*news)
     lines, *rest = stream.read(1 << 20)
-    assert (json.loads(lines)["assign"]["task_id"], rest) == (str(task_id), [False, [], ""])
+    assert (json.loads(lines)["assign"]["task_id"], rest) == (str(task_id), [False, None, ""])
     stream.note(True, None)
     assert stream.read(1 << 20)[0] == b""
     register(node)

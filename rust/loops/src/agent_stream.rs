@@ -90,6 +90,11 @@ pub enum Message {
     CallsChanged,
     /// The task belongs to a tenant that the agent does not work for. It must be requeued instead of sent.
     Foreign(TaskId),
+    /// The attempt was cancelled before it was sent. No agent will report its end, so the node must end it.
+    CancelledUnsent {
+        id: TaskId,
+        epoch: u32,
+    },
     Over(Over),
 }
 
@@ -254,6 +259,10 @@ impl AgentStream {
         if assigned.is_some() && !self.tenant.is_empty() && task.tenant != self.tenant {
             messages.push(Message::Foreign(id));
             return Ok(());
+        }
+        let is_unsent = held != Some(task.epoch) && self.assignments_left > 0;
+        if is_unsent && rules::is_cancelled_before_start(&self.agent_id, &task) {
+            messages.push(Message::CancelledUnsent { id, epoch: task.epoch });
         }
         let new = assigned.filter(|epoch| held != Some(*epoch));
         if let Some(epoch) = held.filter(|_| new.is_none() || self.is_poll) {

@@ -10,13 +10,16 @@ use store::StateStore;
 use crate::convert::{bytes, query_error, released, task_ids};
 use crate::reads::{self, report_damage};
 
-/// The result of `read`, as a tuple of: the JSON lines to send, whether more can be read immediately, the tasks to requeue
-/// because they belong to another tenant, and the reason why the stream closed ("" while it is open).
-type Read<'py> = (Bound<'py, PyBytes>, bool, Vec<Bound<'py, PyBytes>>, &'static str);
+/// The tasks to requeue because they belong to another tenant, and the cancelled attempts to end.
+type Withheld<'py> = (Vec<Bound<'py, PyBytes>>, Vec<(Bound<'py, PyBytes>, u32)>);
 
-/// The result of `poll`, as a tuple of: the revision, the assignments, the commands, the invitations to bid, and the tasks to
-/// requeue because they belong to another tenant.
-type Polled<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Vec<Bound<'py, PyBytes>>);
+/// The result of `read`, as a tuple of: the JSON lines to send, whether more can be read immediately, the withheld assignments,
+/// and the reason why the stream closed ("" while it is open).
+type Read<'py> = (Bound<'py, PyBytes>, bool, Option<Withheld<'py>>, &'static str);
+
+/// The result of `poll`, as a tuple of: the revision, the assignments, the commands, the invitations to bid, and the withheld
+/// assignments.
+type Polled<'py> = (u64, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Option<Withheld<'py>>);
 
 #[pyclass(frozen, module = "taskquorum_server._native")]
 pub struct AgentStream {
@@ -42,8 +45,8 @@ impl AgentStream {
 
     fn poll<'py>(&self, py: Python<'py>, assignments_max: usize, calls: bool) -> PyResult<Polled<'py>> {
         let (revision, polled) = reads::read(py, &self.handle, |rows| self.stream.lock().poll(rows, assignments_max, calls))?;
-        let foreign = polled.foreign.iter().map(|id| bytes(py, &id.0)).collect();
-        Ok((revision, bytes(py, &polled.assignments), bytes(py, &polled.commands), bytes(py, &polled.calls), foreign))
+        let withheld = withheld_lists(py, &polled.withheld);
+        Ok((revision, bytes(py, &polled.assignments), bytes(py, &polled.commands), bytes(py, &polled.calls), withheld))
     }
 
     fn read<'py>(&self, py: Python<'py>, bytes_max: usize) -> PyResult<Read<'py>> {
@@ -51,12 +54,22 @@ impl AgentStream {
             let state = self.handle.state();
             report_damage(&self.handle, self.stream.lock().read(&*state.view(), bytes_max))
         });
-        let Told { lines, more, foreign, over } = told.map_err(query_error)?;
+        let Told { lines, more, withheld, over } = told.map_err(query_error)?;
         let over = match over {
             None => "",
             Some(Over::Unknown) => "unknown_agent",
             Some(Over::Stale) => "stale_agent",
         };
-        Ok((bytes(py, &lines), more, foreign.iter().map(|id| bytes(py, &id.0)).collect(), over))
+        Ok((bytes(py, &lines), more, withheld_lists(py, &withheld), over))
     }
+}
+
+/// Returns `None` in the usual case that nothing was withheld.
+fn withheld_lists<'py>(py: Python<'py>, withheld: &query::Withheld) -> Option<Withheld<'py>> {
+    if withheld.foreign.is_empty() && withheld.cancelled.is_empty() {
+        return None;
+    }
+    let foreign = withheld.foreign.iter().map(|id| bytes(py, &id.0)).collect();
+    let cancelled = withheld.cancelled.iter().map(|(id, epoch)| (bytes(py, &id.0), *epoch)).collect();
+    Some((foreign, cancelled))
 }

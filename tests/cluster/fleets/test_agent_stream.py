@@ -10,6 +10,7 @@ import pytest
 
 from tests.fault_suites.raw_agent import RawAgent
 from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
@@ -108,3 +109,26 @@ def test_an_assignment_survives_the_node_that_sent_it(cluster: Cluster) -> None:
     with agent.stream(cluster.alive[0]) as lines:
         assert attempt(next(lines)) == given
     assert [one["accepted"] for one in agent.report(given)] == [True]
+
+
+@pytest.mark.parametrize("channel", ["stream", "poll"])
+def test_a_task_that_is_cancelled_before_it_is_sent_ends_without_its_grace_period(shared: Cluster, channel: str) -> None:
+    node = shared.follower()
+    agent = StreamAgent(shared, f"early-{channel}")
+    agent.register()
+    path = f"/tasks/distributed/{(task_id := submit(shared, agent.name))}"
+    until(lambda: node.call("GET", path).body["status"] == "assigned", "the task is assigned")
+    assert node.call("POST", f"/tasks/{task_id}/cancel", {"grace_ms": 600_000}).status < 300
+
+    def is_cancelled() -> bool:
+        return node.call("GET", path).body["status"] == "cancelled"
+
+    if channel == "poll":
+        answer = node.call("POST", f"/agents/{agent.name}/poll", {"agent_epoch": agent.agent_epoch, "wait_ms": 0})
+        assert (answer.body["assignments"], answer.body["commands"]) == ([], [])
+        until(is_cancelled, "the task has ended")
+    else:
+        with agent.stream(node) as lines:
+            until(is_cancelled, "the task has ended")
+            following = submit(shared, agent.name)
+            assert attempt(next(lines))["task_id"] == following

@@ -13,7 +13,7 @@ from taskquorum_server.features.agents.schema import Held
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Failed, Node, guarded
-from taskquorum_server.node.protocol import NativeAgentStream
+from taskquorum_server.node.protocol import NativeAgentStream, Withheld
 
 ROWS_ON_LOOP_MAX: Final = 500
 """A read that may look at more tasks than this runs on a thread."""
@@ -26,8 +26,7 @@ class Polled(NamedTuple):
     assignments: bytes
     commands: bytes
     calls: bytes
-    foreign: list[bytes]
-    """Ids of assigned tasks that belong to tenants the agent does not work for."""
+    withheld: Withheld | None
 
 
 def open_stream(call: Call, agent_id: str, agent_epoch: int, held: Sequence[Held]) -> NativeAgentStream:
@@ -68,3 +67,10 @@ def requeue_foreign(node: Node, agent_id: str, task_ids: Sequence[bytes], failed
     This can happen briefly, before the scheduler has learned which tenant the agent belongs to.
     """
     node.propose([cmd.Reschedule(uuid_text(task_id), exclude_agents=[agent_id]) for task_id in task_ids], lambda _: None, failed)
+
+
+def end_cancelled(node: Node, agent_id: str, attempts: Sequence[tuple[bytes, int]]) -> None:
+    """Ends attempts that were cancelled before they were sent. They would otherwise wait for their whole grace period."""
+    reason = "the task was cancelled before it started"
+    ends = [cmd.Fail(uuid_text(task_id), epoch, agent_id, "cancelled", reason, retryable=False) for task_id, epoch in attempts]
+    node.propose(ends, lambda _: None, lambda _: None)

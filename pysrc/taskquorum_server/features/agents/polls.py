@@ -40,7 +40,7 @@ AGENTS_CACHED_MAX: Final = 20_000
 IDLE_S: Final = 60.0
 """When the cache is full, agents that have not polled for this long are removed from it."""
 
-_NOTHING: Final = delivery.Polled(0, b"[]", b"[]", b"[]", [])
+_NOTHING: Final = delivery.Polled(0, b"[]", b"[]", b"[]", None)
 _decoder: Final = msgspec.json.Decoder(PollBody)
 
 
@@ -231,7 +231,10 @@ class _Poll:
 
     def _on_read(self, polled: delivery.Polled) -> None:
         self._is_reading = False
-        self._requeue(polled.foreign)
+        foreign, cancelled = polled.withheld or ((), ())
+        self._requeue(foreign)
+        if cancelled:
+            delivery.end_cancelled(self._call.node, self._agent_id, cancelled)
         if self._is_done:
             return
         has_new_calls = polled.calls not in (b"[]", self._agent.last_calls)

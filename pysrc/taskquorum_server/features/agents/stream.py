@@ -119,9 +119,12 @@ class AgentStream(EventStream):
         return self._call.node.watch_agent(self._agent_id, note)
 
     def _read_lines(self) -> tuple[list[bytes], bool]:
-        lines, more, foreign, over = self._unsent.read(PIECE_BYTES)
+        lines, more, withheld, over = self._unsent.read(PIECE_BYTES)
         if over:
             raise unknown_agent() if over == "unknown_agent" else stale_agent()
+        foreign, cancelled = withheld or ((), ())
+        if cancelled:
+            delivery.end_cancelled(self._call.node, self._agent_id, cancelled)
         if foreign:
             delivery.requeue_foreign(self._call.node, self._agent_id, foreign)
         if self._tracing.is_on and _ASSIGN in lines:

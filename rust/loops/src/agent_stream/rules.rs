@@ -23,6 +23,12 @@ fn may_clean_up(task: &TaskRow) -> bool {
     task.cancel_requested || (task.started_cluster_us == 0 && task.steps.as_ref().is_some_and(|steps| steps.may_clean_up))
 }
 
+/// Returns whether the task was cancelled between its assignment to this agent and its start, and has nothing to clean up.
+pub fn is_cancelled_before_start(agent_id: &str, task: &TaskRow) -> bool {
+    let is_cancelling = task.status() == Status::Cancelling && task.assigned_agent_id == agent_id;
+    is_cancelling && task.started_cluster_us == 0 && !may_clean_up(task)
+}
+
 /// The command that stops an attempt which the agent holds, with its reason.
 ///
 /// Returns `None` while the attempt may go on, and also when this node has not applied the assignment yet.

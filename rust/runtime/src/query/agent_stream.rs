@@ -18,6 +18,15 @@ use crate::host::AgentNews;
 /// One read of an agent's stream examines at most this many tasks, so that other requests are served in between.
 const STEPS_MAX: usize = 256;
 
+/// The assignments that were not sent, and that the node must deal with instead.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Withheld {
+    /// Tasks of tenants that the agent does not work for. They must be requeued.
+    pub foreign: Vec<TaskId>,
+    /// Tasks that have been cancelled in the meantime, with their epochs. Their attempts must be ended.
+    pub cancelled: Vec<(TaskId, u32)>,
+}
+
 /// The result of [`AgentStream::read`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Told {
@@ -25,8 +34,7 @@ pub struct Told {
     pub lines: Vec<u8>,
     /// True if more messages can be read immediately.
     pub more: bool,
-    /// Tasks of tenants that the agent does not work for. They must be requeued.
-    pub foreign: Vec<TaskId>,
+    pub withheld: Withheld,
     pub over: Option<Over>,
 }
 
@@ -36,7 +44,7 @@ pub struct Polled {
     pub assignments: Vec<u8>,
     pub commands: Vec<u8>,
     pub calls: Vec<u8>,
-    pub foreign: Vec<TaskId>,
+    pub withheld: Withheld,
 }
 
 /// One connection of an agent.
@@ -77,7 +85,7 @@ impl AgentStream {
                 break;
             }
             told.over =
-                self.step(rows, true, &mut scratch, &mut told.foreign, |kind, json| line(&mut told.lines, kind.name(), json))?;
+                self.step(rows, true, &mut scratch, &mut told.withheld, |kind, json| line(&mut told.lines, kind.name(), json))?;
         }
         told.more = told.over.is_none() && self.messages.has_more();
         Ok(told)
@@ -93,10 +101,10 @@ impl AgentStream {
             return Err(QueryError::Query("agent_id must be at most 255 bytes long".to_owned()));
         }
         self.messages.make_poll(assignments_max);
-        let (mut arrays, mut foreign) = ([vec![b'['], vec![b'['], vec![b'[']], Vec::new());
+        let (mut arrays, mut withheld) = ([vec![b'['], vec![b'['], vec![b'[']], Withheld::default());
         let mut scratch = Scratch::default();
         while self.messages.has_more() {
-            self.step(rows, with_calls, &mut scratch, &mut foreign, |kind, json| {
+            self.step(rows, with_calls, &mut scratch, &mut withheld, |kind, json| {
                 let array = &mut arrays[kind as usize];
                 if array.len() > 1 {
                     array.push(b',');
@@ -109,7 +117,7 @@ impl AgentStream {
         }
         arrays.iter_mut().for_each(|array| array.push(b']'));
         let [assignments, commands, calls] = arrays;
-        Ok(Polled { assignments, commands, calls, foreign })
+        Ok(Polled { assignments, commands, calls, withheld })
     }
 
     /// Examines the next pending change to the agent or one of its tasks, and passes the JSON of each resulting message to
@@ -119,7 +127,7 @@ impl AgentStream {
         rows: &dyn StateRead,
         with_calls: bool,
         Scratch { messages, json, currency }: &mut Scratch,
-        foreign: &mut Vec<TaskId>,
+        withheld: &mut Withheld,
         mut write: impl FnMut(Kind, &[u8]),
     ) -> Result<Option<Over>> {
         self.messages.step(rows, messages)?;
@@ -147,7 +155,8 @@ impl AgentStream {
                     self.calls = open.into_iter().map(|(call, _)| call).collect();
                 }
                 Message::CallsChanged => {}
-                Message::Foreign(id) => foreign.push(id),
+                Message::Foreign(id) => withheld.foreign.push(id),
+                Message::CancelledUnsent { id, epoch } => withheld.cancelled.push((id, epoch)),
                 Message::Over(over) => return Ok(Some(over)),
             }
         }
@@ -304,7 +313,18 @@ mod tests {
         put(&mut rows, 1, Status::Assigned, 1);
         let mut stream = AgentStream::new("a".into(), 3, "other".into(), Held::new());
         let told = stream.read(&rows, EVERYTHING).expect("read");
-        assert_eq!((told.lines, told.foreign), (vec![], vec![task_id(1)]));
+        assert_eq!((told.lines, told.withheld.foreign), (vec![], vec![task_id(1)]));
+    }
+
+    /// The agent holds task 1, so it ends that attempt itself. It has never heard of task 2.
+    #[test]
+    fn an_attempt_that_is_cancelled_before_it_is_sent_is_left_to_the_node() {
+        let mut rows = with_agent();
+        (1..=2).for_each(|n| put(&mut rows, n, Status::Cancelling, 1));
+        let told = stream(&[(1, 1)]).read(&rows, EVERYTHING).expect("read");
+        assert_eq!(told.withheld.cancelled, [(task_id(2), 1)]);
+        let heartbeat = stream(&[]).poll(&rows, 0, false).expect("read");
+        assert_eq!(heartbeat.withheld.cancelled, [], "a heartbeat's list may lack an attempt that the stream has just sent");
     }
 
     #[test]

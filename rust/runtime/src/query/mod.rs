@@ -53,7 +53,7 @@ use codec::{Message, TaskId};
 use store::StoreError;
 
 pub use agent::{AgentQuery, agent, agent_epoch, agents, status_name as agent_status_name, stopping_attempts};
-pub use agent_stream::{AgentStream, Over, Polled, Told};
+pub use agent_stream::{AgentStream, Over, Polled, Told, Withheld};
 pub use assignments::{Held, held};
 pub use audit::{AuditQuery, audits};
 pub use blob::{BlobFile, blob, blob_usage, blobs, referenced_blobs};

@@ -116,7 +116,8 @@ impl World {
                 Message::Assign { id, epoch, task, after } => self.assigned(agent, id, epoch, task, after),
                 Message::Command { id, epoch, kind, .. } => drop(self.agents[agent].obey(id, epoch, kind)),
                 Message::Over(_) => return self.unregister(agent),
-                Message::Drain(_) | Message::CallsChanged | Message::Steps { .. } | Message::Foreign(_) => {}
+                Message::Drain(_) | Message::CallsChanged | Message::Steps { .. } => {}
+                Message::Foreign(_) | Message::CancelledUnsent { .. } => {}
             }
         }
     }
