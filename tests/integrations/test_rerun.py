@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import re
+import threading
 import uuid
 
 import agents
@@ -20,7 +21,9 @@ from taskquorum.integrations import anthropic, langchain, langgraph, openai, ope
 from taskquorum.integrations import pydantic_ai as pydantic_adapter
 from taskquorum.integrations.models import Price
 from taskquorum.testing import rerun
+from taskquorum.testing.reruns.page import page_of
 from tests.integrations.wire_formats import Reply
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("durable_runs")
 
@@ -215,6 +218,64 @@ def test_another_model_is_called_and_no_effect_is(cluster, provider, program):
     if program in FRAMEWORKS:
         assert (tasks.verdicts(Code(unrecorded_tools=("lookup",)), allow=["lookup"]), CALLS) == (["not_checked"] * 3, [])
         assert "unrecorded tool 'lookup'" in tasks.report.summary
+
+
+class ApprovedTurn:
+    """One chat turn whose refund the page approves."""
+
+    def __init__(self, cluster, provider):
+        provider.script = script
+        provider.has_unique_call_ids = True
+        self.client = cluster.client
+        self.code = Code()
+        self.agent = Agent()
+
+        @self.agent.task
+        async def support(ctx, data):
+            tools = [lookup, pydantic_ai.Tool(refund, requires_approval=True)]
+            return await pydantic_adapter.chat_turn(ctx, data, pydantic_agent(self.code, tools), asks_page=["refund"])
+
+        cluster.start_agent(self.agent)
+
+    def submit(self):
+        message = {"id": "1", "role": "user", "parts": [{"type": "text", "text": "<b>case 2</b>"}]}
+        self.id = self.client.submit(Task("support", {"message": message}, session=uuid.uuid4().hex)).id
+
+    def rerun(self, code):
+        self.client.wait(self.id, timeout_s=30)
+        self.code = code
+        return rerun([self.client.history(self.id)], self.agent, max_cost="1 USD")
+
+
+def test_a_chat_keeps_its_approval_and_leads_with_a_dropped_effect(cluster, provider):
+    turn = ApprovedTurn(cluster, provider)
+    turn.submit()
+    [question] = cluster.client.wait(turn.id, until="input_required", timeout_s=30).questions
+    cluster.client.give_input(turn.id, True, question=question["id"])
+    assert turn.rerun(Code(prompt="Be formal.")).tasks[0].verdict == "same"
+    [other_amount] = turn.rerun(Code("gpt-4o-mini")).tasks
+    assert (other_amount.verdict, "99" in other_amount.detail) == ("stopped", True)
+
+    provider.script = lambda _: Reply("Your money has been returned.")
+    report = turn.rerun(Code(prompt="Be brief."))
+    cluster.stop_agent(turn.agent)
+    assert (report.tasks[0].reason, report.tasks[0].detail) == ("a recorded effect no longer happens", "pay")
+    page = page_of(report)
+    assert "&lt;b&gt;case 2&lt;/b&gt;</summary>" in page
+    assert "<li><code>refund({&quot;amount&quot;:5})</code></li>" in page and "No tool calls." in page
+
+
+def test_a_stopped_reply_is_not_paid_for_again(cluster, provider):
+    turn = ApprovedTurn(cluster, provider)
+    has_stopped = threading.Event()
+    provider.script = lambda _: has_stopped.wait(30) and Reply("Too late.")
+    turn.submit()
+    until(lambda: provider.requests, "the model is asked")
+    cluster.client.cancel(turn.id)
+    report = turn.rerun(Code())
+    has_stopped.set()
+    cluster.stop_agent(turn.agent)
+    assert (report.tasks[0].verdict, len(provider.requests)) == ("not_checked", 1)
 
 
 def test_records_without_digests_are_not_checked(cluster, provider):

@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from html import escape
 from typing import Any, Final
 
-from taskquorum.testing.reruns.report import TITLES, RerunReport, TaskRerun, reply_text, shown_cost
+from taskquorum.testing.reruns.report import TITLES, RerunReport, TaskRerun, excerpt, reply_text, shown_cost
 
 CHARACTERS_MAX: Final = 20_000
+QUESTION_CHARACTERS_MAX: Final = 300
+_REMARKS: Final = {"output-denied": " was declined", "output-error": " has failed"}
 _ORDER: Final = ("different", "stopped", "not_checked", "same")
 _HEAD: Final = """<!doctype html>
 <html lang="en">
@@ -41,8 +43,11 @@ def page_of(report: RerunReport) -> str:
 def _section(task: TaskRerun, currency: str) -> str:
     is_open = "" if task.verdict == "same" else " open"
     new = _outcome(task.new_result, task.new_error) if task.has_finished else _block(task.detail)
+    identity = f"{escape(task.task_type)} <code>{escape(task.task_id)}</code>"
+    question = _question_of(task.data)
     return f"""<details class="{task.verdict}"{is_open}>
-<summary><b>{TITLES[task.verdict]}</b> {escape(task.task_type)} <code>{escape(task.task_id)}</code></summary>
+<summary><b>{TITLES[task.verdict]}</b> {escape(question) or identity}</summary>
+{f"<p>{identity}</p>" if question else ""}
 <p>{escape(task.reason)}</p>
 {_block(task.detail) if task.has_finished and task.new_result == task.old_result else ""}
 <details><summary>Data</summary>{_block(task.data)}</details>
@@ -57,9 +62,34 @@ def _section(task: TaskRerun, currency: str) -> str:
 def _outcome(result: Any, error: Mapping[str, str] | None) -> str:
     if error is not None:
         return _block(f"{error['code']}: {error['message']}")
-    if (text := reply_text(result)) is result:
+    calls = "".join(f"<li><code>{escape(call)}</code></li>" for call in _calls_of(result))
+    text = reply_text(result)
+    if text is result and not calls:
         return _block(result)
-    return f"{_block(text)}<details><summary>Whole message</summary>{_block(result)}</details>"
+    listed = f"<ul>{calls}</ul>" if calls else "<p>No tool calls.</p>"
+    said = "" if text is result else _block(text)
+    return f"{listed}{said}<details><summary>Whole message</summary>{_block(result)}</details>"
+
+
+def _question_of(data: Any) -> str:
+    """Returns the start of a chat turn's prompt, or an empty string for any other task."""
+    match data:
+        case {"message": {"role": "user", "parts": [*parts]}}:
+            text = " ".join(str(part.get("text")) for part in parts if isinstance(part, dict) and part.get("type") == "text")
+            return text if len(text) <= QUESTION_CHARACTERS_MAX else f"{text[:QUESTION_CHARACTERS_MAX]}…"
+    return ""
+
+
+def _calls_of(result: Any) -> list[str]:
+    match result:
+        case {"role": "assistant", "parts": [*parts]}:
+            return [_described(part) for part in parts if isinstance(part, dict) and "toolCallId" in part]
+    return []
+
+
+def _described(call: Mapping[str, Any]) -> str:
+    tool = call.get("toolName") or str(call.get("type")).removeprefix("tool-")
+    return f"{tool}({excerpt(call.get('input'))}){_REMARKS.get(str(call.get('state')), '')}"
 
 
 def _block(value: Any) -> str:

@@ -10,6 +10,7 @@ from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.step_inputs.digests import BRANCH, differing
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
+from taskquorum.common.session_ranges import digest_of
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.step_retry import restore_last_error
 from taskquorum.testing.step_store import StepStore
@@ -53,6 +54,8 @@ class Records:
 
     def take(self, call: DurableCall) -> Entry | None:
         """Returns a record of the same request, preferably from the same place in the function."""
+        if call.kind == "question" and (approved := _approved_call(call.name, call.request.get("question"))) is not None:
+            return self._taken(next((entry for entry in self._indexed["question",] if self._approves(entry, approved)), None))
         request = (call.kind, call.name, call.extra_notes.get("request") or call.fingerprint)
         indexes: list[_Index] = [(*request, call.key, call.branch), (*request, call.key)]
         if not _is_told_apart_by_key(call):
@@ -97,6 +100,9 @@ class Records:
     def _row(self, entry: Entry) -> Mapping[str, Any]:
         return self._rows[entry.id]
 
+    def _approves(self, entry: Entry, call: Mapping[str, Any]) -> bool:
+        return _approved_call(entry.id.name, self._row(entry).get("question")) == call
+
     def _has_same_inputs(self, call: DurableCall, entry: Entry) -> bool:
         row = self._row(entry)
         if call.kind in ("question", "signal") and "question" in row:
@@ -116,6 +122,14 @@ class Records:
             for index in _indexes_of(entry):
                 del self._indexed[index][entry]
         return entry
+
+
+def _approved_call(name: str, question: Any) -> dict[str, Any] | None:
+    """Describes the tool call about which `chat_turn` asks the page, without its id, which is new in every response."""
+    match question:
+        case {"prompt": prompt, "schema": {"examples": [{"toolCallId": call_id, **call}]}} if name == f"ui:{call_id}":
+            return {"prompt": prompt, "call": digest_of([call])}
+    return None
 
 
 def _indexes_of(entry: Entry) -> list[_Index]:

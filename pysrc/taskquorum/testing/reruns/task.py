@@ -35,6 +35,7 @@ from taskquorum.testing.reruns.report import TaskRerun, excerpt, reply_text, tot
 from taskquorum.testing.roles import TestedAttempt
 
 _TIMEOUTS: Final = ("timeout", "deadline_exceeded", "input_timeout")
+_RESULT_CHANGED: Final = "the result has changed"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -114,7 +115,7 @@ class TaskRun:
             return f"there is no function for the task type {task['task_type']!r}"
         if task["status"] not in ("completed", "failed"):
             return f"the task is {task['status']}, so it has no result to compare"
-        if task.get("cancel_requested"):
+        if task.get("cancel_requested") or _is_stopped_reply(task.get("result")) or self._has_stopped_reply():
             return "the task was stopped before its end"
         if task["status"] == "failed" and _brief(task.get("error") or {})["code"] in _TIMEOUTS:
             return "the task has run out of time, and no time passes in a rerun"
@@ -125,6 +126,10 @@ class TaskRun:
         if self._history.missing:
             return "the session has been edited since the turn read it"
         return None
+
+    def _has_stopped_reply(self) -> bool:
+        endings = (entry for entry in self._records.history.entries.values() if entry.id.name == "chat.end")
+        return any(_is_stop(decode(entry.result)) for entry in endings)
 
     async def _call(self, found: TaskRerun) -> TaskRerun:
         attempt = self._attempt
@@ -155,12 +160,17 @@ class TaskRun:
         if self._environment.expanded:
             return Finding("stopped", "the children of ctx.expand have no records")
         self._note_omissions()
-        findings = [*self._engine.doubts_found, _difference(found), *self._engine.omissions]
+        # A new failure explains why the later effects are missing. A new wording does not, and nearly every reply has one.
+        difference = _difference(found)
+        failure = difference if found.new_error is not None else None
+        differences = (omission for omission in self._engine.omissions if omission.verdict == "different")
+        changes = [omission for omission in differences if not omission.reason.endswith(_RESULT_CHANGED)]
+        findings = [*self._engine.doubts_found, failure, *changes, difference, *self._engine.omissions]
         return next(filter(None, findings), Finding("same", ""))
 
     def _note_omissions(self) -> None:
         has_graph = any(step.key == state_log.KEY for step in self._records.history.entries)
-        for entry in self._records.unused:
+        for entry in sorted(self._records.unused, key=lambda one: one.kind != "effect"):
             has_happened = entry.status == "completed" and entry.cancelled_after is None
             if not has_happened or entry.kind not in ("effect", "question", "child"):
                 continue
@@ -252,6 +262,14 @@ def _brief(error: Mapping[str, Any]) -> dict[str, str]:
     return {"code": error.get("code", ""), "message": error.get("message", "")}
 
 
+def _is_stop(ending: Any) -> bool:
+    return isinstance(ending, dict) and ending.get("ended") == "stopped"
+
+
+def _is_stopped_reply(result: Any) -> bool:
+    return isinstance(result, dict) and result.get("role") == "assistant" and _is_stop(result.get("metadata"))
+
+
 def _difference(found: TaskRerun) -> Finding | None:
     """Compares errors by their codes, because messages often vary."""
     old_code = found.old_error and found.old_error["code"]
@@ -264,15 +282,22 @@ def _difference(found: TaskRerun) -> Finding | None:
     results = [_comparable(found.old_result), _comparable(found.new_result)]
     if results[0] == results[1] and digest_of(results[:1]) == digest_of(results[1:]):  # For Python, True equals 1.
         return None
-    return Finding("different", "the result has changed", f"{excerpt(reply_text(found.old_result))} is now {new}")
+    return Finding("different", _RESULT_CHANGED, f"{excerpt(reply_text(found.old_result))} is now {new}")
 
 
 def _comparable(result: Any) -> Any:
-    """Leaves out the ids of tool calls and approvals in a result of `chat_turn`, because every request makes up new ones."""
+    """Leaves out the ids of tool calls and approvals in a result of `chat_turn`, because every request makes up new ones.
+
+    It also leaves out the sources, which a tool does not emit when its record is used.
+    """
     match result:
         case {"role": "assistant", "parts": [*parts]}:
-            return {**result, "parts": [_without_ids(part) for part in parts]}
+            return {**result, "parts": [_without_ids(part) for part in parts if not _is_source(part)]}
     return result
+
+
+def _is_source(part: Any) -> bool:
+    return isinstance(part, dict) and part.get("type") in ("source-url", "source-document")
 
 
 def _without_ids(part: Any) -> Any:
