@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { createOpenAI } from "@ai-sdk/openai";
 import { calcPrice } from "@pydantic/genai-prices";
 import { APICallError, embedMany, generateText, isStepCount, Output, streamText, ToolLoopAgent, tool } from "ai";
 import { MockEmbeddingModelV4, MockLanguageModelV4 } from "ai/test";
@@ -186,6 +189,24 @@ test("a request that the provider rejects costs nothing, and is repeated only if
       ["model_error", expected, 0],
     );
   }
+});
+
+test("a request costs nothing if no connection was made, and its estimate if the connection broke", async (t) => {
+  const server = createServer((socket) => socket.once("data", () => socket.destroy())).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const model = createOpenAI({ apiKey: "none", baseURL: `http://127.0.0.1:${(server.address() as AddressInfo).port}` }).chat(
+    "gpt-4o",
+  );
+  const work = (ctx: Context) =>
+    generateText({ model: durableModel(ctx, model, { price, attempts: 1 }), prompt: "Hi", maxOutputTokens: 9 });
+  const charged = async (): Promise<number> => {
+    const id = await submit(t, work, { max_cost: 1_000, retry: { max_attempts: 1 } });
+    assert.equal((await client.wait(id)).status, "failed");
+    return (await costOf(id)) ?? 0;
+  };
+  assert.ok((await charged()) > 0);
+  await once(server.close(), "close");
+  assert.equal(await charged(), 0);
 });
 
 test("a stream that is cancelled or cut off does not pass for a complete reply", async (t) => {
@@ -395,6 +416,23 @@ test("an approval rule cannot run without the runtimeContext that it reads", asy
 test("a model that is not in the price list causes a warning", async () => {
   const { model } = scripted([["Hi"]]);
   const task = await inMemory((ctx) => streamText({ model: durableModel(ctx, model, { prices: calcPrice }), prompt: "Hi" }).text);
+  assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "usage_unknown"]);
+});
+
+test("a search that the provider has run causes a warning, because its fee is unknown", async () => {
+  const search = {
+    type: "tool-call",
+    toolCallId: "1",
+    toolName: "web_search",
+    input: "{}",
+    providerExecuted: true,
+    dynamic: true,
+  };
+  const response = { content: [search, { type: "text", text: "Hi" }], finishReason: { unified: "stop" }, usage, warnings: [] };
+  const model = new MockLanguageModelV4({ doGenerate: response as never });
+  const task = await inMemory(
+    async (ctx) => (await generateText({ model: durableModel(ctx, model, { price }), prompt: "Hi" })).text,
+  );
   assert.deepEqual([task.result, task.warnings[0]?.code], ["Hi", "usage_unknown"]);
 });
 

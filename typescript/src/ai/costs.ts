@@ -2,6 +2,7 @@
 
 import { APICallError, UnsupportedFunctionalityError } from "ai";
 import type { Context } from "../agent/context.ts";
+import { isRecord } from "../json.ts";
 import { type Amounts, scope } from "../replay/call.ts";
 import { refusal, TaskFailed } from "../replay/failures.ts";
 import { currentDraft } from "../turns/draft.ts";
@@ -11,6 +12,9 @@ import { currentDraft } from "../turns/draft.ts";
  * errs on the high side.
  */
 const BYTES_PER_TOKEN = 3;
+const CAUSES_MAX = 8;
+/** The codes of a connection that has timed out, or whose certificate was rejected. */
+const NOT_CONNECTED = /^UND_ERR_CONNECT_TIMEOUT$|CERT|^UNABLE_TO_VERIFY/;
 
 /** Prices per million tokens, in the cluster's currency. The prices for cached tokens default to `input`. */
 export interface Price {
@@ -89,6 +93,13 @@ export class Meter {
     return (cached.money ?? 0) > (uncached.money ?? 0) ? cached : uncached;
   }
 
+  /** Warns about a tool that the provider has run, because a price covers only tokens. */
+  noteProviderTool(name: string): void {
+    if (this.#money({ input: 0, output: 0 }) === undefined) return;
+    const message = `the provider has run the tool ${name.slice(0, 100)}, whose fee was not charged. Add it with ctx.addCost.`;
+    scope.getStore()?.run.warningsAtEnd.set(message, { code: "usage_unknown", message });
+  }
+
   charge(tokens: Tokens): void {
     this.#ctx.addCost(this.costOf(tokens));
   }
@@ -106,7 +117,7 @@ export class Meter {
     if (!(error instanceof Error) || !APICallError.isInstance(original)) return error;
     const { statusCode = 0, isRetryable, responseHeaders = {} } = original;
     const isPriced = this.#money({ input: 0, output: 0 }) !== undefined;
-    if (statusCode >= 400) this.#ctx.addCost({ tokens: 0, ...(isPriced && { money: 0 }) });
+    if (statusCode >= 400 || wasNotSent(original.cause)) this.#ctx.addCost({ tokens: 0, ...(isPriced && { money: 0 }) });
     const retryAfterMs = Number(responseHeaders["retry-after-ms"]) || 1_000 * Number(responseHeaders["retry-after"]) || undefined;
     const failure = new TaskFailed("model_error", error.message, { retryable: isRetryable || statusCode < 400, retryAfterMs });
     return Object.assign(failure, { name: error.name, status: original.statusCode });
@@ -141,6 +152,16 @@ export class Meter {
     const found = prices(usage, modelId, { providerId: provider });
     return found ? found.total_price * 1e6 : undefined;
   }
+}
+
+/** Returns whether an error of `fetch` says that no connection was made. */
+function wasNotSent(error: unknown, depth = 0): boolean {
+  if (!isRecord(error) || depth > CAUSES_MAX) return false;
+  // Node tries each address of a host, and then throws all of their errors.
+  if (error instanceof AggregateError && error.errors.length > 0) return error.errors.every((one) => wasNotSent(one, depth + 1));
+  const hasNotConnected =
+    error.syscall === "connect" || error.syscall === "getaddrinfo" || NOT_CONNECTED.test(String(error.code));
+  return hasNotConnected || wasNotSent(error.cause, depth + 1);
 }
 
 /** The AI SDK names a provider like `openai.chat`. The AI Gateway puts the provider into the model's id, as in `openai/gpt-4o`. */

@@ -177,7 +177,10 @@ async function record<T extends Part[] | { content: Part[] }>(
     const response = await runRequest(ctx, request, options, { key, match: matchOf(prompt), [HINTS]: hints }, send);
     onRecorded?.(response);
     const parts: Part[] = Array.isArray(response) ? response : response.content;
-    for (const part of parts) if (part.type === "tool-call" && !part.providerExecuted) noteRequested(ctx, part);
+    for (const call of parts.filter((part) => part.type === "tool-call")) {
+      if (!call.providerExecuted) noteRequested(ctx, call);
+      else if (/search/i.test(call.toolName)) meter.noteProviderTool(call.toolName);
+    }
     structured.text = parts.map(textOf).join("");
     return response;
   } finally {
