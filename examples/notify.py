@@ -30,7 +30,7 @@ async def post(text: str, page: str) -> None:
 async def notify(ctx: Context, event: dict[str, Any]) -> None:
     if event["kind"] == "failed":
         await ctx.step("post", post, f"{event['task_type']} has failed: {event['error']['message']}", f"tasks/{event['task_id']}")
-    else:
+    elif not event["question"].get("name", "").startswith("ui:"):  # A chat's own user answers those.
         await ctx.step("post", post, event["question"]["prompt"], "inbox")
 
 

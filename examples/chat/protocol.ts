@@ -17,7 +17,7 @@ export interface Money {
   currency: string;
 }
 
-export type Message = UIMessage<{ ended?: keyof typeof ENDINGS; waiting?: string | null; cost?: Money }>;
+export type Message = UIMessage<{ ended?: keyof typeof ENDINGS; waiting?: string | null; cost?: Money; lost?: Money }>;
 
 export interface Account {
   conversations: { id: string; title: string }[];

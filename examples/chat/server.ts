@@ -109,8 +109,10 @@ async function currentTurn(session: string): Promise<string> {
 async function withCost(message: Message): Promise<Message> {
   if (message.role !== "assistant") return message;
   try {
-    const { total, currency } = await client.cost(message.id);
-    return { ...message, metadata: { ...message.metadata, cost: { millionths: total.money ?? 0, currency } } };
+    const [{ total, currency }, { steps }] = await Promise.all([client.cost(message.id), client.get(message.id)]);
+    const cost = { millionths: total.money ?? 0, currency };
+    const lost = { millionths: steps?.cost_unrecorded.money ?? 0, currency };
+    return { ...message, metadata: { ...message.metadata, cost, lost } };
   } catch (error) {
     if (error instanceof ProblemError) return message;
     throw error;

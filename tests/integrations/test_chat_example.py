@@ -305,6 +305,7 @@ def test_one_command_starts_a_demo_whose_agent_can_be_killed(example, visit, lan
         button(tab.page, "Kill the agent").click()
         shows(tab.page, "How do returns work?", example.scripted_model.POLICY)
         assert log.read_text().count("Killed the agent") == 1
+        tab.page.get_by_text("for the interrupted request").wait_for()
         assert tab.errors == []
 
 

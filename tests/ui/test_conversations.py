@@ -3,6 +3,7 @@
 import pytest
 
 from taskquorum import Task, TaskFailed
+from taskquorum.agent.steps.model_costs import warn
 from tests.support.conversations import chat, message, talk
 from tests.ui.pages import MARKUP, fact, fits_a_phone, serving
 
@@ -35,6 +36,27 @@ def test_a_conversation_is_found_read_and_followed(node, client, page):
         page.page.get_by_text("Added during this turn").wait_for(state="detached")
     assert page.page.locator(".chat-fold > summary").all_text_contents() == ["find_order completed", "refund completed"]
     assert page.page.locator("main img").count() == 0
+
+
+def test_a_failed_reply_and_a_customers_own_question_stand_out(node, client, page):
+    async def replies(ctx, is_failing):
+        if not is_failing:
+            await ctx.ask("Refund order 42?", name="ui:1", schema={"type": "boolean"})
+        ctx.add_cost(money=4_200)
+        warn(ctx, "reply_failed", "the model is down")
+
+    with serving(node, replies):
+        client.submit(Task("replies", True, session="zoe/failed"), wait=True)
+        client.wait(client.submit(Task("replies", False, session="zoe/asked")).id, until="input_required", timeout_s=30)
+    page.open("conversations")
+    search(page, "zoe/f")
+    page.see("reply failed")
+    page.see("0.0042 USD")
+    follow(page, "zoe/failed")
+    page.see("the model is down")
+    assert page.page.locator(".chat-facts .state").all_text_contents() == ["reply failed"]
+    page.open("conversations/zoe%2Fasked")
+    page.see("You would answer in their place.")
 
 
 def test_a_long_session_pages_back_and_shows_any_item(node, client, page):

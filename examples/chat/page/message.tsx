@@ -18,8 +18,9 @@ interface Props {
 }
 
 export function MessageView({ conversation, message, isIdle, isNewest }: Props): ReactNode {
-  const { ended, cost } = message.metadata ?? {};
+  const { ended, cost, lost } = message.metadata ?? {};
   const isOwn = message.role === "user";
+  const wasInterrupted = !ended && lost !== undefined && lost.millionths > 0;
   const canRegenerate = !isOwn && isNewest && isIdle;
 
   function show(part: Message["parts"][number], position: number): ReactNode {
@@ -46,6 +47,11 @@ export function MessageView({ conversation, message, isIdle, isNewest }: Props):
         {cost && (
           <span className="cost" title="The cost of this reply">
             {formatMoney(cost)}
+          </span>
+        )}
+        {wasInterrupted && (
+          <span className="cost-note">
+            includes {formatMoney(lost)} for the interrupted request. Its bill is unknown, so it counts at its maximum.
           </span>
         )}
         {isOwn && (

@@ -112,6 +112,16 @@ def wait_for_start(client, handler):
     until(lambda: client.kv_list(f"taskquorum.handler.{handler}").items, "the handler has started", 60)
 
 
+def test_the_events_of_a_turn_name_its_session():
+    with Cluster(1) as cluster, Client(cluster.servers) as client, agent_in_thread(worker(cluster)):
+        with Process([sys.executable, "-c", HANDLER], environment={"TASKQUORUM_SERVER": cluster.servers}):
+            wait_for_start(client, "tell")
+            client.submit_many([Task("work", data, session=f"ann/{data}") for data in ("asks", "reply_failed")])
+            until(lambda: len(events_of(client, "tell")) == 2, "both events have a task", 60)
+        sessions = {event["kind"]: event["session"] for event in events_of(client, "tell")}
+        assert sessions == {"question": "ann/asks", "failed": "ann/reply_failed"}
+
+
 def test_each_event_starts_one_task_through_kills_and_expired_events():
     with Cluster(3, timers=QUICK_ELECTIONS) as cluster, Client(cluster.servers) as client, agent_in_thread(worker(cluster)):
 

@@ -40,7 +40,7 @@ class Announcer:
             return
         task = await self._task(seen["id"])
         error = _error_of(task) if task is not None and task["epoch"] == seen["epoch"] else None
-        event = {"kind": "failed", **_about(seen), "error": error or _UNKNOWN_ERROR}
+        event = {"kind": "failed", **_about({**(task or {}), **seen}), "error": error or _UNKNOWN_ERROR}
         await self._submit(task or seen, seen["epoch"], event)
 
     async def question(self, item: Json, /) -> None:
@@ -111,7 +111,8 @@ def _required_labels(tenant: str) -> dict[str, str]:
 
 
 def _about(task: Json) -> Json:
-    return {"task_id": task["id"], "task_type": task["task_type"], "status": task["status"], "labels": task["labels"]}
+    about = {"task_id": task["id"], "task_type": task["task_type"], "status": task["status"], "labels": task["labels"]}
+    return about | {"session": task["session"]} if task.get("session") else about
 
 
 def _error_of(task: Json) -> Json | None:

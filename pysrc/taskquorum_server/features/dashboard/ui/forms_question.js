@@ -44,6 +44,8 @@ export function questionForm(taskId, question, epoch) {
     "div.question",
     { key },
     h("p.prompt", { dir: "auto", tabindex: question.prompt.length > 500 ? 0 : null }, question.prompt),
+    question.name?.startsWith("ui:") &&
+      h("p.note", null, "The chat asks its user this question. You would answer in their place."),
     question.deadline && h("p.note", null, "The deadline is ", ago(question.deadline), ". Without an answer, ", fallback, "."),
     answerForm(key, question.schema, (text, by) => {
       const query = question.id === undefined ? { epoch, by } : { question: question.id, by };

@@ -50,6 +50,16 @@ async function readTurn(id, signal) {
 }
 
 /**
+ * Returns the task and the cost of each turn, by id.
+ * @param {string[]} ids
+ * @param {AbortSignal} signal
+ */
+export async function readTurns(ids, signal) {
+  known = new Map(await Promise.all(ids.map((id) => readTurn(id, signal))));
+  return known;
+}
+
+/**
  * @param {import("../route.js").Place} place
  * @param {AbortSignal} signal
  */
@@ -72,7 +82,7 @@ export async function load({ id, query: { before, cursor } }, signal) {
   /** @type {string[]} */
   const others = listed?.items.map((/** @type {Task} */ task) => task.id).reverse() ?? (before ? [] : session.recent_turns);
   const unrecorded = others.filter((turn) => !recorded.includes(turn));
-  known = new Map(await Promise.all([...recorded, ...unrecorded].map((turn) => readTurn(turn, signal))));
+  const turns = await readTurns([...recorded, ...unrecorded], signal);
   return {
     session,
     items,
@@ -80,8 +90,8 @@ export async function load({ id, query: { before, cursor } }, signal) {
     hasEarlier: firstNumber > session.last_number - session.item_count + 1,
     /** @type {any[]} */
     held: page.held ?? [],
-    turns: known,
-    unrecorded: unrecorded.flatMap((turn) => known.get(turn) ?? []),
+    turns,
+    unrecorded: unrecorded.flatMap((turn) => turns.get(turn) ?? []),
     /** @type {string | null} */
     nextCursor: listed?.next_cursor ?? null,
   };

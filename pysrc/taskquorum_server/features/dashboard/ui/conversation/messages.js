@@ -2,7 +2,7 @@
 // Draws the messages that people have seen in a chat. They come from users and models, so any field can have any type.
 
 import { h } from "../dom.js";
-import { state, value } from "../parts.js";
+import { state, taskState, value } from "../parts.js";
 
 /** @typedef {Record<string, any>} Part */
 
@@ -17,6 +17,17 @@ const textOf = (given) => (typeof given === "string" ? given : JSON.stringify(gi
 
 /** @type {(summary: unknown, ...content: unknown[]) => Element} */
 export const folded = (summary, ...content) => h("details.chat-fold", null, h("summary", null, summary), content);
+
+/**
+ * A turn whose reply has failed is `completed`, which would read as a success here.
+ * @param {import("../run/steps.js").Task} task
+ */
+export function turnState(task) {
+  /** @type {{code: string}[]} */
+  const warnings = task.warnings ?? [];
+  const hasFailed = task.status === "completed" && warnings.some(({ code }) => code === "reply_failed");
+  return hasFailed ? state("reply failed", "bad") : taskState(task);
+}
 
 /** @param {Part} part */
 function drawCall(part) {

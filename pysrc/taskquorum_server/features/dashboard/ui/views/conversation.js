@@ -2,11 +2,11 @@
 // Shows one session as the chat that its user has seen, with each turn's status and cost.
 
 import { isMessage, isRecord } from "../conversation/load.js";
-import { drawMessage, folded } from "../conversation/messages.js";
+import { drawMessage, folded, turnState } from "../conversation/messages.js";
 import { h } from "../dom.js";
 import { plural } from "../format.js";
 import { questionForm } from "../forms_question.js";
-import { ago, asksPerson, ENDED, quantities, state, taskLink, taskState, value } from "../parts.js";
+import { ago, asksPerson, ENDED, quantities, state, taskLink, value } from "../parts.js";
 import { here, href } from "../route.js";
 import { followOnly, streamedParts } from "../run/output.js";
 
@@ -40,7 +40,7 @@ function drawOutcome({ task, cost }) {
     h(
       "p.chat-facts",
       null,
-      taskState(task),
+      turnState(task),
       h("span", null, ago(task.created_at), " ago"),
       h("span", null, quantities(cost.total, cost.currency) ?? "no cost"),
       taskLink(task.id, "Steps"),

@@ -2,10 +2,12 @@
 // Lists a tenant's sessions, with the most recently used first.
 
 import { enc, get, Problem } from "../api.js";
+import { readTurns } from "../conversation/load.js";
+import { turnState } from "../conversation/messages.js";
 import { h } from "../dom.js";
 import { bytes, number } from "../format.js";
 import { pageLinks, prefixSearch } from "../name_list.js";
-import { ago, state, table } from "../parts.js";
+import { ago, quantities, state, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
 /** @import { Place } from "../route.js" */
@@ -20,7 +22,19 @@ export const everyMs = 5_000;
  * @param {Place} place
  * @param {AbortSignal} signal
  */
-export async function load({ query: { prefix, cursor } }, signal) {
+export async function load(place, signal) {
+  const page = await list(place, signal);
+  /** @type {Session[]} */
+  const sessions = page.items;
+  const turns = await readTurns(sessions.map((session) => session.newest_turn).filter(Boolean), signal);
+  return { ...page, items: sessions.map((session) => ({ ...session, newest: turns.get(session.newest_turn) })) };
+}
+
+/**
+ * @param {Place} place
+ * @param {AbortSignal} signal
+ */
+async function list({ query: { prefix, cursor } }, signal) {
   const query = { tenant: tenant(), prefix, cursor, limit: 50, consistency: "local" };
   try {
     return await get("/sessions", { ...query, order: "used" }, signal);
@@ -49,8 +63,10 @@ function stateOf(session) {
 const columns = [
   { name: "Conversation", fill: true, cell: nameOf },
   { name: "State", cell: stateOf },
+  { name: "Newest turn", from: "s", cell: ({ newest }) => newest && turnState(newest.task) },
+  { name: "Its cost", num: true, from: "m", cell: ({ newest }) => newest && quantities(newest.cost.total, newest.cost.currency) },
   { name: "Turns", num: true, from: "s", cell: (session) => number(session.turns) },
-  { name: "Size", num: true, from: "m", cell: (session) => bytes(session.bytes) },
+  { name: "Size", num: true, from: "l", cell: (session) => bytes(session.bytes) },
   { name: "Last used", num: true, cell: (session) => ago(session.used_at) },
 ];
 
