@@ -51,7 +51,8 @@ def replace(cluster: Cluster, node: Node, timeout_s: float = 60.0) -> None:
 
 def forget_the_past(node: Node) -> None:
     """Sets the retention of finished tasks and of old key values to one second."""
-    answer = node.call("PUT", "/settings", {"retention": {"tasks_ms": 1_000, "events_ms": 1_000}})
+    # A lower `tasks_bytes_max` ends a new leader's wait of 30 seconds before its first deletion.
+    answer = node.call("PUT", "/settings", {"retention": {"tasks_ms": 1_000, "events_ms": 1_000, "tasks_bytes_max": 1 << 30}})
     assert answer.status in (200, 201), answer.raw
 
 

@@ -178,7 +178,8 @@ def test_compacted_revisions_cannot_be_read_or_watched() -> None:
     """Uses a separate cluster, because the short retention would delete history that other tests read."""
     with Cluster(1) as cluster, Client(cluster.servers) as client:
         revision = client.kv_put("old", 1)["revision"]
-        client.put_document("settings", "", {"retention": {"events_max": 1}})
+        # A lower `tasks_bytes_max` ends a new leader's wait of 30 seconds before its first deletion.
+        client.put_document("settings", "", {"retention": {"events_max": 1, "tasks_bytes_max": 1 << 30}})
 
         def compacted() -> bool:
             client.kv_put("old", 2)

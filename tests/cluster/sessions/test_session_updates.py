@@ -105,8 +105,9 @@ def test_an_operator_can_unset_the_limit_on_both_kinds_of_budgets(site):
     client.put_budget(budget, {"tokens": 9}, each={"tokens": 1})
     run_command(site, "settings", "set", "shares.budgets=0", "shares.locks=2000")
     try:
-        with pytest.raises(ProblemError, match=r"shares\.budgets"):
-            client.submit(Task("nobody", budget=f"{budget}/ann"))
+        # A client retries this refusal until its timeout.
+        with Client(site.cluster.url, timeout_s=3) as impatient, pytest.raises(ProblemError, match=r"shares\.budgets"):
+            impatient.submit(Task("nobody", budget=f"{budget}/ann"))
         run_command(site, "settings", "unset", "shares.budgets")
         assert client.document("settings")["shares"]["locks"] == 2000
         client.cancel(client.submit(Task("nobody", budget=f"{budget}/ann")).id)
