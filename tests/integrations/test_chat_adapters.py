@@ -1,6 +1,7 @@
 """Tests what is particular to `chat_turn` in the Agents SDK, LangChain and loops. typescript/test/turns has the shared rules."""
 
 import asyncio
+import contextlib
 import functools
 import json
 
@@ -9,8 +10,17 @@ import pytest
 from agents.extensions.handoff_filters import remove_all_tools
 from anthropic import AsyncAnthropic
 from langchain.agents import create_agent
-from langchain.agents.middleware import ModelRetryMiddleware, PIIMiddleware, SummarizationMiddleware, ToolRetryMiddleware
+from langchain.agents.middleware import (
+    ModelFallbackMiddleware,
+    ModelRetryMiddleware,
+    PIIMiddleware,
+    SummarizationMiddleware,
+    ToolRetryMiddleware,
+)
 from langchain.agents.structured_output import ToolStrategy
+from langchain_core.language_models import GenericFakeChatModel
+from langchain_core.messages import AIMessageChunk
+from langchain_core.outputs import ChatGenerationChunk
 from langchain_openai import ChatOpenAI
 from langgraph.types import interrupt
 from openai import AsyncOpenAI
@@ -42,12 +52,12 @@ class Chat:
 
         self.turn = turn
 
-    def say(self, prompt, *replies):
+    def say(self, prompt, *replies, **options):
         waiting = list(replies)
         self.provider.script = lambda _: waiting.pop(0) if waiting else Reply("Done.")
         part = {"type": "text", "text": prompt} if isinstance(prompt, str) else prompt
         self.environment = TaskEnvironment(session=self.session, strict_replay=True)
-        reply = self.environment.run(self.turn, {"message": {"id": "1", "role": "user", "parts": [part]}})
+        reply = self.environment.run(self.turn, {"message": {"id": "1", "role": "user", "parts": [part]}}, **options)
         self.ended = reply.get("metadata", {}).get("ended")
         parts = [part for part in reply["parts"] if part["type"] != "step-start"]
         return [part.get("text") or part.get("data") or part.get("output") or part["state"] for part in parts]
@@ -195,6 +205,84 @@ def test_a_blocked_result_does_not_block_later_turns(chat):
     use_langchain(chat, PIIMiddleware("secret", detector="seen", strategy="block", apply_to_tool_results=True), tools=[look])
     assert (chat.say("Hi", calling("look")), chat.ended) == (["output-available"], "failed")
     assert chat.say("Again") == ["Done."]
+
+
+async def naps() -> str:
+    """Waits."""
+    await current().sleep(60)
+    return "rested"
+
+
+def redacting():
+    return PIIMiddleware("secret", detector="seen", apply_to_tool_results=True)
+
+
+@pytest.mark.parametrize(("other", "options"), [("breaks", {}), ("naps", {"cancel_after": "sleep"})])
+@pytest.mark.parametrize("is_redacted", [False, True])
+def test_a_finished_result_is_remembered_unless_middleware_has_yet_to_see_it(chat, other, options, is_redacted):
+    use_langchain(chat, *([redacting()] if is_redacted else []), tools=[look, breaks, naps])
+    assert chat.say("Hi", Reply("", [("look", {}), (other, {})]), **options) == ["output-available", "output-error"]
+    for prompt in ("Again", "Once more"):
+        chat.say(prompt)
+        assert ("seen" in chat.sent, "withheld" in chat.sent) == (not is_redacted, is_redacted)
+
+
+def test_a_reduced_history_does_not_bring_redacted_text_back(chat):
+    use_langchain(chat, PIIMiddleware("email"), redacting(), tools=[look])
+    chat.say("I am ann@example.com", calling("look"))
+    chat.provider.refuse("Unexpected role 'user' after role 'tool'")
+    assert chat.say("Again") == ["Done."]
+    assert "history_reduced" in str(chat.environment.warnings) and chat.sent.count("REDACTED") == 2
+    assert "ann@" not in chat.sent and "seen" not in chat.sent
+
+
+@pytest.mark.parametrize("kind", ["middleware", "with_fallbacks"])
+def test_a_fallback_takes_over_from_an_overloaded_model_and_the_last_one_waits(chat, kind):
+    first, spare = ChatOpenAI(model="gpt-4o"), ChatOpenAI(model="gpt-4o-mini")
+    if kind == "middleware":
+        agent = create_agent(first, middleware=[ModelFallbackMiddleware(spare), langchain.DurableMiddleware()])
+    else:
+        agent = create_agent(first.with_fallbacks([spare]), middleware=[langchain.DurableMiddleware()])
+    chat.use(langchain, agent)
+    chat.provider.refuse(503, retry_after_ms=60_000)
+    chat.provider.refuse(503, times=3)
+    assert chat.say("Hi") == ["Done."]
+    assert [request.body["model"] for request in chat.provider.requests] == ["gpt-4o", *["gpt-4o-mini"] * 4]
+
+
+async def test_a_stream_ends_although_its_client_has_dropped_the_cancellation():
+    produced = []
+    is_waiting = asyncio.Event()
+
+    class Deaf(GenericFakeChatModel):
+        async def _astream(self, *_, **__):
+            is_waiting.set()
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            for number in range(100):
+                produced.append(number)
+                yield ChatGenerationChunk(message=AIMessageChunk("word "))
+
+    async def stops(ctx, _):
+        call = asyncio.ensure_future(langchain.durable_model(Deaf(messages=iter([]))).ainvoke("Hi", stream=True))
+        await is_waiting.wait()
+        call.cancel()
+        await asyncio.wait([call])
+
+    await TaskEnvironment().run_async(stops, None)
+    assert produced == [0]
+
+
+def test_a_turn_that_is_stopped_after_reading_a_task_session_keeps_its_message(chat):
+    async def turn(ctx, text):
+        try:
+            return (await agents.Runner.run(agents.Agent("front"), text, session=openai_agents.TaskSession(last=40))).final_output
+        except asyncio.CancelledError:
+            return "Stopped."
+
+    assert TaskEnvironment(session=chat.session).run(turn, "No nuts.", cancel_after="ctx.session.items") == "Stopped."
+    TaskEnvironment(session=chat.session).run(turn, "Suggest a cake.")
+    assert chat.sent.count("No nuts.") == 1
 
 
 def test_a_call_never_gets_the_id_of_an_earlier_turn(chat):

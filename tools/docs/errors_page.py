@@ -574,6 +574,10 @@ WARNINGS: Final = {
         "With `check_replay`, a test replay of the finished run behaved differently. Correct the line that the message names. "
         "With `fail_on_warnings`, this fails the task."
     ),
+    "history_reduced": (
+        "The provider has refused the history of a [chat turn](chat.md#a-refused-history), which was then sent again in a "
+        "reduced form."
+    ),
     "reply_failed": (
         "The reply of a [chat turn](../guides/chat.md#when-a-reply-ends-early) has ended with an error or an exhausted budget. "
         "The task's log has the traceback."

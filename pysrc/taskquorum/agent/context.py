@@ -1317,6 +1317,8 @@ class Context:
                 'kind="NAME" to send it as a custom event.'
             )
         self._state.emitter.emit(text if kind is None else custom_event(kind, text))
+        if kind == "ui" and self._state.emitter.ui_watcher is not None:
+            self._state.emitter.ui_watcher(text)
 
 
 def _around_write(keys: set[str]) -> contextlib.AbstractAsyncContextManager[str | None]:

@@ -3,14 +3,33 @@
 import json
 import os
 import sys
+from contextvars import ContextVar
 
 import aiohttp
 
 import taskquorum
 
+turn_data = ContextVar("turn_data")
+MODEL_NAMES = {
+    "anthropic": "claude-sonnet-5-5",
+    "openai": "gpt-5",
+    "gemini": "gemini-3-pro",
+    "deepseek": "deepseek-v4-pro",
+    "mistral": "mistral-large-latest",
+}
+
 
 def instructions(*_):
-    return f"Chat {taskquorum.current().session.id}"
+    return f"Chat {taskquorum.current().session.id} {turn_data.get().get('promptVersion', 0)}"
+
+
+def provider():
+    """Returns the provider whose rules the test applies to this conversation, if any."""
+    return turn_data.get().get("provider")
+
+
+def has_fewer_tools():
+    return turn_data.get().get("hasFewerTools", False)
 
 
 async def work(tool):
@@ -35,14 +54,26 @@ async def escalate(order: int) -> str:
     return json.dumps(await taskquorum.current().ask("May we?", name="manager"))
 
 
+async def cite(order: int) -> str:
+    source = {"type": "source-url", "sourceId": "1", "url": "https://example.com/returns", "title": "Returns"}
+    taskquorum.current().emit(source, kind="ui")
+    return "30 days"
+
+
+async def audit():
+    await taskquorum.current().effect("audit", work, "audit")
+
+
 def masked(value):
     return json.loads(json.dumps(value).replace("Card 4111", "Card ****"))
 
 
-def serve(run_turn):
+def serve(run_turn, ask_delegate):
     """Serves the task type in the command line. `run_turn` takes the name of a processor besides the arguments of chat_turn."""
 
     async def chat(ctx, data):
+        turn_data.set(data)
+        window = {"window_step": data["windowStep"]} if "windowStep" in data else {}
         if data.get("before"):
             await ctx.step("before", work, "before")
         reply = await run_turn(
@@ -53,7 +84,10 @@ def serve(run_turn):
             asks_page=["refund"],
             outputs=["refund"],
             stop_charges_estimate=data.get("stopChargesEstimate", False),
+            **window,
         )
+        if data.get("title"):
+            await ask_delegate("Write a title.")
         if data.get("after"):
             await ctx.step("after", work, "after")
         return reply

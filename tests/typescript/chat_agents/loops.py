@@ -9,7 +9,18 @@ from anthropic import AsyncAnthropic
 from openai import AsyncOpenAI
 
 from taskquorum.integrations import anthropic, openai
-from tests.typescript.chat_agents.common import credit, escalate, instructions, lookup, masked, refund, serve
+from tests.typescript.chat_agents.common import (
+    audit,
+    cite,
+    credit,
+    escalate,
+    has_fewer_tools,
+    instructions,
+    lookup,
+    masked,
+    refund,
+    serve,
+)
 
 API = sys.argv[1].removesuffix("-loop")
 gpt = openai.durable(AsyncOpenAI(), retry=1)
@@ -40,7 +51,7 @@ async def consult(order):
     return await ask_delegate("Is this fraud?")
 
 
-TOOLS = {tool.__name__: tool for tool in (lookup, refund, credit, consult, escalate)}
+TOOLS = {tool.__name__: tool for tool in (lookup, refund, credit, escalate, cite, consult)}
 
 
 async def use_tool(turn, call):
@@ -53,11 +64,14 @@ async def use_tool(turn, call):
 async def reply(processor, turn):
     if processor == "reject":
         raise ValueError("The guardrail has tripped.")
+    if processor == "act":
+        await audit()
+    tools = [name for name in TOOLS if name != "consult" or not has_fewer_tools()]
     if processor == "summarise":
         summary = await ask_delegate(f"Summarise {len(turn.messages)} messages.")
         turn.messages = [{"role": "system", "content": summary}, turn.messages[-1]]
-    while await turn.respond(create(masked(turn.messages) if processor == "mask" else turn.messages, TOOLS)):
+    while await turn.respond(create(masked(turn.messages) if processor == "mask" else turn.messages, tools)):
         await asyncio.gather(*(use_tool(turn, call) for call in turn.calls))
 
 
-serve(lambda ctx, data, processor, **options: chat_turn(ctx, data, functools.partial(reply, processor), **options))
+serve(lambda ctx, data, processor, **options: chat_turn(ctx, data, functools.partial(reply, processor), **options), ask_delegate)

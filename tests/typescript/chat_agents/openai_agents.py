@@ -4,9 +4,23 @@ import asyncio
 
 import agents
 from agents.run import ModelInputData
+from openai import AsyncOpenAI
 
 from taskquorum.integrations.openai_agents import chat_turn, make_runs_durable
-from tests.typescript.chat_agents.common import credit, escalate, instructions, lookup, masked, refund, serve
+from tests.typescript.chat_agents.common import (
+    MODEL_NAMES,
+    audit,
+    cite,
+    credit,
+    escalate,
+    has_fewer_tools,
+    instructions,
+    lookup,
+    masked,
+    provider,
+    refund,
+    serve,
+)
 
 agents.set_tracing_disabled(True)
 make_runs_durable(retry=1)
@@ -40,9 +54,17 @@ def mask(call):
     return ModelInputData(masked(call.model_data.input), call.model_data.instructions)
 
 
-tools = [agents.function_tool(one, needs_approval=one in (refund, credit)) for one in (lookup, refund, credit, consult, escalate)]
-assistant = delegate.clone(name="assistant", tools=tools)
+async def act(history, prompt):
+    await audit()
+    return history + prompt
+
+
+functions = (lookup, refund, credit, escalate, cite, consult)
+tools = [agents.function_tool(one, needs_approval=one in (refund, credit)) for one in functions]
+client = AsyncOpenAI()
+MODELS = {name: agents.OpenAIChatCompletionsModel(MODEL_NAMES[name], client) for name in ("gemini", "deepseek", "mistral")}
 PROCESSORS = {
+    "act": {"session_input_callback": act},
     "summarise": {"session_input_callback": summarise},
     "mask": {"call_model_input_filter": mask},
     "reject": {"input_guardrails": [reject]},
@@ -51,7 +73,9 @@ PROCESSORS = {
 
 def run_turn(ctx, data, processor, **options):
     config = {"tool_not_found_behavior": "return_error_to_model", **PROCESSORS.get(processor, {})}
+    offered = tools[:-1] if has_fewer_tools() else tools
+    assistant = delegate.clone(name="assistant", tools=offered, model=MODELS.get(provider(), delegate.model))
     return chat_turn(ctx, data, assistant, run_config=config, max_turns=30, **options)
 
 
-serve(run_turn)
+serve(run_turn, ask_delegate)

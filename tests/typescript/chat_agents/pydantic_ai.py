@@ -1,18 +1,50 @@
 """The column of Pydantic AI."""
 
+import functools
+import os
 from dataclasses import replace
 
+from openai import AsyncOpenAI
 from pydantic_ai import Agent
 from pydantic_ai.capabilities import ProcessHistory
 from pydantic_ai.messages import ModelRequest, SystemPromptPart, UserPromptPart
+from pydantic_ai.models.anthropic import AnthropicModel
+from pydantic_ai.models.openai import OpenAIChatModel, OpenAIResponsesModel
+from pydantic_ai.providers.anthropic import AnthropicProvider
+from pydantic_ai.providers.deepseek import DeepSeekProvider
 
 from taskquorum.integrations.pydantic_ai import TaskquorumDurability, chat_turn
-from tests.typescript.chat_agents.common import credit, escalate, instructions, lookup, refund, serve
+from tests.typescript.chat_agents.common import (
+    MODEL_NAMES,
+    audit,
+    cite,
+    credit,
+    escalate,
+    has_fewer_tools,
+    instructions,
+    lookup,
+    provider,
+    refund,
+    serve,
+)
 
 
-def new_agent(name):
+def model_of(name):
+    match name:
+        case "anthropic":
+            return AnthropicModel(
+                MODEL_NAMES[name], provider=AnthropicProvider(base_url=os.environ["OPENAI_BASE_URL"], api_key="none")
+            )
+        case "deepseek":
+            return OpenAIChatModel(MODEL_NAMES[name], provider=DeepSeekProvider(openai_client=AsyncOpenAI()))
+        case "openai":
+            return OpenAIResponsesModel(MODEL_NAMES[name])
+    return "openai-chat:gpt-4o"
+
+
+def new_agent(name, model):
     agent = Agent(
-        "openai-chat:gpt-4o",
+        model,
         name=name,
         model_settings={"max_tokens": 2_000},
         capabilities=[TaskquorumDurability(stream=True, retry=1)],
@@ -21,15 +53,29 @@ def new_agent(name):
     return agent
 
 
-assistant = new_agent("assistant")
-delegate = new_agent("delegate")
-for tool in (lookup, refund, credit, escalate):
-    assistant.tool_plain(requires_approval=tool in (refund, credit))(tool)
+delegate = new_agent("delegate", model_of(None))
 
 
-@assistant.tool_plain
+async def ask_delegate(prompt):
+    return (await delegate.run(prompt)).output
+
+
 async def consult(order: int) -> str:
-    return (await delegate.run("Is this fraud?")).output
+    return await ask_delegate("Is this fraud?")
+
+
+@functools.cache
+def assistant_for(name, without_consult):
+    assistant = new_agent("assistant", model_of(name))
+    tools = (lookup, refund, credit, escalate, cite, consult)
+    for tool in tools[:-1] if without_consult else tools:
+        assistant.tool_plain(requires_approval=tool in (refund, credit))(tool)
+    return assistant
+
+
+async def act(messages):
+    await audit()
+    return messages
 
 
 async def summarise(messages):
@@ -49,8 +95,9 @@ def reject(messages):
 
 
 def run_turn(ctx, data, processor, **options):
-    process = {"summarise": summarise, "mask": mask, "reject": reject}.get(processor)
+    process = {"act": act, "summarise": summarise, "mask": mask, "reject": reject}.get(processor)
+    assistant = assistant_for(provider(), has_fewer_tools())
     return chat_turn(ctx, data, assistant, capabilities=[ProcessHistory(process)] if process else [], **options)
 
 
-serve(run_turn)
+serve(run_turn, ask_delegate)

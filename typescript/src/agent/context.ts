@@ -246,6 +246,7 @@ export class Context {
     const data = kind === undefined ? "" : this.#json({ kind, value: value ?? null }, "the event");
     if (kind === "" || Buffer.byteLength(data) > EVENT_BYTES_MAX)
       throw refusal("invalid_event", "an event needs a kind, and at most 64 KiB");
+    if (kind === "ui" && !step?.isOver) this.#run.onUiPart?.(value);
     if (step === undefined ? this.#run.isReplaying : step.isOver) return;
     const isRetried = attempt.assignment.attempt > 1 && journal.page.last_number === 0 && !this.#hasEmitted;
     if (step === undefined && isRetried) attempt.output.discard();

@@ -1,16 +1,16 @@
 // Runs `streamText` as one turn of a chat. The rules of a turn are in ../turns.
 
-import { type ModelMessage, modelMessageSchema, type OutputInterface, streamText, type ToolSet } from "ai";
+import { type ModelMessage, type OutputInterface, streamText, type ToolSet } from "ai";
 import type { Context } from "../agent/context.ts";
-import { isRecord } from "../json.ts";
 import { refusal } from "../replay/failures.ts";
 import { isPackedBytes, pack, unpack } from "../replay/values.ts";
 import type { Draft, TurnOptions } from "../turns/draft.ts";
 import { replaced } from "../turns/files.ts";
-import { type Format, newPart } from "../turns/memory.ts";
+import { newPart } from "../turns/memory.ts";
 import type { ChatData, ChatMessage } from "../turns/records.ts";
 import { type Respond, runTurn } from "../turns/turn.ts";
 import type { RequestOptions } from "./costs.ts";
+import { FORMAT, withoutFinalReasoning } from "./format.ts";
 import { type Model, wrapModel, wrappedModels } from "./model.ts";
 import { checkModel } from "./requests.ts";
 import { Speaker } from "./speaker.ts";
@@ -30,28 +30,6 @@ export type ChatTurnOptions<Tools extends ToolSet = ToolSet, Own extends Runtime
 
 /** Marks the messages of a turn's history. A spread copies it, so it still identifies a message that `prepareStep` has edited. */
 const EARLIER = Symbol("earlier");
-
-const FORMAT: Format = {
-  name: "ai-sdk",
-  isItem: (item) => modelMessageSchema.safeParse(item).success,
-  isPrompt: (item) => isRecord(item) && item.role === "user" && "content" in item,
-  ofPrompt(parts) {
-    const content = parts.map((part) => (typeof part === "string" ? { type: "text", text: part } : { type: "file", ...part }));
-    return [{ role: "user", content }];
-  },
-  ofResponse(texts, calls) {
-    const said = texts.map((text) => ({ type: "text", text }));
-    const requested = calls.map(({ id, tool, input }) => ({ type: "tool-call", toolCallId: id, toolName: tool, input }));
-    const results = calls.map(({ id, tool, result }) => ({
-      type: "tool-result",
-      toolCallId: id,
-      toolName: tool,
-      output: { type: "text", value: result },
-    }));
-    const response = { role: "assistant", content: [...said, ...requested] };
-    return calls.length > 0 ? [response, { role: "tool", content: results }] : [response];
-  },
-};
 
 /**
  * Replies to a chat message with `streamText`, streams the reply, and stores the turn in its session. Pass the plain model and
@@ -100,7 +78,8 @@ async function remember(given: ModelMessage[], final: ModelMessage[]): ReturnTyp
 
 /** Returns what to remember of the final history, as `prepareStep` has left it. */
 async function streamReply(ctx: Context, draft: Draft, messages: ModelMessage[], options: ChatTurnOptions): ReturnType<Respond> {
-  const { turns, outputs, asksPage, stopChargesEstimate, effects, unrecordedTools, toolApproval, ...others } = options;
+  const { turns, windowStep, outputs, asksPage, stopChargesEstimate, effects, unrecordedTools, toolApproval, ...others } =
+    options;
   const { price, prices, quota, attempts, timeoutMs, ...settings } = others;
   const speaker = new Speaker(ctx, draft);
   const wrap = (chosen: Model): Model => {
@@ -151,5 +130,6 @@ async function streamReply(ctx: Context, draft: Draft, messages: ModelMessage[],
   if (unanswered)
     throw refusal("invalid_option", `the tool ${unanswered.tool} has not run. In chatTurn, a tool needs an execute function`);
   if (speaker.isStructured) draft.addOutput(await result.output);
-  return remember(messages, [...sent, ...((await result.steps).at(-1)?.response.messages ?? [])]);
+  const responses = (await result.steps).at(-1)?.response.messages ?? [];
+  return remember(messages, [...sent, ...withoutFinalReasoning(responses)]);
 }

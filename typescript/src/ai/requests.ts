@@ -27,7 +27,8 @@ export async function runRequest<T>(
   send: Send<T>,
 ): Promise<T> {
   // Stop here if the task was cancelled. The AI SDK treats a cancelled tool as an ordinary error, and would call the model again.
-  ctx.signal.throwIfAborted();
+  // After a chat turn has returned, the error would discard the reply that it has kept.
+  if (!scope.getStore()?.run.hasReplied) ctx.signal.throwIfAborted();
   const isNested = scope.getStore()?.step !== undefined;
   const work = async (step: { signal: AbortSignal }): Promise<unknown> => {
     const running = scope.getStore()?.step;

@@ -6,6 +6,7 @@ import { describe } from "../replay/failures.ts";
 import type { Draft, DraftCall, TextKind } from "../turns/draft.ts";
 import { textOfOutput } from "../turns/memory.ts";
 import type { ToolCall } from "./approvals.ts";
+import { FORMAT, textOfResult } from "./format.ts";
 import type { Listener, StreamPart } from "./model.ts";
 import { type CallView, parsed, type Viewer } from "./tools.ts";
 
@@ -33,15 +34,22 @@ export class Speaker implements Listener, Viewer {
   onResponse(parts: StreamPart[]): void {
     const draft = this.#draft;
     draft.streamed = [];
+    draft.awaitsResponse = false;
     const texts = new Map<string, string>();
     for (const part of parts) {
       if ("delta" in part) texts.set(part.type + part.id, (texts.get(part.type + part.id) ?? "") + part.delta);
     }
+    // DeepSeek needs its reasoning back. Reasoning with a provider's own fields is valid only together with the whole response.
+    const isBare = parts.every(
+      (part) => !(part.type.startsWith("reasoning") && "providerMetadata" in part && part.providerMetadata),
+    );
     const newIds = new Map<string, string>();
     for (const part of parts) {
       const kind = this.#kindOf(part);
       if (kind !== undefined && "delta" in part) {
-        draft.addText(kind, texts.get(part.type + part.id) ?? "");
+        const text = texts.get(part.type + part.id) ?? "";
+        draft.addText(kind, text);
+        if (kind === "reasoning" && isBare && text !== "") draft.keepReasoning(FORMAT.name, text);
         texts.delete(part.type + part.id);
       } else if (part.type === "tool-call") {
         const call = draft.addCall(part.toolCallId, part.toolName, parsed(part.input) ?? {});
@@ -80,7 +88,10 @@ export class Speaker implements Listener, Viewer {
         const isInterrupted = this.#ctx.signal.aborted || signal?.aborted;
         if (!isInterrupted) draft.fail(call);
       },
-      onOutput: async (output) => draft.complete(call, output, await resultForModel(tool, call, input, output)),
+      async onOutput(output) {
+        draft.complete(call, output, await resultForModel(tool, call, input, output));
+        await draft.sources.save(call.id);
+      },
     };
   }
 
@@ -94,9 +105,7 @@ export class Speaker implements Listener, Viewer {
 async function resultForModel(tool: Tool, { id }: DraftCall, input: unknown, output: unknown): Promise<string> {
   if (tool.toModelOutput === undefined) return textOfOutput(output);
   try {
-    const result = await tool.toModelOutput({ toolCallId: id, input, output });
-    if (result.type === "content") return result.value.map((part) => (part.type === "text" ? part.text : "")).join("\n");
-    return textOfOutput("value" in result ? result.value : result.reason);
+    return textOfResult(await tool.toModelOutput({ toolCallId: id, input, output }));
   } catch {
     return textOfOutput(undefined); // The AI SDK makes the same call next, and its error ends the reply.
   }

@@ -59,6 +59,10 @@ export class Run {
   working = 0;
   /** Whether the task's cancellation waits for running effects, so that the function receives their results first. */
   finishesEffects = false;
+  /** Gets each value that the task emits with the kind `ui`, also in a replay. */
+  onUiPart: ((part: unknown) => void) | undefined;
+  /** True once a chat turn has returned its reply, which a stop must then no longer cost. */
+  hasReplied = false;
   /** The function's rating of its result. It belongs to the run, because a suspended run can continue in another attempt. */
   quality: number | undefined;
   #cancelDeadlineMs: number | undefined;
@@ -97,6 +101,11 @@ export class Run {
     this.attempt = attempt;
     this.journal = new Journal(attempt);
     this.#main = () => main(this);
+  }
+
+  /** The `order` of the latest outcome that the task function has received. */
+  get delivered(): number {
+    return this.#delivered;
   }
 
   /** True if an earlier attempt has already run the code that is running now. */

@@ -5,7 +5,8 @@ import type { Context } from "../agent/context.ts";
 import type { Part } from "../chat/parts.ts";
 import { FOR_PAGE } from "../chat/reply.ts";
 import { shared } from "../copies.ts";
-import { jsonOf, MAY_HAVE_HAPPENED } from "./memory.ts";
+import { jsonOf, MAY_HAVE_HAPPENED, type NewPart, REASONING } from "./memory.ts";
+import { Sources } from "./sources.ts";
 
 /** A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB. */
 const LIVE_CHARACTERS_MAX = 7_000;
@@ -20,6 +21,8 @@ export type TextKind = "text" | "reasoning";
 export interface TurnOptions<Name extends string = string> {
   /** The number of earlier turns that the model gets. The default is 20. */
   turns?: number;
+  /** The number of turns that leave a full window at once. With more than 1, providers can cache the history. The default is 1. */
+  windowStep?: number;
   /** The tools whose output the page may see. */
   outputs?: readonly Name[];
   /** The tools that the page's user may approve. Other approvals go only to the inbox. */
@@ -49,8 +52,11 @@ export class Draft {
   /** An error that must end the reply, although the framework has swallowed it. */
   hidden: { error: unknown } | undefined;
   /** Returns what the turn would remember of its latest request. It is not set before the first. */
-  sent: (() => Promise<[unknown[], boolean]>) | undefined;
+  sent: (() => Promise<NewPart>) | undefined;
   #sentCount = 0;
+  /** False from a response until the next request. An error in that time is a tool's, and not the model's. */
+  awaitsResponse = true;
+  readonly sources: Sources;
   readonly calls = new Map<string, DraftCall>();
   readonly #ctx: Context;
   readonly #entries: ({ part: Part } | { call: DraftCall })[] = [];
@@ -58,12 +64,14 @@ export class Draft {
   constructor(ctx: Context, options: TurnOptions) {
     this.#ctx = ctx;
     this.options = options;
+    this.sources = new Sources(ctx);
   }
 
   /** Notes a request that has passed the program's processors. */
   beginRequest(sent: Draft["sent"]): void {
     this.sent = sent;
     this.#sentCount = this.#entries.length;
+    this.awaitsResponse = true;
   }
 
   /** Shows a piece of text or reasoning. Call it inside the model call's step. */
@@ -78,6 +86,11 @@ export class Draft {
 
   addText(kind: TextKind, text: string): void {
     if (text !== "") this.#entries.push({ part: { type: kind, text, state: "done" } });
+  }
+
+  /** Keeps what a provider needs back with the response's calls, in case the reply ends early. Call it before `addCall`. */
+  keepReasoning(formatName: string, reasoning: unknown): void {
+    this.#entries.push({ part: { type: REASONING, id: formatName, data: reasoning } });
   }
 
   /** Adds the run's structured output. */
@@ -102,6 +115,7 @@ export class Draft {
     const name = isForPage ? FOR_PAGE + call.id : `approve ${call.tool}`;
     // Streamed output is lost with the leader. The question is durable, so it carries the call for the page.
     const schema = { type: "boolean", ...(isForPage && { examples: [livePart(call)] }) };
+    await this.sources.save(`before ${call.id}`);
     call.state = "asking";
     const answer = await this.#ctx.ask(prompt.trimEnd(), { name, key: call.id, schema, signal });
     call.state = "requested";
@@ -127,7 +141,7 @@ export class Draft {
   }
 
   shownParts(): Part[] {
-    return this.#parts(finalPart);
+    return this.#parts(finalPart).filter(({ type }) => type !== REASONING);
   }
 
   /** Returns the parts with the results that the model gets. */

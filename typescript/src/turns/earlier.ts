@@ -28,9 +28,17 @@ export interface Earlier {
   unedited?: Place;
   /** The items that clients have appended after this turn's submit. They follow its record. */
   later: unknown[];
+  /** True if the window lacks the conversation's first turns. */
+  hasMoved: boolean;
 }
 
-export async function readEarlier(run: Run, format: Format, turns: number, replaces: string | null): Promise<Earlier> {
+export async function readEarlier(
+  run: Run,
+  format: Format,
+  turns: number,
+  step: number,
+  replaces: string | null,
+): Promise<Earlier> {
   const [items, detail] = await recordRange(run, { replaces }, async (session) => {
     const { attempt } = run;
     const read: records.ReadItems = (last, before) => readItems(attempt.link, attempt.call, session, { last, before });
@@ -49,15 +57,25 @@ export async function readEarlier(run: Run, format: Format, turns: number, repla
         page = await read(turns, before);
       }
     }
-    await fitWindow(read, page, Math.max(0, turns - following.length), format);
-    return [page, { ...optional, dropped: end - before, records: following, skipped: Math.max(0, following.length - turns) }];
+    const size = windowSize(before - 1 + following.length, turns, step);
+    await fitWindow(read, page, Math.max(0, size - following.length), format);
+    const skipped = Math.max(0, following.length - size);
+    const moved = page.items.length < before - 1 || skipped > 0;
+    return [page, { ...optional, ...(moved && { moved }), dropped: end - before, records: following, skipped }];
   });
   return {
     window: [...items, ...detail.records.slice(detail.skipped)],
     place: [detail.dropped, detail.records],
     unedited: detail.unedited,
     later: detail.later ?? [],
+    hasMoved: detail.moved === true,
   };
+}
+
+/** Returns the number of turns that remain if `step` of them leave each time that there are more than `turns`. */
+function windowSize(earlierCount: number, turns: number, step: number): number {
+  const leftOut = Math.ceil((earlierCount - turns) / step) * step;
+  return earlierCount <= turns ? turns : earlierCount - leftOut;
 }
 
 /** Extends or shortens the items to this many turns. A turn that was not stored as a record consists of several items. */

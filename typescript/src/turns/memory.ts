@@ -3,13 +3,35 @@
 import type { Part } from "../chat/parts.ts";
 import { isRecord } from "../json.ts";
 import { contentOfUrl } from "./files.ts";
-import { type ChatMessage, isMessage, isTurnRecord, type Memory, type TurnRecord } from "./records.ts";
+import {
+  type ChatMessage,
+  isMessage,
+  isTurnRecord,
+  type Memory,
+  type Reduction,
+  type Style,
+  type TurnRecord,
+  wasRefused,
+} from "./records.ts";
 
 /** The memory of a turn whose first request was refused. */
 export const FORGOTTEN: Memory = { format: "none" };
 const NO_FILE = "(An attached file is not available.)";
 const DECLINED = "The call was not approved, so it did not happen.";
 export const MAY_HAVE_HAPPENED = "The call was interrupted or has failed, but it may have happened. Check before you repeat it.";
+/** The type of a remembered part that has a response's reasoning as the provider sent it. The page never gets that part. */
+export const REASONING = "data-reasoning";
+const REPLY_ENDS = "(The reply ends here.)";
+
+/** The result of `newPart`, as a framework's items. */
+export type NewPart = [items: unknown[], restarts: boolean];
+
+/** A text, a call or a result of a response, or an item that the model has not produced and that is sent as it is. */
+export type Piece =
+  | { text: string }
+  | { id: string; tool: string; input: unknown }
+  | { id: string; result: string }
+  | { kept: unknown };
 
 export type Content = string | { data: Uint8Array; mediaType: string; filename?: string };
 
@@ -27,10 +49,20 @@ export interface Format {
   isPrompt(item: unknown): boolean;
   ofPrompt(content: Content[]): unknown[];
   ofResponse(texts: string[], calls: PastCall[]): unknown[];
+  /** Adds the value that the adapter has passed to `Draft.keepReasoning` to the result of `ofResponse`. */
+  withReasoning(items: unknown[], reasoning: unknown): unknown[];
+  piecesOf(item: unknown): Piece[];
+  /** Returns the item without Anthropic's thinking blocks, or nothing if it has nothing else. */
+  withoutSignedThinking(item: unknown): unknown;
 }
 
 /** A part of the history: a message that has yet to be converted, or one of the framework's items. */
-export type Remembered = { message: ChatMessage } | { item: unknown };
+export type Remembered = ({ message: ChatMessage } | { item: unknown }) & {
+  /** A number that the parts of one turn share. */
+  turn: number;
+  isSummary?: boolean;
+  style?: Style;
+};
 
 /** Returns a memory that every adapter can read. */
 export function asMessages(messages: ChatMessage[]): Memory {
@@ -42,26 +74,50 @@ export function beginsTurn(item: unknown, format: Format): boolean {
 }
 
 export function rememberedOf(items: unknown[], format: Format): Remembered[] {
-  const history: Remembered[] = [];
+  let history: Remembered[] = [];
+  let turn = 0;
+  let latestStyle: Style | undefined;
   for (const item of items) {
-    if (isTurnRecord(item)) addRecord(history, item, format);
-    else if (format.isItem(item)) history.push({ item });
-    else if (isMessage(item)) history.push({ message: item });
+    if (beginsTurn(item, format)) turn++;
+    if (isTurnRecord(item)) {
+      latestStyle = item.reduced?.style ?? latestStyle;
+      history = withReduction(history, item.reduced ?? {});
+      addRecord(history, item, turn, format);
+    } else if (format.isItem(item)) history.push({ item, turn });
+    else if (isMessage(item)) history.push({ message: item, turn });
   }
-  return history;
+  // Whatever has made the provider's own fields invalid, such as a system prompt with the time, would do so in every turn.
+  return latestStyle === "plain" ? history.map((entry) => ({ style: "plain", ...entry })) : history;
 }
 
-function addRecord(history: Remembered[], { messages, memory }: TurnRecord, format: Format): void {
+/** Returns this many of the newest turns. If the first turn has a summary, it is left out last. */
+export function newestTurns<T>(turns: T[], count: number, hasSummary: boolean): T[] {
+  const summary = hasSummary && count > 0 ? turns.slice(0, 1) : [];
+  const others = turns.slice(summary.length);
+  return [...summary, ...others.slice(Math.max(0, turns.length - count))];
+}
+
+/** Applies the reduction with which a later turn has succeeded. */
+function withReduction(history: Remembered[], { turns: count, style }: Reduction): Remembered[] {
+  const styled = style === "text" ? history.map((entry) => ({ ...entry, style })) : history;
+  if (count === undefined) return styled;
+  const turns = [...new Set(history.map(({ turn }) => turn))];
+  const kept = new Set(newestTurns(turns, count, history[0]?.isSummary === true));
+  return styled.filter(({ turn }) => kept.has(turn));
+}
+
+function addRecord(history: Remembered[], record: TurnRecord, turn: number, format: Format): void {
+  const { messages, memory } = record;
   if (memory?.format === FORGOTTEN.format) {
     // An unanswered prompt before the refused one may have caused the refusal.
     history.length -= unansweredPrompts(history).length;
-    if (messages.some(({ metadata }) => metadata?.ended === "refused")) history.forEach(dropFiles);
+    if (wasRefused(record)) history.forEach(dropFiles);
   } else if (memory?.format === format.name) {
     if (memory.restarts) history.length = 0;
-    for (const item of memory.items ?? []) history.push({ item });
+    for (const item of memory.items ?? []) history.push({ item, turn, isSummary: memory.restarts });
   } else {
     const remembered = memory?.format === "ui" ? (memory.items as ChatMessage[]) : messages;
-    for (const message of remembered) if (message.parts.length > 0) history.push({ message });
+    for (const message of remembered) if (message.parts.length > 0) history.push({ message, turn });
   }
 }
 
@@ -90,18 +146,27 @@ export function converted(message: ChatMessage, format: Format): unknown[] {
     return content.length > 0 ? format.ofPrompt(content) : [];
   }
   if (message.role !== "assistant") return [];
-  let response = { texts: [] as string[], calls: [] as PastCall[] };
-  const responses = [response];
+  const responses: Part[][] = [[]];
   for (const part of parts) {
-    const isCall = "toolCallId" in part;
-    if (!isCall && response.calls.length > 0) {
-      response = { texts: [], calls: [] };
-      responses.push(response);
-    }
-    if (isCall) response.calls.push(callOf(part));
-    else if (part.type === "text") response.texts.push(String(part.text));
+    const followsCall = responses.at(-1)?.at(-1)?.toolCallId !== undefined;
+    if (followsCall && !("toolCallId" in part)) responses.push([]);
+    responses.at(-1)?.push(part);
   }
-  return responses.flatMap(({ texts, calls }) => (texts.length + calls.length > 0 ? format.ofResponse(texts, calls) : []));
+  return responses.flatMap((response) => itemsOfResponse(response, format));
+}
+
+function itemsOfResponse(parts: Part[], format: Format): unknown[] {
+  const texts = parts.filter(({ type }) => type === "text").map(({ text }) => String(text));
+  const calls = parts.filter((part) => "toolCallId" in part).map(callOf);
+  const items = texts.length + calls.length > 0 ? format.ofResponse(texts, calls) : [];
+  const reasoning = parts.findLast(({ type, id }) => type === REASONING && id === format.name);
+  return calls.length > 0 && reasoning !== undefined ? format.withReasoning(items, reasoning.data) : items;
+}
+
+/** Ends a reply with a text, because Mistral refuses a prompt that directly follows a tool's result. */
+export function closed(parts: Part[]): Part[] {
+  const last = parts.findLast((part) => "toolCallId" in part || (part.type === "text" && String(part.text).trim()));
+  return last !== undefined && "toolCallId" in last ? [...parts, { type: "text", text: REPLY_ENDS }] : parts;
 }
 
 function contentOf(part: Part): Content {
@@ -112,7 +177,7 @@ function contentOf(part: Part): Content {
   return { data, mediaType: String(part.mediaType || "application/octet-stream"), filename };
 }
 
-function callOf(part: Part): PastCall {
+export function callOf(part: Part): PastCall {
   const tool = String(part.toolName ?? part.type.replace(/^tool-/, ""));
   return { id: String(part.toolCallId), tool, input: isRecord(part.input) ? part.input : {}, result: resultOf(part) };
 }

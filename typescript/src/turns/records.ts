@@ -38,11 +38,22 @@ export interface Memory {
   restarts?: true;
 }
 
+/** How responses are rebuilt: from their texts and calls, or with the calls as text too. */
+export type Style = "plain" | "text";
+
+/** What was left out of a history so that the provider accepts it. */
+export interface Reduction {
+  style?: Style;
+  /** The number of earlier turns that remain. */
+  turns?: number;
+}
+
 export interface TurnRecord {
   chat: 1;
   turn?: string;
   messages: ChatMessage[];
   memory?: Memory;
+  reduced?: Reduction;
 }
 
 export type RecentTurns = Pick<wire.SessionShown, "recent_turns" | "late_items">;
@@ -66,8 +77,12 @@ export function isChatTask(task: Task): task is Task<unknown, ChatData> {
   return isChatData(task.task_data);
 }
 
-export function newRecord(turn: string, messages: ChatMessage[], memory?: Memory): TurnRecord {
-  return { chat: 1, turn, messages, ...(memory && { memory }) };
+export function wasRefused({ messages }: TurnRecord): boolean {
+  return messages.some(({ metadata }) => metadata?.ended === "refused");
+}
+
+export function newRecord(turn: string, messages: ChatMessage[], memory?: Memory, reduced?: Reduction): TurnRecord {
+  return { chat: 1, turn, messages, ...(memory && { memory }), ...(reduced && { reduced }) };
 }
 
 export function newReply(id: string, parts: Part[], ended?: Ended): ChatMessage {

@@ -8,19 +8,43 @@ import { describe, refusal } from "../replay/failures.ts";
 import type { Run } from "../replay/run.ts";
 import { currentDraft, Draft, type TurnOptions } from "./draft.ts";
 import { type Earlier, readEarlier } from "./earlier.ts";
-import { loadFiles, storeFiles } from "./files.ts";
-import { asMessages, converted, FORGOTTEN, type Format, type Remembered, rememberedOf } from "./memory.ts";
-import { type ChatData, type ChatMessage, type Ended, isChatData, type Memory, newRecord, newReply } from "./records.ts";
+import { storeFiles } from "./files.ts";
+import { History } from "./history.ts";
+import { asMessages, closed, converted, FORGOTTEN, type Format, type NewPart } from "./memory.ts";
+import {
+  type ChatData,
+  type ChatMessage,
+  type Ended,
+  isChatData,
+  type Memory,
+  newRecord,
+  newReply,
+  type Reduction,
+} from "./records.ts";
+import { described } from "./reductions.ts";
+import { causeOf } from "./refusals.ts";
 
 /** Runs the framework with the history's items and the prompt's items. It returns the result of `newPart`, as items. */
-export type Respond = (draft: Draft, history: unknown[], prompt: unknown[]) => Promise<[unknown[], boolean]>;
+export type Respond = (draft: Draft, history: unknown[], prompt: unknown[]) => Promise<NewPart>;
 
 interface Turn {
   ctx: Context;
   run: Run;
   draft: Draft;
-  history: Remembered[];
+  format: Format;
+  history: History;
   prompt: ChatMessage;
+  /** The number of outcomes that the task function had received when the turn began. */
+  start: number;
+  /** The number of parts that the reply had when the framework was last started. */
+  shownCount: number;
+}
+
+/** The result of the step `chat.end`. With `reduction`, the reply does not end, but is tried again. */
+interface Ending {
+  ended: Ended;
+  streamed: Draft["streamed"];
+  reduction?: Reduction;
 }
 
 export async function runTurn(
@@ -32,33 +56,35 @@ export async function runTurn(
 ): Promise<ChatMessage> {
   const run = checkedRun(ctx, data);
   const turns = checkCount(options.turns ?? 20);
-  const read = (): Promise<Earlier> => readEarlier(run, format, turns, data.replaces || null);
+  const step = checkedStep(options.windowStep ?? 1, turns);
+  const read = (): Promise<Earlier> => readEarlier(run, format, turns, step, data.replaces || null);
   // A stopped turn needs the earlier turns too, to store its record in the right place.
   const earlier = await read().catch((error: unknown) => (ctx.signal.aborted ? read() : Promise.reject(error)));
   const draft = new Draft(ctx, options);
-  const turn = { ctx, run, draft, history: rememberedOf(earlier.window, format), prompt: data.message };
+  const history = new History(ctx, earlier, data.message, format);
+  const turn = { ctx, run, draft, format, history, prompt: data.message, start: run.delivered, shownCount: 0 };
 
-  let ended: Ended | undefined;
-  let memory: Memory | undefined;
   run.finishesEffects = true;
-  try {
-    ctx.signal.throwIfAborted();
-    memory = await currentDraft.run(draft, () => respondAndRemember(turn, format, respond));
-  } catch (error) {
-    ended = await endEarly(turn, draft.hidden?.error ?? error);
-    if (ended === "stopped") memory = await summaryAndRest(turn, format);
-    memory ??= partialMemory(turn, ended);
-  } finally {
+  run.onUiPart = (part) => draft.sources.take(part);
+  const [ended, memory] = await respondUntilAccepted(turn, respond).finally(() => {
     run.finishesEffects = false;
-  }
-  const reply = newReply(ctx.taskId, draft.shownParts(), ended);
-  const hasNoReply = ended !== undefined && reply.parts.length === 0;
+    run.onUiPart = undefined;
+  });
+  run.hasReplied = true;
+  const reply = newReply(ctx.taskId, [...draft.shownParts(), ...draft.sources.parts()], ended);
+  const hasNoReply = ended !== undefined && draft.shownParts().length === 0;
   const unedited = hasNoReply ? earlier.unedited : undefined;
   const [droppedCount, preceding] = unedited ?? earlier.place;
-  const own = unedited ? [] : [newRecord(ctx.taskId, [data.message, reply], memory)];
+  const accepted = ended === undefined || hasProgressed(turn) ? history.reduction : undefined;
+  const own = unedited ? [] : [newRecord(ctx.taskId, [data.message, reply], memory, accepted)];
   ctx.session.dropLast(droppedCount);
   ctx.session.append(...preceding, ...own, ...earlier.later);
   return reply;
+}
+
+function checkedStep(step: number, turns: number): number {
+  if (Number.isInteger(step) && step >= 1 && step <= Math.max(turns, 1)) return step;
+  throw refusal("invalid_option", `windowStep must be a whole number from 1 to turns, which is ${turns}, got ${step}`);
 }
 
 function checkedRun(ctx: Context, data: unknown): Run {
@@ -75,56 +101,113 @@ function checkedRun(ctx: Context, data: unknown): Run {
   return run;
 }
 
-async function respondAndRemember({ ctx, draft, history, prompt }: Turn, format: Format, respond: Respond): Promise<Memory> {
-  const loaded = await loadFiles(ctx, history);
-  const given = loaded.flatMap((entry) => ("message" in entry ? converted(entry.message, format) : [entry.item]));
-  const [items, restarts] = await respond(draft, given, converted(await loadFiles(ctx, prompt), format));
+/** Returns why the reply has ended early, and the record's memory. */
+async function respondUntilAccepted(turn: Turn, respond: Respond): Promise<[Ended | undefined, Memory | undefined]> {
+  const { ctx, draft } = turn;
+  for (;;) {
+    try {
+      ctx.signal.throwIfAborted();
+      return [undefined, await currentDraft.run(draft, () => respondAndRemember(turn, respond))];
+    } catch (thrown) {
+      const error = draft.hidden?.error ?? thrown;
+      const ending = await recordEnding(turn, error);
+      if (ending.reduction === undefined) return [ending.ended, await endEarly(turn, ending, error)];
+      await reduce(turn, ending.reduction, error);
+    }
+  }
+}
+
+async function respondAndRemember(turn: Turn, respond: Respond): Promise<Memory> {
+  const { draft, history } = turn;
+  if (history.reduction === undefined) await history.load();
+  const added = await respond(draft, history.items(), await history.prompt());
+  await draft.sources.save("end");
+  return memoryOf(turn, history.withOwnWork(added));
+}
+
+async function memoryOf({ ctx, format }: Turn, [items, restarts]: NewPart): Promise<Memory> {
   return { format: format.name, items: await storeFiles(ctx, items), ...(restarts && { restarts }) };
 }
 
-/** Returns the memory of a stopped turn whose latest request had a summary. */
-async function summaryAndRest({ ctx, draft }: Turn, format: Format): Promise<Memory | undefined> {
-  const [items, isSummary] = (await draft.sent?.()) ?? [[], false];
-  if (!isSummary) return undefined;
-  const rest = converted(newReply(ctx.taskId, draft.unsentParts()), format);
-  return { format: format.name, items: await storeFiles(ctx, [...items, ...rest]), restarts: true };
+function hasProgressed({ draft, shownCount }: Turn): boolean {
+  return draft.shownParts().length > shownCount;
 }
 
-async function endEarly(turn: Turn, error: unknown): Promise<Ended> {
-  const { ctx, run, draft } = turn;
-  const found = { ended: reasonOf(turn, error), streamed: draft.streamed };
-  let ending = found;
+/** Returns what the framework's latest run has added to the history, if it has made a request. */
+async function progressOf({ ctx, draft, format }: Turn): Promise<NewPart | undefined> {
+  if (draft.sent === undefined) return undefined;
+  const [items, isSummary] = await draft.sent();
+  return [[...items, ...converted(newReply(ctx.taskId, closed(draft.unsentParts())), format)], isSummary];
+}
+
+/** Records the reason and the unfinished text, or the reduction to try next, so that a replay gives the same reply. */
+async function recordEnding(turn: Turn, error: unknown): Promise<Ending> {
+  const found = { ended: reasonOf(turn, error), streamed: turn.draft.streamed };
   // A stopped turn is never replayed, and a step would wait for an effect that has outlasted the stop.
-  if (found.ended !== "stopped") {
-    const { name, message, traceback = message } = describe(error);
-    ctx.log(traceback, "error");
-    if (!ctx.isReplaying) console.error(`taskquorum: the reply ${ctx.taskId} has ended early: ${traceback}`);
-    run.warningsAtEnd.set("reply", {
-      code: "reply_failed",
-      message: `the reply has ended early: ${name}: ${message.slice(0, 500).toWellFormed()}`,
-    });
-    // Record the unfinished text for a replay. A stop at this moment must not cost the turn its record.
-    ending = await ctx.step("chat.end", () => found, { match: null }).catch(() => found);
-  }
-  for (const [kind, text] of ending.streamed) draft.addText(kind, text);
-  return ending.ended;
+  if (found.ended === "stopped") return found;
+  const reduction = reductionAfter(turn, error);
+  // A stop at this moment must not cost the turn its record.
+  return turn.ctx.step("chat.end", () => ({ ...found, ...(reduction && { reduction }) }), { match: null }).catch(() => found);
 }
 
-function reasonOf({ ctx, draft, history, prompt }: Turn, error: unknown): Ended {
+function reductionAfter(turn: Turn, error: unknown): Reduction | undefined {
+  const { draft, history } = turn;
+  const cause = causeOf(error);
+  if (cause === undefined || !draft.awaitsResponse || draft.streamed.length > 0) return undefined;
+  // The program's own code runs again with the reduced history, so it must not have done anything that cannot be repeated.
+  if (hasActedOutsideTools(turn)) return undefined;
+  return history.nextReduction(cause, hasProgressed(turn));
+}
+
+function hasActedOutsideTools({ run, draft, start }: Turn): boolean {
+  const tools = new Set([...draft.calls.values()].map(({ tool }) => tool));
+  const actions = [...run.journal.rows.values()].filter(({ kind }) => kind === "effect" || kind === "child");
+  return actions.some(({ name, called_after = 0 }) => called_after >= start && !tools.has(name));
+}
+
+async function reduce(turn: Turn, reduction: Reduction, error: unknown): Promise<void> {
+  const { run, draft, history } = turn;
+  history.reduce(reduction, hasProgressed(turn) ? await progressOf(turn) : undefined);
+  turn.shownCount = draft.shownParts().length;
+  draft.sent = undefined;
+  draft.hidden = undefined;
+  const reason = describe(error).message.slice(0, 500).toWellFormed();
+  const message = `the provider has refused the history, so it is sent again ${described(reduction, history.turnCount)}: ${reason}`;
+  run.warningsAtEnd.set(message, { code: "history_reduced", message });
+}
+
+/** Returns the record's memory. */
+async function endEarly(turn: Turn, { ended, streamed }: Ending, error: unknown): Promise<Memory | undefined> {
+  if (ended !== "stopped") reportFailure(turn, error);
+  for (const [kind, text] of streamed) turn.draft.addText(kind, text);
+  const progress = ended === "stopped" ? await progressOf(turn) : undefined;
+  const [items, isSummary] = progress === undefined ? [[], false] : turn.history.withOwnWork(progress);
+  return isSummary ? memoryOf(turn, [items, true]) : partialMemory(turn, ended);
+}
+
+function reportFailure({ ctx, run }: Turn, error: unknown): void {
+  const { name, message, traceback = message } = describe(error);
+  ctx.log(traceback, "error");
+  if (!ctx.isReplaying) console.error(`taskquorum: the reply ${ctx.taskId} has ended early: ${traceback}`);
+  run.warningsAtEnd.set("reply", {
+    code: "reply_failed",
+    message: `the reply has ended early: ${name}: ${message.slice(0, 500).toWellFormed()}`,
+  });
+}
+
+function reasonOf({ ctx, draft, history }: Turn, error: unknown): Ended {
   if (ctx.signal.aborted) return "stopped";
   const { code, retryable } = describe(error);
   if (code === "budget_exhausted") return "budget_exhausted";
   if (draft.shownParts().length + draft.streamed.length > 0) return "failed";
   if (code === "model_error") return retryable ? "failed" : "refused";
   // A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
-  const messages = history.flatMap((entry) => ("message" in entry ? [entry.message] : []));
-  const hasFiles = [prompt, ...messages].some(({ parts }) => parts.some(({ type }) => type === "file"));
-  return hasFiles || draft.sent === undefined ? "refused" : "failed";
+  return history.hasUncheckedFiles || draft.sent === undefined ? "refused" : "failed";
 }
 
 /** Returns nothing if the model remembers exactly what the page shows. */
 function partialMemory({ ctx, draft, prompt }: Turn, ended: Ended): Memory | undefined {
-  const parts = draft.rememberedParts();
+  const parts = closed(draft.rememberedParts());
   if (parts.length === 0 && (ended === "refused" || ended === "budget_exhausted")) return FORGOTTEN;
   if (isDeepStrictEqual(parts, draft.shownParts())) return undefined;
   return asMessages([prompt, newReply(ctx.taskId, parts, ended)]);

@@ -1,7 +1,8 @@
 // Reads the requests and writes the stream events of OpenAI's two APIs and of Anthropic's.
 
 /** A message, an item or a part, in any of the APIs. */
-interface Entry {
+export interface Entry {
+  id?: string;
   type?: string;
   role?: string;
   name?: string;
@@ -10,7 +11,21 @@ interface Entry {
   output?: string;
   image_url?: string | { url: string };
   source?: { media_type: string; data: string };
-  tool_calls?: { function: { name: string } }[];
+  tool_calls?: { id: string; function: { name: string }; extra_content?: { google?: { thought_signature?: string } } }[];
+  tool_call_id?: string;
+  tool_use_id?: string;
+  call_id?: string;
+  signature?: string;
+  reasoning_content?: string;
+}
+
+export interface Body {
+  system?: string | Entry[];
+  instructions?: string;
+  messages?: Entry[];
+  input?: Entry[];
+  tools?: unknown;
+  thinking?: unknown;
 }
 
 function linesOf(entry: Entry | string | Entry[] | null | undefined, role = "system"): string[] {
@@ -25,7 +40,7 @@ function linesOf(entry: Entry | string | Entry[] | null | undefined, role = "sys
   return [...linesOf(content ?? entry.text, entry.role ?? role), ...tool_calls.map((call) => `call: ${call.function.name}`)];
 }
 
-export function linesOfRequest(body: { system?: string; instructions?: string; messages?: Entry[]; input?: Entry[] }): string[] {
+export function linesOfRequest(body: Body): string[] {
   return [...linesOf(body.system ?? body.instructions), ...linesOf(body.messages ?? body.input)];
 }
 
@@ -38,11 +53,14 @@ interface Output {
   isFiltered: boolean;
   /** Whether the events end after the text. */
   isCut: boolean;
+  /** The signature of the reasoning, for the providers that have one. */
+  signature?: string;
 }
 
 const model = "gpt-4o";
+const ID_PREFIXES: Record<string, string> = { reasoning: "rs", message: "msg", function_call: "fc" };
 
-function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output) {
+function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut, signature }: Output) {
   const chunk = (delta: object, finish_reason: string | null = null) => {
     const choices = [{ index: 0, delta: { role: "assistant", ...delta }, finish_reason }];
     return { id, object: "chat.completion.chunk", created: 1, model, choices };
@@ -50,8 +68,10 @@ function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output)
   for (const word of reasoning) yield chunk({ reasoning_content: word });
   for (const word of text) yield chunk({ content: word });
   if (isCut) return;
-  for (const [index, { id, ...call }] of calls.entries())
-    yield chunk({ tool_calls: [{ index, id, type: "function", function: call }] });
+  for (const [index, { id, ...call }] of calls.entries()) {
+    const signed = signature !== undefined && index === 0 && { extra_content: { google: { thought_signature: signature } } };
+    yield chunk({ tool_calls: [{ index, id, type: "function", function: call, ...signed }] });
+  }
   const reason = calls.length > 0 ? "tool_calls" : "stop";
   const counts = { prompt_tokens: usage.input_tokens, completion_tokens: usage.output_tokens, total_tokens: usage.total_tokens };
   yield { ...chunk({}, isFiltered ? "content_filter" : reason), usage: counts };
@@ -60,12 +80,14 @@ function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output)
 function* responses({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output) {
   const output: object[] = [];
   const response = { id: `resp_${id}`, object: "response", created_at: 1, model, output, status: "in_progress" };
-  function* item(start: object, kind: string, deltas: string[], end: object) {
+  function* item(start: { type: string; [field: string]: unknown }, kind: string, deltas: string[], end: object) {
     if (deltas.length === 0) return;
-    const place = { item_id: `item_${id}_${output.length}`, output_index: output.length, content_index: 0, summary_index: 0 };
+    const item_id = `${ID_PREFIXES[start.type]}_${id}_${output.length}`;
+    const place = { item_id, output_index: output.length, content_index: 0, summary_index: 0 };
     yield { type: "response.output_item.added", ...place, item: { id: place.item_id, ...start } };
     for (const delta of deltas) yield { type: `response.${kind}.delta`, ...place, delta };
     output.push({ id: place.item_id, ...start, ...end });
+    if (!isCut && kind === "output_text") yield { type: "response.output_text.done", ...place, text: deltas.join("") };
     if (!isCut) yield { type: "response.output_item.done", ...place, item: output.at(-1) };
   }
   yield { type: "response.created", response };
@@ -75,7 +97,10 @@ function* responses({ id, reasoning, text, calls, usage, isFiltered, isCut }: Ou
   yield* item({ type: "message", role: "assistant", content: [] }, "output_text", text, { content, status: "completed" });
   if (isCut) return;
   for (const { id: call_id, ...call } of calls) {
-    yield* item({ type: "function_call", call_id, ...call, arguments: "" }, "function_call_arguments", [call.arguments], call);
+    yield* item({ type: "function_call", call_id, ...call, arguments: "" }, "function_call_arguments", [call.arguments], {
+      ...call,
+      status: "completed",
+    });
   }
   const ending = isFiltered
     ? { status: "incomplete", incomplete_details: { reason: "content_filter" } }
@@ -83,17 +108,18 @@ function* responses({ id, reasoning, text, calls, usage, isFiltered, isCut }: Ou
   yield { type: `response.${ending.status}`, response: { ...response, ...ending, usage } };
 }
 
-function* messages({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output) {
+function* messages({ id, reasoning, text, calls, usage, isFiltered, isCut, signature = "signed" }: Output) {
   let index = 0;
   function* block(content_block: object, type: string, field: string, pieces: string[]) {
     if (pieces.length === 0) return;
     yield { type: "content_block_start", index, content_block };
     for (const piece of pieces) yield { type: "content_block_delta", index, delta: { type, [field]: piece } };
+    if (field === "thinking") yield { type: "content_block_delta", index, delta: { type: "signature_delta", signature } };
     if (!isCut) yield { type: "content_block_stop", index };
     index++;
   }
   yield { type: "message_start", message: { id, type: "message", role: "assistant", model, content: [], usage } };
-  yield* block({ type: "thinking", thinking: "", signature: "signed" }, "thinking_delta", "thinking", reasoning);
+  yield* block({ type: "thinking", thinking: "", signature: "" }, "thinking_delta", "thinking", reasoning);
   yield* block({ type: "text", text: "" }, "text_delta", "text", text);
   if (isCut) return;
   for (const call of calls) {

@@ -9,6 +9,8 @@ export const DONE: Reply = { text: "Done." };
 export const REFUND: Reply = { calls: ["refund"] };
 export const STORY: Reply = { text: "Once upon a time", end: "hang" };
 export const REFUNDED = ["user: Refund", "call: refund", "tool: refund done"];
+/** The end of a remembered reply that has ended early after a call. */
+export const CLOSED = "assistant: (The reply ends here.)";
 export const HELLO = ["user: Hello", "assistant: Done."];
 
 export const file = (bytes: Buffer, mediaType = "image/png") =>

@@ -39,21 +39,29 @@ const ROUTES = {
 export class Adapter {
   readonly type: string;
   readonly language: keyof typeof ROUTES;
-  readonly #start: () => ChildProcess;
   #agent: ChildProcess;
 
-  constructor(type: string, language: keyof typeof ROUTES, program: string, ...args: string[]) {
+  constructor(type: string) {
     this.type = type;
-    this.language = language;
-    this.#start = () => spawn(program, args, { cwd: ROOT, env, stdio: process.env.SHOW_AGENTS ? "inherit" : "ignore" });
+    this.language = type === "ai-sdk" ? "Python" : "TypeScript";
     this.#agent = this.#start();
     after(() => this.#agent.kill("SIGKILL"));
   }
 
-  async killAndRestart(): Promise<void> {
+  /** `sources` is a copy of the project with the SDKs that the new agent uses. */
+  async killAndRestart(sources?: string): Promise<void> {
     this.#agent.kill("SIGKILL");
     await once(this.#agent, "exit");
-    this.#agent = this.#start();
+    this.#agent = this.#start(sources);
+  }
+
+  #start(sources?: string): ChildProcess {
+    const stdio = process.env.SHOW_AGENTS ? "inherit" : "ignore";
+    if (this.type === "ai-sdk") {
+      return spawn(process.execPath, [`${sources ?? ROOT}/typescript/test/turns/ai-sdk-chat.ts`], { cwd: ROOT, env, stdio });
+    }
+    const own = sources === undefined ? env : { ...env, PYTHONPATH: `${sources}/pysrc` };
+    return spawn(PYTHON, ["-m", `tests.typescript.chat_agents.${MODULES[this.type]}`, this.type], { cwd: ROOT, env: own, stdio });
   }
 }
 
@@ -68,10 +76,8 @@ const MODULES: Record<string, string> = {
 };
 
 /** The columns that `ADAPTERS` lists, or else all. Each agent works behind the routes of the other language. */
-export const ADAPTERS = (process.env.ADAPTERS?.split(",") ?? ["ai-sdk", ...Object.keys(MODULES)]).map((type) =>
-  type === "ai-sdk"
-    ? new Adapter(type, "Python", process.execPath, `${import.meta.dirname}/ai-sdk-chat.ts`)
-    : new Adapter(type, "TypeScript", PYTHON, "-m", `tests.typescript.chat_agents.${MODULES[type]}`, type),
+export const ADAPTERS = (process.env.ADAPTERS?.split(",") ?? ["ai-sdk", ...Object.keys(MODULES)]).map(
+  (type) => new Adapter(type),
 );
 
 /** Leaves out the fields that exist only in a stream. */
@@ -136,7 +142,9 @@ export class Conversation extends Script {
     await this.#streaming;
     assert.deepEqual(this.page.messages.map(comparable), (await this.messages({ last: 100 })).messages.map(comparable));
     assert.equal(this.page.lastMessage?.id, this.turn);
-    const unexpected = (await client.get(this.turn)).warnings?.filter(({ code }) => code !== "reply_failed");
+    const unexpected = (await client.get(this.turn)).warnings?.filter(
+      ({ code }) => !["reply_failed", "history_reduced"].includes(code),
+    );
     assert.deepEqual(unexpected ?? [], []);
     return this.page.shown;
   }
@@ -215,6 +223,9 @@ export async function inConversation(adapter: Adapter, run: (chat: Conversation)
     await run(chat);
   } catch (cause) {
     const log = await chat.log().catch(String);
-    throw new Error(`The case failed with ${adapter.type}. The log of its last turn:\n${log}`, { cause });
+    const task = await client.get(chat.turn).catch(() => undefined);
+    throw new Error(`The case failed with ${adapter.type} (${JSON.stringify(task?.error)}). The log of its last turn:\n${log}`, {
+      cause,
+    });
   }
 }

@@ -38,6 +38,14 @@ const KILLS: Record<string, (chat: Conversation, killed: () => Promise<void>) =>
     assert.deepEqual(await chat.finish(), ["Hm.", "Looking.", "lookup output-available", "Done."]);
     assert.equal(await chat.spent(), 3 * BILLED);
   },
+  async "after a source and a reduced history"(chat, killed) {
+    await chat.start("Refund", { calls: ["cite"] }, { status: 400, message: "prompt is too long" }, REFUND, DONE);
+    await client.wait(chat.turn, { until: "input_required" });
+    await killed();
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["cite output-available", "refund output-available", "Done.", "source-url"]);
+    assert.deepEqual([chat.requests.length, await chat.spent()], [5, 4 * BILLED]);
+  },
   async "in a sub-agent"(chat, killed) {
     await chat.start("Check", { calls: ["consult"] }, STORY, { text: "INTERNAL" }, DONE);
     await until(() => chat.requests.length === 3);
@@ -79,7 +87,7 @@ const KILLS: Record<string, (chat: Conversation, killed: () => Promise<void>) =>
     await killed();
     await client.wait(chat.turn, { until: "input_required" });
     assert.deepEqual(await chat.stop(), ["refund output-error"]);
-    assert.match(String((await chat.memory()).at(-1)), /may have happened/);
+    assert.match(String((await chat.memory()).at(-2)), /may have happened/);
   },
   async "after an effect, in a turn that is then lost"(chat, killed) {
     await chat.start("Refund", REFUND, STORY);

@@ -6,19 +6,25 @@ import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 import { after } from "node:test";
 import { MOCK_SERVER_OPTIONS } from "../support.ts";
-import { EVENTS, linesOfRequest } from "./apis.ts";
+import { type Body, type Entry, EVENTS, linesOfRequest } from "./apis.ts";
+import type { Strict } from "./strict.ts";
 
 /** The tokens that each finished response is billed. */
 export const BILLED = 110;
 
+const SCRIPT_NAME = /(?:: |^)Chat (.+?)(?: \d+)?$/m;
+
 export interface Reply {
   reasoning?: string;
+  /** It is streamed word by word, and `|` separates two deltas within a word. */
   text?: string;
   calls?: string[];
   /** The id of every call. By default, each call gets a new one. */
   callId?: string;
   input?: unknown;
   status?: number;
+  /** The message of the error that goes with `status`. */
+  message?: string;
   billed?: number;
   finishReason?: string;
   /** `hang` keeps the stream open after the text, and `break` closes it there. */
@@ -32,6 +38,12 @@ export class Script {
   /** The names of the tools that have started. */
   readonly ran: string[] = [];
   readonly outputs = new Map<string, string | Promise<string>>();
+  /** The provider whose rules a request must obey before it gets the next reply. */
+  strict: Strict | undefined;
+  /** Returns the error for a request that does not get the next reply. */
+  refuses: ((lines: string[]) => Reply | undefined) | undefined;
+  /** The messages with which those rules have refused requests. */
+  readonly refusals: string[] = [];
 
   /** Makes a tool wait until the returned function is called. */
   hold(tool: string): () => void {
@@ -44,19 +56,28 @@ export class Script {
 export const scripts = new Map<string, Script>();
 let callCount = 0;
 
-function stream(response: ServerResponse, path: string, reply: Reply): void {
+function stream(response: ServerResponse, path: string, reply: Reply, body: Body, strict?: Strict): void {
   const { reasoning = "", text = "", calls = [], callId, input = { order: 42 }, billed = BILLED, finishReason, end } = reply;
+  // Mistral's and Gemini's chat completions have no field for reasoning.
+  const hasReasoning = strict?.name !== "mistral" && strict?.name !== "gemini";
+  const isSigned = strict?.name === "anthropic" || strict?.name === "gemini";
   const events = EVENTS[path]?.({
     id: String(++callCount),
-    reasoning: reasoning.match(/\S+ ?/g) ?? [],
-    text: text.match(/\S+ ?|\s+/g) ?? [],
-    calls: calls.map((name) => ({ id: callId ?? `call_${++callCount}`, name, arguments: JSON.stringify(input) })),
+    reasoning: (hasReasoning && reasoning.match(/\S+ ?/g)) || [],
+    text: text.match(/[^\s|]+ ?|\s+/g) ?? [],
+    calls: calls.map((name) => ({
+      id: callId ?? `call${String(++callCount).padStart(5, "0")}`,
+      name,
+      arguments: JSON.stringify(input),
+    })),
     usage: { input_tokens: billed - 10, output_tokens: 10, total_tokens: billed },
     isFiltered: finishReason === "content_filter",
     isCut: end !== undefined,
+    signature: isSigned ? strict.signature(body) : undefined,
   });
   response.writeHead(200, { "content-type": "text/event-stream" });
   for (const event of events ?? []) {
+    if ("response" in event) strict?.store((event.response as { output: Entry[] }).output);
     response.write(`${"type" in event ? `event: ${event.type}\n` : ""}data: ${JSON.stringify(event)}\n\n`);
   }
   if (end !== "hang") response.end();
@@ -64,19 +85,25 @@ function stream(response: ServerResponse, path: string, reply: Reply): void {
 
 export async function startProvider(): Promise<string> {
   const server = createServer(MOCK_SERVER_OPTIONS, async (request, response) => {
-    const { session, tool, ...body } = (await json(request)) as { session: string; tool: string };
+    const { session, tool, ...body } = (await json(request)) as Body & { session: string; tool: string };
     if (request.url === "/tool") {
       scripts.get(session)?.ran.push(tool);
       response.end((await scripts.get(session)?.outputs.get(tool)) ?? `${tool} done`);
       return;
     }
-    const [first = "", ...lines] = linesOfRequest(body);
-    const script = scripts.get(first.replace(/^\w+: Chat /, ""));
+    const all = linesOfRequest(body);
+    // Pydantic AI can put a text of its own before the system prompt.
+    const at = all.findIndex((line) => SCRIPT_NAME.test(line));
+    const lines = all.slice(at + 1);
+    const script = scripts.get(SCRIPT_NAME.exec(all[at] ?? "")?.[1] ?? "");
     script?.requests.push(lines);
-    const reply = script?.replies.shift() ?? { status: 400 };
-    if (reply.status === undefined) return stream(response, String(request.url), reply);
+    const objection = script?.strict?.objection(body);
+    if (objection) script?.refusals.push(objection.message);
+    const reply: Reply = objection ?? script?.refuses?.(lines) ?? script?.replies.shift() ?? { status: 400 };
+    if (reply.status === undefined) return stream(response, String(request.url).replace(/\?.*/, ""), reply, body, script?.strict);
+    const { message = "The provider's private reason" } = reply;
     response.writeHead(reply.status, { "content-type": "application/json" });
-    response.end(JSON.stringify({ error: { message: "The provider's private reason" } }));
+    response.end(JSON.stringify({ type: "error", error: { type: "invalid_request_error", message } }));
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
   after(() => server.close().closeAllConnections());

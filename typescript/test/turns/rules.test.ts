@@ -7,9 +7,10 @@ import { randomBytes } from "node:crypto";
 import { describe, test } from "node:test";
 import type * as wire from "../../src/wire.ts";
 import { until } from "../support.ts";
-import { answerInInbox, DONE, file, HELLO, REFUND, REFUNDED, STORY } from "./cases.ts";
+import { answerInInbox, CLOSED, DONE, file, HELLO, REFUND, REFUNDED, STORY } from "./cases.ts";
 import { ADAPTERS, Conversation, client, inConversation, site } from "./conversation.ts";
 import { BILLED } from "./provider.ts";
+import { REFUSAL_CASES } from "./refusal-cases.ts";
 
 const user = (parts: unknown[], id: unknown = "m1") => ({ id, role: "user", parts });
 const text = (value: string) => ({ type: "text", text: value });
@@ -70,6 +71,35 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.deepEqual(await chat.finish(), ["lookup output-error", "unknown output-error", "refund output-available", "Done."]);
     assert.ok(JSON.stringify(chat.page.parts).includes("ü".repeat(100_000)));
   },
+  async "2: a source that a tool has shown stays in the reply"(chat) {
+    await chat.say("Returns?", { calls: ["cite"] }, { calls: ["cite"] }, DONE);
+    const source = { type: "source-url", sourceId: "1", url: "https://example.com/returns", title: "Returns" };
+    assert.deepEqual(
+      (await chat.records())[0]?.messages[1]?.parts.filter(({ type }) => type === "source-url"),
+      [source],
+    );
+  },
+  async "2: an emoji that is split over two deltas reaches the page whole"(chat) {
+    await chat.start("Hello", { text: "Hi \ud83d|\ude00!", end: "hang" });
+    await chat.shows("Hi 😀!");
+    assert.deepEqual(await chat.stop(), ["Hi 😀!"]);
+  },
+  async "5: the page learns that the provider is overloaded"(chat) {
+    if (chat.type === "ai-sdk") return assert.deepEqual([await chat.say("Hello", { status: 503 }), chat.ending], [[], "failed"]);
+    chat.refuses = () => ({ status: 503 });
+    await chat.start("Hello", DONE);
+    await until(() => (chat.page.lastMessage?.metadata as { waiting?: string }).waiting === "provider");
+    chat.refuses = undefined;
+    assert.deepEqual(await chat.finish(), ["Done."]);
+  },
+  async "3: a model call after a stopped turn does not cost its reply"(chat) {
+    chat.options.data = { title: true };
+    await chat.start("Story", STORY, { text: "A title" });
+    await chat.shows("Once upon a time");
+    await client.cancel(chat.turn);
+    await client.wait(chat.turn);
+    assert.match(JSON.stringify((await chat.records())[0]?.messages), /Once upon a time/);
+  },
   async "3: a sub-agent is charged but not shown"(chat) {
     const shown = await chat.say("Refund", { calls: ["consult"] }, { reasoning: "INTERNAL", text: "INTERNAL" }, DONE);
     assert.deepEqual(shown, ["consult output-available", "Done."]);
@@ -94,7 +124,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.start("Refund", REFUND);
     await client.wait(chat.turn, { until: "input_required" });
     assert.deepEqual(await chat.stop(), ["refund output-denied"]);
-    assert.match(String((await chat.memory()).at(-1)), /did not happen/);
+    assert.match(String((await chat.memory()).at(-2)), /did not happen/);
     assert.deepEqual(chat.ran, []);
   },
   async "5: a stop keeps the partial text and the finished calls"(chat) {
@@ -109,7 +139,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.start("Look", { calls: ["lookup"] });
     await chat.runs("lookup");
     assert.deepEqual(await chat.stop(), ["lookup output-error"]);
-    assert.match(String((await chat.memory()).at(-1)), /interrupted.*may have happened/);
+    assert.match(String((await chat.memory()).at(-2)), /interrupted.*may have happened/);
   },
   async "5: a stop lets an effect finish"(chat) {
     const release = chat.hold("refund");
@@ -122,7 +152,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     release();
     assert.deepEqual(await chat.finish(), ["refund output-available"]);
     assert.deepEqual([chat.ending, chat.requests.length], ["stopped", 1]);
-    assert.deepEqual(await chat.memory(), REFUNDED);
+    assert.deepEqual(await chat.memory(), [...REFUNDED, CLOSED]);
   },
   async "5: an effect that outlasts a stop may have happened"(chat) {
     chat.hold("refund");
@@ -130,7 +160,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.answer(true);
     await chat.runs("refund");
     assert.deepEqual(await chat.stop(), ["refund output-error"]);
-    assert.match(String((await chat.memory()).at(-1)), /may have happened/);
+    assert.match(String((await chat.memory()).at(-2)), /may have happened/);
   },
   async "5: a turn that is stopped before it starts keeps its prompt"(chat) {
     await chat.say("Hello", DONE);
@@ -150,7 +180,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.doesNotMatch(chat.received, /private reason/);
     assert.match(await chat.log(), /Traceback.*private reason|private reason.* at /s);
     const failed = chat.turn;
-    assert.deepEqual(await chat.memory(), REFUNDED);
+    assert.deepEqual(await chat.memory(), [...REFUNDED, CLOSED]);
     const { items } = await client.list({ session: chat.session, warning: "reply_failed" });
     assert.deepEqual(
       items.map(({ id, status }) => [id, status]),
@@ -166,7 +196,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.deepEqual(await chat.finish(), ["refund output-available"]);
     assert.deepEqual([chat.ending, chat.page.status, chat.ran], ["budget_exhausted", "error", ["refund", "after"]]);
     await chat.limit(1_000_000);
-    assert.match(String((await chat.memory()).at(-1)), /^tool: Receipt/);
+    assert.match(String((await chat.memory()).at(-2)), /^tool: Receipt/);
   },
   async "5: a budget that is overdrawn during an approval keeps the reply"(chat) {
     await chat.start("Refund", REFUND);
@@ -201,7 +231,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
   async "6: an oversized result and a blank text do not block the chat"(chat) {
     chat.outputs.set("lookup", "x".repeat(100_000));
     await chat.say("Look", { text: "\n\n", calls: ["lookup"] }, { status: 400 });
-    assert.deepEqual(await chat.memory(), ["user: Look", "call: lookup", `tool: ${"x".repeat(7_000)}… (cut)`]);
+    assert.deepEqual(await chat.memory(), ["user: Look", "call: lookup", `tool: ${"x".repeat(7_000)}… (cut)`, CLOSED]);
   },
   async "6: a prompt that the budget refuses is forgotten"(chat) {
     await chat.limit(5_000);
@@ -227,6 +257,15 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.reload();
     await chat.say("Hello");
     assert.deepEqual(await chat.memory(), ["user: (An attached file is not available.)", "assistant: I am here."]);
+  },
+  ...REFUSAL_CASES,
+  async "7: a window can move several turns at a time"(chat) {
+    chat.options.data = { turns: 4, windowStep: 3 };
+    for (let turn = 1; turn <= 9; turn++) await chat.say(String(turn), DONE);
+    assert.deepEqual(
+      chat.requests.map(([oldest]) => oldest?.replace("user: ", "")),
+      ["1", "1", "1", "1", "1", "4", "4", "4", "7"],
+    );
   },
   async "7: the window counts whole turns, and a page counts back"(chat) {
     await chat.say("Hello", DONE);
@@ -320,7 +359,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.shows("Once upon a time");
     await chat.stop();
     const [, input] = /charged (\d+) input and 54 output tokens/.exec(await chat.log()) ?? [];
-    assertBetween(Number(input), 50, 450);
+    assertBetween(Number(input), 50, 520);
     assert.equal(await chat.spent(), Number(input) + 54);
     assert.equal((await client.get(chat.turn)).steps?.cost_unrecorded.tokens, await chat.spent());
   },

@@ -57,6 +57,7 @@ class Emitter:
         self._is_rerun = int(assignment.get("attempt") or 1) > 1
         # Without steps or a checkpoint the function starts from the beginning, and its output replaces that of earlier attempts.
         self._starts_over = self._is_rerun and not assignment.get("has_steps") and assignment.get("checkpoint") is None
+        self.ui_watcher: Callable[[Any], None] | None = None
         self._waits: dict[DurableCall, Event] = {}
 
     def emit(self, item: str | Event) -> None:

@@ -108,6 +108,8 @@ class ModelWork:
     """The inputs without the settings. A record at the call's place is used if it has the same gist."""
     inline_bytes_max = PAYLOAD_BYTES_MAX
     """A larger result is stored as a blob."""
+    falls_back: Callable[[BaseException], bool] | None = None
+    """Says whether the program tries another model after an error. A rate limit is then waited out only briefly."""
 
     def previews(self, result: bytes) -> list[Preview]:
         """Returns the actions that pass a recorded stream to its reader before the outcome, as the first run did."""

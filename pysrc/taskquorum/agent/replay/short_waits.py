@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final
 
-from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.call import DurableCall, ModelWork
 from taskquorum.agent.step_errors import provider_errors
 
 WAITED_MS_MAX: Final = 5_000
@@ -20,10 +20,13 @@ class ShortWaits:
 
     def take(self, call: DurableCall, error: BaseException, pause_ms: int) -> bool:
         """Returns whether the step may pause and send its request again, and counts the pause if so."""
-        if not provider_errors.is_passed_on(error):
+        function: object = call.work and call.work.function
+        has_fallback = isinstance(function, ModelWork) and function.falls_back is not None and function.falls_back(error)
+        if not has_fallback and not provider_errors.is_passed_on(error):
             return True
         waited_ms = self._waited_ms.get(_request_of(call), 0) + pause_ms
-        if not provider_errors.is_short_rate_limit(error) or waited_ms > WAITED_MS_MAX:
+        is_worth_waiting = has_fallback or provider_errors.is_short_rate_limit(error)
+        if not is_worth_waiting or waited_ms > WAITED_MS_MAX:
             return False
         self._waited_ms[_request_of(call)] = waited_ms
         return True

@@ -106,6 +106,14 @@ def is_final(error: BaseException) -> bool:
     return from_client is not None and 400 <= status < 500 and status not in _PASSING_STATUSES
 
 
+def refusals_in(error: BaseException) -> list[tuple[int, str]]:
+    """Returns the status and the text of a model client's error, or those of each such error in a group."""
+    if isinstance(error, BaseExceptionGroup):
+        return [refusal for one in error.exceptions for refusal in refusals_in(one)]
+    from_client = _client_error(error)
+    return [] if from_client is None else [(_status(from_client) or 0, _text(from_client))]
+
+
 def is_free(error: BaseException) -> bool:
     """Returns whether the provider has certainly not charged, because it refused the request or never received it."""
     # Pydantic AI's group has an error for every model that was tried. Another group may omit requests that were billed.

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
+from typing import Any
 
 from taskquorum.agent.context import Context
 from taskquorum.agent.replay.finishing import Finishing
@@ -26,6 +27,37 @@ def keeping_partial_work(context: Context) -> Iterator[None]:
         replay.finishing = None
 
 
+@contextlib.contextmanager
+def watching_ui(context: Context, watcher: Callable[[Any], None]) -> Iterator[None]:
+    """Passes each value that the task emits with the kind `ui` in this block to the watcher."""
+    emitter = context._state.emitter
+    emitter.ui_watcher = watcher
+    try:
+        yield
+    finally:
+        emitter.ui_watcher = None
+
+
+def position(context: Context) -> int:
+    """Returns the number of outcomes that the function has received."""
+    return context._state.ensure_replay().ledger.delivered
+
+
+def has_step(context: Context, name: str, key: str) -> bool:
+    """Returns whether the journal has such a step. An adapter's run may have put its own prefix before the key."""
+    steps = context._state.ensure_replay().history.entries
+    return any(step.name == name and f"/{step.key}".endswith(f"/{key}") for step in steps)
+
+
+def has_acted_outside(context: Context, start: int, call_ids: Collection[str]) -> bool:
+    """Returns whether an effect or a child has begun since a `position`, other than in a step whose key has one of the ids."""
+    history = context._state.ensure_replay().history
+    actions = (entry for entry in history.entries.values() if entry.kind in ("effect", "child"))
+    owners = (_outermost(history, action) for action in actions)
+    keys = (str(owner.id.key or "") for owner in owners if owner.called_after >= start)
+    return any(not any(call_id in key for call_id in call_ids) for key in keys)
+
+
 def session_reads(context: Context) -> SessionReads:
     return SessionReads(context._state)
 
@@ -33,6 +65,11 @@ def session_reads(context: Context) -> SessionReads:
 def has_changed_items(context: Context) -> bool:
     changes = context._state.session_changes
     return changes is not None and bool(changes.appended or changes.drop_last or changes.keep_last is not None)
+
+
+def appended_count(context: Context) -> int:
+    changes = context._state.session_changes
+    return 0 if changes is None else len(changes.appended)
 
 
 def is_stopped(context: Context) -> bool:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from taskquorum.integrations.chat.attachments import PDF, user_content
 from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.files import base64_of
 from taskquorum.integrations.chat.loop import ApiFormat
 from taskquorum.integrations.chat.memory import Call, File, RefusedError, text_of_output
+from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result
 from taskquorum.integrations.chat.records import Json
+
+_THINKING: Final = ("thinking", "redacted_thinking")
 
 
 class MessagesFormat(ApiFormat):
@@ -38,6 +41,22 @@ class MessagesFormat(ApiFormat):
         results = [{"type": "tool_result", "tool_use_id": call.id, "content": call.result} for call in calls]
         return [{"role": "user", "content": results}] if results else []
 
+    def pieces_of(self, item: Any) -> list[Piece]:
+        blocks = item["content"] if isinstance(item["content"], list) else [{"type": "text", "text": item["content"]}]
+        if item["role"] == "assistant":
+            return [piece for block in blocks if (piece := _piece_of(block)) is not None]
+        results = [Result(block["tool_use_id"], block.get("content", "")) for block in blocks if block["type"] == "tool_result"]
+        if not results:
+            return [Kept(item)]
+        others = [block for block in blocks if block["type"] != "tool_result"]
+        return [*results, Kept(item | {"content": others})] if others else [*results]
+
+    def without_signed_thinking(self, item: Any) -> Any:
+        if not isinstance(item["content"], list):
+            return item
+        blocks = [block for block in item["content"] if block["type"] not in _THINKING]
+        return item | {"content": blocks} if blocks else None
+
     def is_paused(self, response: Json) -> bool:
         return response.get("stop_reason") == "pause_turn"
 
@@ -50,6 +69,14 @@ class MessagesFormat(ApiFormat):
         if response.get("stop_reason") == "max_tokens" and calls and blocks[-1]["type"] == "tool_use":
             calls[-1].input = None  # The limit has cut the arguments off, so the call must not run.
         return [{"role": "assistant", "content": blocks}] if blocks else [], calls
+
+
+def _piece_of(block: Json) -> Piece | None:
+    if block["type"] == "tool_use":
+        return Requested(block["id"], block["name"], block["input"])
+    if block["type"] == "compaction":
+        return block.get("content")
+    return block["text"] if block["type"] == "text" else None
 
 
 def _block_of(file: File) -> Json:

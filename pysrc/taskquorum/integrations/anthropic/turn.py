@@ -17,6 +17,7 @@ async def chat_turn(
     reply: Reply,
     *,
     turns: int = 20,
+    window_step: int = 1,
     outputs: Collection[str] = (),
     asks_page: Collection[str] = (),
     stop_charges_estimate: bool = False,
@@ -28,5 +29,13 @@ async def chat_turn(
     form = MessagesFormat()
     respond = responder(ctx, form, reply)
     return await run_turn(
-        ctx, data, form, respond, turns=turns, outputs=outputs, asks_page=asks_page, stop_charges_estimate=stop_charges_estimate
+        ctx,
+        data,
+        form,
+        respond,
+        turns=turns,
+        window_step=window_step,
+        outputs=outputs,
+        asks_page=asks_page,
+        stop_charges_estimate=stop_charges_estimate,
     )

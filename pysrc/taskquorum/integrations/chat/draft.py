@@ -12,9 +12,10 @@ from typing import Any, Final, Literal
 
 from taskquorum import Context
 from taskquorum.agent.steps import replies
-from taskquorum.common.surrogates import well_formed
-from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, NewPart
+from taskquorum.common.surrogates import well_formed, whole_characters
+from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, REASONING, NewPart
 from taskquorum.integrations.chat.records import FOR_PAGE, Json
+from taskquorum.integrations.chat.sources import Sources
 
 TextKind = Literal["text", "reasoning"]
 
@@ -55,12 +56,16 @@ class Draft:
         self.sent: Callable[[], NewPart] | None = None
         """Returns what the turn would remember of its latest request. It is None before the first."""
         self._sent_count = 0
+        self.awaits_response = True
+        """False from a response until the next request. An error in that time is a tool's, and not the model's."""
+        self.sources = Sources(ctx)
         self._ctx = ctx
         self._outputs = outputs
         self._asks_page = asks_page
         self._entries: list[Json | ToolCall] = []
         self._response_start = 0
         self._streamed: list[tuple[TextKind, list[str]]] = []
+        self._half_character = ""
         self.calls: dict[str, ToolCall] = {}
         self._ids: set[str] = set()
         self._running_count = 0
@@ -72,13 +77,16 @@ class Draft:
         """Notes a request that has passed the program's processors."""
         self.sent = sent
         self._sent_count = len(self._entries)
+        self.awaits_response = True
 
     def begin_stream(self) -> None:
         """Drops the streamed text, because another try or the finished response replaces it."""
         self._streamed.clear()
+        self._half_character = ""
 
     def stream(self, kind: TextKind, delta: str) -> None:
         """Shows a piece of text or reasoning. Call it inside the model call's step."""
+        delta, self._half_character = whole_characters(self._half_character + delta)
         if not delta:
             return
         if not self._streamed or self._streamed[-1][0] != kind:
@@ -90,13 +98,18 @@ class Draft:
             self._ctx.emit({"type": "reasoning-delta", "text": delta}, kind="ui")
 
     def streamed(self) -> list[tuple[TextKind, str]]:
-        return [(kind, well_formed("".join(pieces))) for kind, pieces in self._streamed]
+        return [(kind, "".join(pieces)) for kind, pieces in self._streamed]
 
     # ---- recorded responses and results ------------------------------------------------------------
 
     def begin_response(self) -> None:
-        self._streamed.clear()
+        self.begin_stream()
         self._response_start = len(self._entries)
+        self.awaits_response = False
+
+    def keep_reasoning(self, format_name: str, reasoning: Any) -> None:
+        """Keeps what a provider needs back with the response's calls, in case the reply ends early. Call it before `add_call`."""
+        self._entries.append({"type": REASONING, "id": format_name, "data": reasoning})
 
     def add_text(self, kind: TextKind, text: str) -> None:
         if text:
@@ -145,6 +158,7 @@ class Draft:
             name = FOR_PAGE + call.id
             # Streamed output is lost with the leader. The question is durable, so it carries the call for the page.
             schema["examples"] = [self._live_part(call)]
+        await self.sources.save(f"before {call.id}")
         call.state = "asking"
         is_approved = await self._ctx.ask(prompt, name=name, schema=schema, key=call.id) is True
         call.state = "requested"
@@ -166,6 +180,7 @@ class Draft:
         try:
             try:
                 yield
+                await self.sources.save(f"{call.id} {call.tries}")
             finally:
                 self._running_count -= 1
                 if self._running_count == 0:
@@ -206,22 +221,25 @@ class Draft:
     # ---- the finished reply ------------------------------------------------------------------------
 
     def shown_parts(self) -> list[Json]:
-        return self._parts(_final_part)
+        shown = [entry for entry in self._entries if isinstance(entry, ToolCall) or entry["type"] != REASONING]
+        return _parts_of(shown, _final_part)
 
     def remembered_parts(self, remark: str, *, only_unsent: bool = False) -> list[Json]:
         """Returns the parts with the results that the model gets. `remark` follows the error of each unfinished call."""
-        return self._parts(lambda call: _remembered_part(call, remark), self._sent_count if only_unsent else 0)
+        entries = self._entries[self._sent_count :] if only_unsent else self._entries
+        return _parts_of(entries, lambda call: _remembered_part(call, remark))
 
-    def _parts(self, part_of: Callable[[ToolCall], Json], start: int = 0) -> list[Json]:
-        parts: list[Json] = []
-        for entry in self._entries[start:]:
-            if isinstance(entry, ToolCall):
-                parts.append(part_of(entry))
-                continue
-            if parts and "toolCallId" in parts[-1]:
-                parts.append({"type": "step-start"})
-            parts.append(entry)
-        return parts
+
+def _parts_of(entries: list[Json | ToolCall], part_of: Callable[[ToolCall], Json]) -> list[Json]:
+    parts: list[Json] = []
+    for entry in entries:
+        if isinstance(entry, ToolCall):
+            parts.append(part_of(entry))
+            continue
+        if parts and "toolCallId" in parts[-1]:
+            parts.append({"type": "step-start"})
+        parts.append(entry)
+    return parts
 
 
 def as_json(value: Any) -> Any:

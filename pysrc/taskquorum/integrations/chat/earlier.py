@@ -34,9 +34,11 @@ class Earlier(NamedTuple):
     """For an edit, the changes that apply if it replaces nothing."""
     later: list[Any]
     """The items that clients have appended after this turn's submit. They follow its record."""
+    has_moved: bool
+    """Whether the window lacks the conversation's first turns."""
 
 
-async def read_earlier(ctx: Context, form: Format, turns: int, replaces: str | None) -> Earlier:
+async def read_earlier(ctx: Context, form: Format, turns: int, step: int, replaces: str | None) -> Earlier:
     reads = session_reads(ctx)
 
     async def choose() -> tuple[SessionItems, Json]:
@@ -54,17 +56,25 @@ async def read_earlier(ctx: Context, form: Format, turns: int, replaces: str | N
             if cut.before is not None:
                 before = cut.before
                 items = await reads.newest(turns, before)
-        await _fit_window(reads, items, max(0, turns - len(following)), form)
-        detail |= {"dropped": end - before, "records": following, "skipped": max(0, len(following) - turns)}
+        size = _window_size(before - 1 + len(following), turns, step)
+        await _fit_window(reads, items, max(0, size - len(following)), form)
+        detail |= {"dropped": end - before, "records": following, "skipped": max(0, len(following) - size)}
+        if len(items) < before - 1 or detail["skipped"]:
+            detail["moved"] = True
         return items, detail
 
     def finish(items: list[Any], detail: Json) -> Earlier:
         window = items + detail["records"][detail["skipped"] :]
         unedited = Place(*detail["unedited"]) if "unedited" in detail else None
-        return Earlier(window, Place(detail["dropped"], detail["records"]), unedited, detail.get("later", []))
+        return Earlier(window, Place(detail["dropped"], detail["records"]), unedited, detail.get("later", []), "moved" in detail)
 
     earlier: Earlier = await reads.record_range({"replaces": replaces}, choose, finish)
     return earlier
+
+
+def _window_size(earlier_count: int, turns: int, step: int) -> int:
+    """Returns the number of turns that remain if `step` of them leave each time that there are more than `turns`."""
+    return turns if earlier_count <= turns else turns - (turns - earlier_count) % step
 
 
 async def _fit_window(reads: SessionReads, items: SessionItems, turns: int, form: Format) -> None:

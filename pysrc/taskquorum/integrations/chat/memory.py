@@ -3,21 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict, TypeVar
 
 from taskquorum.common.json_values import encode
 from taskquorum.integrations.chat.files import content_of_url
-from taskquorum.integrations.chat.records import Json, is_message, is_record
+from taskquorum.integrations.chat.pieces import Piece
+from taskquorum.integrations.chat.records import Json, is_message, is_record, was_refused
 
 T = TypeVar("T")
 NewPart = tuple[list[Any], bool]
 """The result of `new_part`, as a framework's items."""
+Style = Literal["plain", "text"]
+"""How responses are rebuilt: from their texts and calls, or with the calls as text too."""
 
 FORGOTTEN: Final = {"format": "none"}
 """The memory of a turn whose first request was refused."""
 _NO_FILE: Final = "(An attached file is not available.)"
 DECLINED: Final = "The call was not approved, so it did not happen."
 MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
+REASONING: Final = "data-reasoning"
+"""The type of a remembered part that has a response's reasoning as the provider sent it. The page never gets that part."""
+_REPLY_ENDS: Final = "(The reply ends here.)"
+
+
+class Reduction(TypedDict, total=False):
+    """What was left out of a history so that the provider accepts it."""
+
+    style: Style
+    turns: int
+    """The number of earlier turns that remain."""
 
 
 class RefusedError(Exception):
@@ -48,6 +62,15 @@ class Format(Protocol):
     def is_prompt(self, item: Any) -> bool: ...
     def of_prompt(self, content: list[str | File]) -> list[Any]: ...
     def of_response(self, texts: list[str], calls: list[Call]) -> list[Any]: ...
+    def pieces_of(self, item: Any) -> list[Piece]: ...
+
+    def with_reasoning(self, items: list[Any], reasoning: Any) -> list[Any]:
+        """Adds the value that the adapter has passed to `Draft.keep_reasoning` to the result of `of_response`."""
+        return items
+
+    def without_signed_thinking(self, item: Any) -> Any:
+        """Returns the item without Anthropic's thinking blocks, or None if it has nothing else."""
+        return item
 
     def is_refusal(self, error: BaseException) -> bool:
         """Returns whether the error is the framework's own for a request that the provider has refused."""
@@ -59,6 +82,10 @@ class Remembered(NamedTuple):
 
     value: Any
     is_message: bool
+    turn: int
+    """A number that the parts of one turn share."""
+    is_summary: bool = False
+    style: Style | None = None
 
 
 def as_messages(messages: list[Json]) -> Json:
@@ -75,30 +102,57 @@ def begins_turn(item: Any, form: Format) -> bool:
 
 def remembered_of(items: Sequence[Any], form: Format) -> list[Remembered]:
     history: list[Remembered] = []
+    turn = 0
+    latest_style = None
     for item in items:
+        turn += begins_turn(item, form)
         if is_record(item):
-            _add_record(history, item, form)
+            reduction: Reduction = item.get("reduced") or Reduction()
+            latest_style = reduction.get("style", latest_style)
+            _reduce(history, reduction)
+            _add_record(history, item, turn, form)
         elif form.is_item(item):
-            history.append(Remembered(item, is_message=False))
+            history.append(Remembered(item, is_message=False, turn=turn))
         elif (message := _as_message(item)) is not None:
-            history.append(Remembered(message, is_message=True))
+            history.append(Remembered(message, is_message=True, turn=turn))
+    # Whatever has made the provider's own fields invalid, such as a system prompt with the time, would do so in every turn.
+    if latest_style == "plain":
+        return [entry._replace(style=entry.style or "plain") for entry in history]
     return history
 
 
-def _add_record(history: list[Remembered], record: Json, form: Format) -> None:
+def newest_turns(turns: Sequence[T], count: int, *, has_summary: bool) -> list[T]:
+    """Returns this many of the newest turns. If the first turn has a summary, it is left out last."""
+    summary = list(turns[:1]) if has_summary and count > 0 else []
+    others = turns[len(summary) :]
+    return [*summary, *others[max(0, len(others) + len(summary) - count) :]]
+
+
+def _reduce(history: list[Remembered], reduction: Reduction) -> None:
+    """Applies the reduction with which a later turn has succeeded."""
+    if "turns" in reduction and history:
+        turns = list(dict.fromkeys(entry.turn for entry in history))
+        kept = set(newest_turns(turns, reduction["turns"], has_summary=history[0].is_summary))
+        history[:] = [entry for entry in history if entry.turn in kept]
+    if reduction.get("style") == "text":
+        history[:] = [entry._replace(style="text") for entry in history]
+
+
+def _add_record(history: list[Remembered], record: Json, turn: int, form: Format) -> None:
     memory = record.get("memory") or {}
     if memory == FORGOTTEN:
         # An unanswered prompt before the refused one may have caused the refusal.
         del history[len(history) - len(_unanswered_prompts(history)) :]
-        if any(message.get("metadata") == {"ended": "refused"} for message in record["messages"]):
+        if was_refused(record):
             history[:] = map(_without_files, history)
     elif memory.get("format") == form.name:
-        if memory.get("restarts"):
+        is_summary = bool(memory.get("restarts"))
+        if is_summary:
             history.clear()
-        history += [Remembered(item, is_message=False) for item in memory.get("items", ())]
+        history += [Remembered(item, is_message=False, turn=turn, is_summary=is_summary) for item in memory.get("items", ())]
     else:
         messages = memory.get("items", ()) if memory.get("format") == "ui" else record["messages"]
-        history += [Remembered(message, is_message=True) for message in messages if message["parts"]]
+        history += [Remembered(message, is_message=True, turn=turn) for message in messages if message["parts"]]
 
 
 def _without_files(entry: Remembered) -> Remembered:
@@ -106,7 +160,7 @@ def _without_files(entry: Remembered) -> Remembered:
     if not entry.is_message:
         return entry
     parts = [{"type": "text", "text": _NO_FILE} if part["type"] == "file" else part for part in entry.value["parts"]]
-    return Remembered(entry.value | {"parts": parts}, is_message=True)
+    return entry._replace(value=entry.value | {"parts": parts})
 
 
 def _unanswered_prompts(history: Sequence[Remembered]) -> list[Json]:
@@ -136,17 +190,28 @@ def converted(message: Json, form: Format) -> list[Any]:
         return form.of_prompt(content) if content else []
     if message["role"] != "assistant":
         return []
-    responses: list[tuple[list[str], list[Call]]] = [([], [])]
+    responses: list[list[Json]] = [[]]
     for part in parts:
-        is_call = "toolCallId" in part
-        if not is_call and responses[-1][1]:
-            responses.append(([], []))
-        texts, calls = responses[-1]
-        if is_call:
-            calls.append(_call_of(part))
-        elif part["type"] == "text":
-            texts.append(part["text"])
-    return [item for texts, calls in responses if texts or calls for item in form.of_response(texts, calls)]
+        follows_call = bool(responses[-1]) and "toolCallId" in responses[-1][-1]
+        if follows_call and "toolCallId" not in part:
+            responses.append([])
+        responses[-1].append(part)
+    return [item for response in responses for item in _items_of_response(response, form)]
+
+
+def _items_of_response(parts: list[Json], form: Format) -> list[Any]:
+    texts = [part["text"] for part in parts if part["type"] == "text"]
+    calls = [call_of(part) for part in parts if "toolCallId" in part]
+    items = form.of_response(texts, calls) if texts or calls else []
+    reasoning = [part["data"] for part in parts if part["type"] == REASONING and part.get("id") == form.name]
+    return form.with_reasoning(items, reasoning[-1]) if calls and reasoning else items
+
+
+def closed(parts: list[Json]) -> list[Json]:
+    """Ends a reply with a text, because Mistral refuses a prompt that directly follows a tool's result."""
+    said = [part for part in parts if "toolCallId" in part or (part["type"] == "text" and part["text"].strip())]
+    ends_with_call = bool(said) and "toolCallId" in said[-1]
+    return [*parts, {"type": "text", "text": _REPLY_ENDS}] if ends_with_call else parts
 
 
 def _content_of(part: Json) -> str | File:
@@ -158,7 +223,7 @@ def _content_of(part: Json) -> str | File:
     return File(data, part.get("mediaType") or "application/octet-stream")
 
 
-def _call_of(part: Json) -> Call:
+def call_of(part: Json) -> Call:
     tool = part.get("toolName") or part["type"].removeprefix("tool-")
     arguments = part.get("input")
     return Call(part["toolCallId"], tool, arguments if isinstance(arguments, dict) else {}, _result_of(part))

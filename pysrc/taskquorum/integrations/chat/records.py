@@ -40,10 +40,16 @@ def is_chat_data(data: Any) -> bool:
     return isinstance(data, Mapping) and is_message(data.get("message")) and data["message"]["role"] == "user"
 
 
-def new_record(turn_id: str, messages: list[Json], memory: Json | None = None) -> Json:
+def was_refused(record: Json) -> bool:
+    return any(message.get("metadata") == {"ended": "refused"} for message in record["messages"])
+
+
+def new_record(turn_id: str, messages: list[Json], memory: Json | None = None, reduced: Mapping[str, Any] | None = None) -> Json:
     record: Json = {"chat": 1, "turn": turn_id, "messages": messages}
     if memory is not None:
         record["memory"] = memory
+    if reduced:
+        record["reduced"] = reduced
     return record
 
 

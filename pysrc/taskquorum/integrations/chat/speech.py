@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from taskquorum.integrations.chat.draft import Draft, TextKind
@@ -18,6 +18,8 @@ class Speech:
     """Whether the text is JSON for a structured output, which the page gets as a value instead."""
     response: Any = None
     """The recorded response, once the call has ended."""
+    fallbacks: list[Callable[[BaseException], bool]] = field(default_factory=list)
+    """For each of the next model calls, a function that says whether the framework tries another model after an error."""
 
     def stream(self, kind: TextKind, delta: str) -> None:
         if kind == "reasoning" or not self.is_structured:

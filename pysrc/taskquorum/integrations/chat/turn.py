@@ -17,11 +17,12 @@ from taskquorum.agent.steps import replies
 from taskquorum.agent.steps.model_costs import warn
 from taskquorum.common.json_values import text_of
 from taskquorum.common.session_items import item_count
-from taskquorum.integrations.chat import memory, records
+from taskquorum.integrations.chat import memory, records, reductions, refusals
 from taskquorum.integrations.chat.draft import Draft, current_draft
 from taskquorum.integrations.chat.earlier import Earlier, read_earlier
 from taskquorum.integrations.chat.files import Files
-from taskquorum.integrations.chat.memory import Format, NewPart, Remembered
+from taskquorum.integrations.chat.history import History
+from taskquorum.integrations.chat.memory import Format, NewPart, Reduction
 from taskquorum.integrations.chat.records import Ended, Json
 from taskquorum.integrations.tool_steps import tool_names
 
@@ -36,6 +37,7 @@ async def run_turn(
     respond: Respond,
     *,
     turns: int,
+    window_step: int,
     outputs: Collection[str],
     asks_page: Collection[str],
     stop_charges_estimate: bool,
@@ -43,14 +45,16 @@ async def run_turn(
     """Returns the reply. The keyword arguments are those of `chat_turn`."""
     _check(ctx, data)
     draft = Draft(ctx, tool_names(outputs, "outputs"), tool_names(asks_page, "asks_page"), stop_charges_estimate)
-    earlier = await _read_despite_stop(ctx, form, item_count(turns, "turns"), data.get("replaces") or None)
-    turn = _Turn(ctx, draft, form, memory.remembered_of(earlier.window, form), data["message"])
+    turns = item_count(turns, "turns")
+    _check_step(window_step, turns)
+    earlier = await _read_despite_stop(ctx, form, turns, window_step, data.get("replaces") or None)
+    turn = _Turn(ctx, draft, form, earlier, data["message"])
 
     def store(ended: Ended | None, remembered: Json | None) -> Json:
-        reply = records.new_reply(ctx.task_id, draft.shown_parts(), ended)
-        has_no_reply = ended is not None and not reply["parts"]
+        reply = records.new_reply(ctx.task_id, draft.shown_parts() + draft.sources.parts(), ended)
+        has_no_reply = ended is not None and not draft.shown_parts()
         place = earlier.place
-        own = [records.new_record(ctx.task_id, [data["message"], reply], remembered)]
+        own = [records.new_record(ctx.task_id, [data["message"], reply], remembered, turn.accepted_reduction(ended))]
         if has_no_reply and earlier.unedited is not None:
             place = earlier.unedited
             own = []
@@ -59,12 +63,16 @@ async def run_turn(
         return reply
 
     try:
-        return store(*await turn.run(respond))
+        ended, remembered = await turn.run(respond)
     except asyncio.CancelledError:
         # The task function may catch its own timeout and complete the turn.
         if not replies.is_attempt_ending(ctx):
             store("failed", turn.partial_memory("failed"))
         raise
+    # The stop has been handled. Pydantic AI would otherwise take it for a cancellation of a later run, such as for a title.
+    if ended == "stopped" and (task := asyncio.current_task()) is not None:
+        task.uncancel()
+    return store(ended, remembered)
 
 
 def invalid_option(problem: str) -> TaskFailed:
@@ -82,14 +90,19 @@ def _check(ctx: Context, data: Any) -> None:
         raise invalid_option(f"{reason}. Call chat_turn once, and make other changes after it.")
 
 
-async def _read_despite_stop(ctx: Context, form: Format, turns: int, replaces: str | None) -> Earlier:
+def _check_step(step: int, turns: int) -> None:
+    if type(step) is not int or not 1 <= step <= max(turns, 1):
+        raise invalid_option(f"window_step must be a whole number from 1 to turns, which is {turns}, got {step!r}.")
+
+
+async def _read_despite_stop(ctx: Context, form: Format, turns: int, step: int, replaces: str | None) -> Earlier:
     """Reads the earlier turns. A stopped turn needs them too, to store its record in the right place."""
     try:
-        return await read_earlier(ctx, form, turns, replaces)
+        return await read_earlier(ctx, form, turns, step, replaces)
     except asyncio.CancelledError as error:
         if not _ends_reply(ctx, error):
             raise
-    return await read_earlier(ctx, form, turns, replaces)
+    return await read_earlier(ctx, form, turns, step, replaces)
 
 
 def _ends_reply(ctx: Context, error: BaseException) -> bool:
@@ -100,43 +113,54 @@ def _ends_reply(ctx: Context, error: BaseException) -> bool:
 
 
 class _Turn:
-    def __init__(self, ctx: Context, draft: Draft, form: Format, history: list[Remembered], prompt: Json) -> None:
+    def __init__(self, ctx: Context, draft: Draft, form: Format, earlier: Earlier, prompt: Json) -> None:
         self._ctx = ctx
         self._draft = draft
         self._form = form
-        self._history = history
         self._prompt = prompt
         self._files = Files(ctx)
+        self._history = History(earlier, prompt, form, self._files)
+        self._start = replies.position(ctx)
+        self._shown_count = 0
+        """The number of parts that the reply had when the framework was last started."""
 
     async def run(self, respond: Respond) -> tuple[Ended | None, Json | None]:
         """Returns why the reply has ended early, and the record's memory."""
-        if replies.is_stopped(self._ctx):
-            return await self._end_early(asyncio.CancelledError()), None
-        current_draft.set(self._draft)
-        try:
-            with replies.keeping_partial_work(self._ctx):
+        while True:
+            try:
                 return None, await self._respond(respond)
-        except (Exception, asyncio.CancelledError) as error:
-            if not _ends_reply(self._ctx, error):
-                raise
-            ended = await self._end_early(error)
-        finally:
-            current_draft.set(None)
+            except (Exception, asyncio.CancelledError) as error:
+                if not _ends_reply(self._ctx, error):
+                    raise
+                ending = await self._record_ending(error)
+                if "reduction" not in ending:
+                    ended = self._end_early(ending, error)
+                    break
+                self._reduce(ending["reduction"], error)
         if ended == "stopped" and self._draft.sent is not None:
-            items, is_summary = self._draft.sent()
+            items, is_summary = self._history.with_own_work(self._progress())
             if is_summary:
-                rest = records.new_reply(self._ctx.task_id, self._draft.remembered_parts(self._remark(), only_unsent=True), ended)
-                return ended, await self._memory_of(items + memory.converted(rest, self._form), restarts=True)
+                return ended, await self._memory_of(items, restarts=True)
         return ended, self.partial_memory(ended)
 
+    def accepted_reduction(self, ended: Ended | None) -> Reduction | None:
+        return self._history.reduction if ended is None or self._has_progressed() else None
+
     async def _respond(self, respond: Respond) -> Json:
-        history: list[Any] = []
-        for entry in self._history:
-            value = await self._files.load(entry.value)
-            history += memory.converted(value, self._form) if entry.is_message else [value]
-        self._draft.reserve_ids(history)
-        prompt = memory.converted(await self._files.load(self._prompt), self._form)
-        return await self._memory_of(*await respond(self._draft, history, prompt))
+        if replies.is_stopped(self._ctx):
+            raise asyncio.CancelledError
+        current_draft.set(self._draft)
+        try:
+            with replies.keeping_partial_work(self._ctx), replies.watching_ui(self._ctx, self._draft.sources.take):
+                if not self._history.reduction:
+                    await self._history.load()
+                items = self._history.items()
+                self._draft.reserve_ids(items)
+                new = await respond(self._draft, items, await self._history.prompt())
+                await self._draft.sources.save("end")
+                return await self._memory_of(*self._history.with_own_work(new))
+        finally:
+            current_draft.set(None)
 
     async def _memory_of(self, items: list[Any], restarts: bool) -> Json:
         remembered = {"format": self._form.name, "items": await self._files.store_memory(items)}
@@ -144,28 +168,62 @@ class _Turn:
             remembered["restarts"] = True
         return remembered
 
-    async def _end_early(self, error: BaseException) -> Ended:
-        """Records the reason and the unfinished text, so that a replay gives the same reply."""
+    def _has_progressed(self) -> bool:
+        return len(self._draft.shown_parts()) > self._shown_count
+
+    def _progress(self) -> NewPart:
+        """Returns what the framework's latest run has added to the history. That run must have made a request."""
+        assert self._draft.sent is not None
+        items, is_summary = self._draft.sent()
+        unsent = memory.closed(self._draft.remembered_parts(self._remark(), only_unsent=True))
+        return items + memory.converted(records.new_reply(self._ctx.task_id, unsent, None), self._form), is_summary
+
+    async def _record_ending(self, error: BaseException) -> Json:
+        """Records the reason and the unfinished text, or the reduction to try next, so that a replay gives the same reply."""
         ending: Json = {"ended": self._reason(error), "streamed": self._draft.streamed()}
+        reduction = None if ending["ended"] == "stopped" else self._reduction_after(error)
 
         @bookkeeping
         async def describe() -> Json:
-            return ending
+            return ending if reduction is None else ending | {"reduction": reduction}
 
-        if ending["ended"] != "stopped":
-            self._ctx.log(masked_text(traceback_of(error), error), "error")
-            message = masked_text(text_of(error), error)
-            warn(self._ctx, "reply_failed", f"the reply has ended early: {type(error).__name__}: {message:.500}")
         # A full journal or a stop at this moment must not cost the turn its record.
         try:
             with contextlib.suppress(TaskFailed):
-                ending = await self._ctx.step("chat.end", describe, match=noted(ending["ended"]))
+                recorded: Json = await self._ctx.step("chat.end", describe, match=noted(ending["ended"]))
+                return recorded
         except asyncio.CancelledError as interruption:
             if not _ends_reply(self._ctx, interruption):
                 raise
+        return ending
+
+    def _reduction_after(self, error: BaseException) -> Reduction | None:
+        cause = refusals.cause_of(error)
+        if cause is None or not self._draft.awaits_response or self._draft.streamed():
+            return None
+        # The program's own code runs again with the reduced history, so it must not have done anything that cannot be repeated.
+        if replies.has_acted_outside(self._ctx, self._start, self._draft.calls):
+            return None
+        return self._history.next_reduction(cause, has_progressed=self._has_progressed())
+
+    def _reduce(self, reduction: Reduction, error: BaseException) -> None:
+        self._history.reduce(reduction, self._progress() if self._has_progressed() else None)
+        self._shown_count = len(self._draft.shown_parts())
+        self._draft.sent = None
+        change = reductions.described(reduction, self._history.turn_count)
+        message = masked_text(text_of(error), error)
+        warn(self._ctx, "history_reduced", f"the provider has refused the history, so it is sent again {change}: {message:.500}")
+
+    def _end_early(self, ending: Json, error: BaseException) -> Ended:
+        ended: Ended = ending["ended"]
+        if ended != "stopped":
+            self._ctx.log(masked_text(traceback_of(error), error), "error")
+            message = masked_text(text_of(error), error)
+            if ended == "budget_exhausted":  # The error's own advice is a retry, which a completed turn does not allow.
+                message = f"{message.partition('. ')[0]}. Raise the limit, and send the message again."
+            warn(self._ctx, "reply_failed", f"the reply has ended early: {type(error).__name__}: {message:.500}")
         for kind, text in ending["streamed"]:
             self._draft.add_text(kind, text)
-        ended: Ended = ending["ended"]
         return ended
 
     def _reason(self, error: BaseException) -> Ended:
@@ -180,9 +238,7 @@ class _Turn:
         if isinstance(error, memory.RefusedError) or provider_errors.is_final(error) or self._form.is_refusal(error):
             return "refused"
         # A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
-        prompts = [self._prompt, *(entry.value for entry in self._history if entry.is_message)]
-        has_files = any(part["type"] == "file" for prompt in prompts for part in prompt["parts"])
-        may_be_rejected = has_files or self._draft.sent is None
+        may_be_rejected = self._history.has_unchecked_files or self._draft.sent is None
         return "refused" if may_be_rejected and not provider_errors.is_transient(error) else "failed"
 
     def _remark(self) -> str:
@@ -191,7 +247,7 @@ class _Turn:
 
     def partial_memory(self, ended: Ended) -> Json | None:
         """Returns None if the model remembers exactly what the page shows."""
-        parts = self._draft.remembered_parts(self._remark())
+        parts = memory.closed(self._draft.remembered_parts(self._remark()))
         if not parts and ended in ("refused", "budget_exhausted"):
             return memory.FORGOTTEN
         if parts == self._draft.shown_parts():

@@ -17,6 +17,7 @@ from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.memory import NewPart
 from taskquorum.integrations.chat.turn import invalid_option, run_turn
 from taskquorum.integrations.langchain import chat_memory
+from taskquorum.integrations.langchain.chat_middleware import Middleware
 from taskquorum.integrations.langchain.chat_speaker import Speaker
 from taskquorum.integrations.langgraph.graphs import is_durable
 
@@ -29,6 +30,7 @@ async def chat_turn(
     agent: Graph,
     *,
     turns: int = 20,
+    window_step: int = 1,
     outputs: Collection[str] = (),
     asks_page: Collection[str] = (),
     stop_charges_estimate: bool = False,
@@ -45,7 +47,7 @@ async def chat_turn(
     thread_id = (config or {}).get("configurable", {}).get("thread_id", ctx.task_id)
 
     async def respond(draft: Draft, history: list[Any], prompt: list[Any]) -> NewPart:
-        speaker = Speaker(draft, len(history), thread_id)
+        speaker = Speaker(draft, len(history), thread_id, Middleware(agent))
         own_config = merge_configs(config, {"configurable": {"thread_id": thread_id}, "callbacks": [speaker]})
         given = {**(state or {}), "messages": chat_memory.messages_of(history, prompt)}
         with speaker.following():
@@ -55,7 +57,15 @@ async def chat_turn(
 
     form = chat_memory.MessageFormat()
     return await run_turn(
-        ctx, data, form, respond, turns=turns, outputs=outputs, asks_page=asks_page, stop_charges_estimate=stop_charges_estimate
+        ctx,
+        data,
+        form,
+        respond,
+        turns=turns,
+        window_step=window_step,
+        outputs=outputs,
+        asks_page=asks_page,
+        stop_charges_estimate=stop_charges_estimate,
     )
 
 

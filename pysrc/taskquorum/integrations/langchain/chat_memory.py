@@ -11,10 +11,12 @@ from taskquorum.integrations.chat.attachments import PDF, PDF_NAME, user_content
 from taskquorum.integrations.chat.draft import as_json
 from taskquorum.integrations.chat.files import base64_of
 from taskquorum.integrations.chat.memory import Call, File, Format, NewPart, new_part
+from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result, texts_of
 from taskquorum.integrations.chat.records import Json
 
 _EARLIER: Final = "earlier-"
 """The prefix of the ids in a turn's history. It identifies an earlier message even after middleware has copied it."""
+_THINKING: Final = ("thinking", "redacted_thinking")
 
 
 class MessageFormat(Format):
@@ -33,6 +35,25 @@ class MessageFormat(Format):
         requested = [{"id": call.id, "name": call.tool, "args": call.input} for call in calls]
         results = [ToolMessage(call.result, tool_call_id=call.id, name=call.tool) for call in calls]
         return _items_of([AIMessage("\n\n".join(texts), tool_calls=requested), *results])
+
+    def pieces_of(self, item: Any) -> list[Piece]:
+        data = item["data"]
+        if item["type"] == "tool":
+            return [Result(data["tool_call_id"], data.get("content", ""))]
+        if item["type"] != "ai":
+            return [Kept(item)]
+        requested = [Requested(call["id"], call["name"], call["args"]) for call in data.get("tool_calls", ())]
+        return [*texts_of(data.get("content")), *requested]
+
+    def without_signed_thinking(self, item: Any) -> Any:
+        data = item["data"]
+        if item["type"] != "ai" or not isinstance(data.get("content"), list):
+            return item
+        is_from_claude = data.get("response_metadata", {}).get("model_provider") in ("anthropic", "bedrock_converse")
+        # With the output version `v1`, and with Bedrock, these blocks have the same types as other providers' reasoning.
+        types = (*_THINKING, "reasoning", "reasoning_content") if is_from_claude else _THINKING
+        content = [block for block in data["content"] if not isinstance(block, dict) or block.get("type") not in types]
+        return item | {"data": data | {"content": content}}
 
 
 def messages_of(history: list[Any], prompt: list[Any]) -> list[BaseMessage]:

@@ -20,16 +20,18 @@ from langgraph.errors import GraphInterrupt
 
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, ToolCall
-from taskquorum.integrations.chat.memory import RefusedError, text_of_output
+from taskquorum.integrations.chat.memory import RefusedError
 from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.chat.turn import invalid_option
 from taskquorum.integrations.langchain import chat_memory
+from taskquorum.integrations.langchain.chat_middleware import Middleware
 from taskquorum.integrations.langgraph.chat_models import reasoning_of
 from taskquorum.integrations.langgraph.tools import ToolResult
 from taskquorum.integrations.models import is_inside_model_call
 
 _INTERRUPT_REFUSED = "chat_turn resumes only the interrupts of its agent's HumanInTheLoopMiddleware. Use ctx.ask instead."
 _NOT_REPEATED = "The tool has failed after its action had happened. Do not repeat it."
+_WITHHELD = "The call has ended, but its result is withheld. Check its outcome before you rely on it or repeat it."
 _speaker: ContextVar[Speaker | None] = ContextVar("taskquorum_langchain_speaker", default=None)
 
 
@@ -43,8 +45,9 @@ class Speaker(BaseCallbackHandler):
     run_inline = True
     raise_error = True
 
-    def __init__(self, draft: Draft, given_count: int, thread_id: str) -> None:
+    def __init__(self, draft: Draft, given_count: int, thread_id: str, middleware: Middleware) -> None:
         self._draft = draft
+        self._middleware = middleware
         self._given_count = given_count
         self._thread_id = thread_id
         self._shown_ids: set[str | None] = set()
@@ -59,13 +62,13 @@ class Speaker(BaseCallbackHandler):
         _speaker.set(self)
         try:
             yield
-        except Exception:
-            if self._is_unchecked:
+        except BaseException as error:
+            if self._is_unchecked and isinstance(error, Exception):
                 self._draft.begin_stream()
-            # Middleware that has blocked a result would block every later turn that remembers it.
-            for call in self._unchecked_calls:
-                if call.state == "completed":
-                    call.result = text_of_output(None)
+            # A later turn's middleware checks only that turn's results, so it would not redact or block these.
+            if self._middleware.checks_results:
+                for call in self._unchecked_calls:
+                    call.result = _WITHHELD
             raise
         finally:
             _speaker.set(None)
@@ -81,15 +84,17 @@ class Speaker(BaseCallbackHandler):
             raise invalid_option("chat_turn needs a durable agent. Put DurableMiddleware() last in its middleware.")
 
     async def call_model(
-        self, request: ModelRequest[Any], handler: Callable[[ModelRequest[Any]], Awaitable[ModelResponse[Any]]]
+        self, request: ModelRequest[Any], handler: Callable[[ModelRequest[Any]], Awaitable[ModelResponse[Any]]], model: object
     ) -> ModelResponse[Any]:
+        """`model` is the request's model before it was made durable."""
         messages = request.state["messages"]
         self.read(messages)
         self._draft.begin_request(functools.partial(chat_memory.remember, self._given_count, messages))
         self._unchecked_calls.clear()
         self._error = None
         try:
-            with speaking(self._draft, is_structured=request.response_format is not None):
+            with speaking(self._draft, is_structured=request.response_format is not None) as speech:
+                speech.fallbacks = self._middleware.fallbacks_after(model)
                 response = await handler(request)
             self._is_unchecked = True
             if isinstance(message := response.result[0], AIMessage):

@@ -44,7 +44,7 @@ class DurableMiddleware(AgentMiddleware[Any, Any, Any]):
         """Runs a model call of `ainvoke` or `astream` as a step."""
         with self._recorded(request) as recorded:
             speaker = current_speaker()
-            return await (handler(recorded) if speaker is None else speaker.call_model(recorded, handler))
+            return await (handler(recorded) if speaker is None else speaker.call_model(recorded, handler, request.model))
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], ToolResult]) -> ToolResult:
         """Runs a tool call of `invoke` or `stream` as a step."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 import functools
@@ -189,6 +190,7 @@ class _Call:
             async for chunk in chunks:
                 if not received.forward(chunk):
                     break
+                _raise_lost_cancellation()
         return received.result()
 
     def _sender(self, live: LiveCall) -> BaseChatModel:
@@ -233,11 +235,19 @@ class _Tokens(BaseCallbackHandler):
         if text := str(token if chunk is None else chunk.text):
             self._has_emitted = True
             self._live.emit(text)
+        _raise_lost_cancellation()
 
     def finish(self, message: AIMessage) -> ModelResult:
         if not self._has_emitted:
             self._live.emit(str(message.text))
         return _result(message)
+
+
+def _raise_lost_cancellation() -> None:
+    """`ChatOpenAI` awaits each chunk with `wait_for`, which on Python 3.11 drops a cancellation that arrives with the chunk."""
+    with contextlib.suppress(RuntimeError):  # A blocking call has no event loop.
+        if (task := asyncio.current_task()) is not None and task.cancelling():
+            raise asyncio.CancelledError
 
 
 class _Chunks:

@@ -20,6 +20,7 @@ from taskquorum.agent.step_inputs.request_digests import Noted
 from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
+from taskquorum.common.output import PROVIDER_WAIT
 from taskquorum.common.patches import has_http_hooks
 from taskquorum.common.surrogates import whole_characters, with_well_formed_texts
 from taskquorum.integrations.chat.draft import current_draft
@@ -360,6 +361,8 @@ class _Work(ModelWork):
         self._channel = channel
         self._live = LiveCall(ctx, calls.emit_tokens, channel)
         self._speech = current_speech.get()
+        if self._speech is not None and self._speech.fallbacks:
+            self.falls_back = self._speech.fallbacks.pop(0)
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens, fallbacks)
         self.estimate = self._meter.estimate
         self.gist = conversation_of(request)
@@ -531,10 +534,17 @@ class _AsyncWork(_Work):
                     result = await self._function(self._live)
                 except Exception as error:  # noqa: BLE001 — `_pause_s` raises it again unless it is a rate limit.
                     pause_s = self._pause_s(error, next(refusals))
-                    with self._pausing():
+                    with self._pausing(), self._showing_wait():
                         await asyncio.sleep(pause_s)
                 else:
                     return self._settle(result, started)
+
+    def _showing_wait(self) -> contextlib.AbstractContextManager[None]:
+        """Tells a chat's page why its reply does not begin."""
+        step = running_step.get()
+        if step is None or current_draft.get() is None:
+            return contextlib.nullcontext()
+        return self._ctx._state.emitter.waiting(step, "retry", PROVIDER_WAIT)
 
 
 class _BlockingWork(_Work):

@@ -10,6 +10,7 @@ from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.files import url_of_content
 from taskquorum.integrations.chat.loop import ApiFormat
 from taskquorum.integrations.chat.memory import Call, File, RefusedError, text_of_output
+from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result, parsed, texts_of
 from taskquorum.integrations.chat.records import Json
 from taskquorum.integrations.openai.chat import ChatCompletions
 
@@ -43,6 +44,18 @@ class ChatFormat(ApiFormat):
     def of_results(self, calls: list[Call]) -> list[Any]:
         return [{"role": "tool", "tool_call_id": call.id, "content": call.result} for call in calls]
 
+    def pieces_of(self, item: Any) -> list[Piece]:
+        if item["role"] == "tool":
+            return [Result(item.get("tool_call_id"), item.get("content"))]
+        if item["role"] != "assistant":
+            return [Kept(item)]
+        calls = [call for call in item.get("tool_calls") or () if "function" in call]
+        requested = [Requested(call["id"], call["function"]["name"], call["function"].get("arguments")) for call in calls]
+        return [*texts_of(item.get("content")), *requested]
+
+    def with_reasoning(self, items: list[Any], reasoning: Any) -> list[Any]:
+        return [items[0] | {"reasoning_content": reasoning}, *items[1:]]
+
     def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
         choice = response["choices"][0]
         message = {name: value for name, value in choice["message"].items() if value and name not in ("annotations", "refusal")}
@@ -51,11 +64,15 @@ class ChatFormat(ApiFormat):
             raise RefusedError
         draft.add_text("reasoning", ChatCompletions.reasoning(response))
         draft.add_text("text", text)
+        # DeepSeek refuses a history in which a message with calls lacks this field, even if it was empty.
+        if (reasoning := choice["message"].get("reasoning_content")) is not None and "tool_calls" in message:
+            message["reasoning_content"] = reasoning
+            draft.keep_reasoning(self.name, reasoning)
         calls = []
         for call in message.get("tool_calls", ()):
             call.pop("index", None)
             call["id"] = draft.unique_id(call.get("id") or "")
-            calls.append(draft.add_call(call["id"], call["function"]["name"], _parsed(call["function"].get("arguments"))))
+            calls.append(draft.add_call(call["id"], call["function"]["name"], parsed(call["function"].get("arguments"))))
         message |= {"role": "assistant", "content": text or None}
         return [message] if text or calls else [], calls
 
@@ -88,6 +105,16 @@ class ResponsesFormat(ApiFormat):
     def of_results(self, calls: list[Call]) -> list[Any]:
         return [{"type": "function_call_output", "call_id": call.id, "output": call.result} for call in calls]
 
+    def pieces_of(self, item: Any) -> list[Piece]:
+        kind = item.get("type", "message")
+        if kind in _LOCAL_CALLS:
+            return [Requested(item["call_id"], item["name"], item.get("arguments") or {"input": item.get("input")})]
+        if kind.removesuffix("_output") in _LOCAL_CALLS:
+            return [Result(item["call_id"], item.get("output"))]
+        if item.get("role") == "assistant":
+            return texts_of(item.get("content"))
+        return [Kept(item)] if kind in ("message", "compaction") else []
+
     def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
         items = response["output"]
         check_not_filtered(response)
@@ -117,10 +144,10 @@ def show_item(item: Json, draft: Draft) -> ToolCall | None:
             draft.add_text("text" if kind == "message" else "reasoning", part.get("text") or part.get("refusal") or "")
     elif kind in _LOCAL_CALLS:
         item["call_id"] = draft.unique_id(item.get("call_id") or "")
-        return draft.add_call(item["call_id"], item["name"], item.get("input") or _parsed(item.get("arguments")))
+        return draft.add_call(item["call_id"], item["name"], item.get("input") or parsed(item.get("arguments")))
     elif kind.endswith("_call"):  # The provider has run this tool.
         tool = item.get("name") or kind.removesuffix("_call")
-        call = draft.add_call(draft.unique_id(item.get("id") or ""), tool, item.get("action") or _parsed(item.get("arguments")))
+        call = draft.add_call(draft.unique_id(item.get("id") or ""), tool, item.get("action") or parsed(item.get("arguments")))
         if item.get("error") or item.get("status") == "failed":
             draft.fail(call)
         else:
@@ -130,10 +157,3 @@ def show_item(item: Json, draft: Draft) -> ToolCall | None:
 
 def _function_of(call: Call) -> Json:
     return {"name": call.tool, "arguments": json.dumps(call.input, ensure_ascii=False)}
-
-
-def _parsed(arguments: Any) -> Any:
-    try:
-        return json.loads(arguments or "{}")
-    except (ValueError, TypeError):
-        return arguments

@@ -16,17 +16,26 @@ from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.memory import NewPart, new_part_of_same
 from taskquorum.integrations.chat.turn import invalid_option, run_turn
 from taskquorum.integrations.openai.formats import ResponsesFormat, without_final_reasoning
-from taskquorum.integrations.openai_agents.chat_run import ChatRun
+from taskquorum.integrations.openai_agents.chat_run import FORMAT_NAME, ChatRun
 from taskquorum.integrations.openai_agents.runner import DurableRunner
 
 _OTHER_HISTORIES: Final = ("session", "conversation_id", "previous_response_id", "auto_previous_response_id")
 
 
 class _ItemFormat(ResponsesFormat):
-    name = "openai-agents"
+    name = FORMAT_NAME
 
     def is_refusal(self, error: BaseException) -> bool:
         return isinstance(error, ModelRefusalError)
+
+    def with_reasoning(self, items: list[Any], reasoning: Any) -> list[Any]:
+        # The SDK gives the reasoning to the message that it builds next, and starts a new message for a plain text.
+        first_call = next(position for position, item in enumerate(items) if item.get("type") == "function_call")
+        return [*items[:first_call], reasoning, *items[first_call:]]
+
+    def without_signed_thinking(self, item: Any) -> Any:
+        is_from_claude = "claude" in str((item.get("provider_data") or {}).get("model"))
+        return None if item.get("type") == "reasoning" and is_from_claude else item
 
 
 async def chat_turn(
@@ -35,6 +44,7 @@ async def chat_turn(
     agent: Agent[Any],
     *,
     turns: int = 20,
+    window_step: int = 1,
     outputs: Collection[str] = (),
     asks_page: Collection[str] = (),
     stop_charges_estimate: bool = False,
@@ -65,7 +75,15 @@ async def chat_turn(
 
     form = _ItemFormat()
     return await run_turn(
-        ctx, data, form, respond, turns=turns, outputs=outputs, asks_page=asks_page, stop_charges_estimate=stop_charges_estimate
+        ctx,
+        data,
+        form,
+        respond,
+        turns=turns,
+        window_step=window_step,
+        outputs=outputs,
+        asks_page=asks_page,
+        stop_charges_estimate=stop_charges_estimate,
     )
 
 

@@ -7,7 +7,7 @@ import copy
 import dataclasses
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from agents import (
     Agent,
@@ -24,6 +24,7 @@ from agents import (
     ToolApprovalItem,
 )
 from agents.items import TResponseStreamEvent
+from agents.models.fake_id import FAKE_RESPONSES_ID
 from agents.run import RunOptions
 from agents.tool_context import ToolContext
 from openai.types.responses import Response
@@ -36,6 +37,8 @@ from taskquorum.integrations.models import ModelCalls
 from taskquorum.integrations.openai.formats import show_item
 from taskquorum.integrations.openai_agents.run import DurableRun
 from taskquorum.integrations.openai_agents.tools import Invoke, wrapped_tool
+
+FORMAT_NAME: Final = "openai-agents"
 
 
 class ChatRun(DurableRun):
@@ -76,6 +79,7 @@ class ChatRun(DurableRun):
         _instructions, _input, _settings, _tools, output_schema, *_ = arguments
         is_structured = output_schema is not None and not output_schema.is_plain_text()
         self.latest_calls = None
+        self._draft.awaits_response = True
         if self._draft.sent is None:
             self._draft.begin_request(self._sent)
         events: AsyncGenerator[TResponseStreamEvent, None] = stream(*arguments, **keywords)
@@ -92,6 +96,9 @@ class ChatRun(DurableRun):
         self._draft.begin_response()
         self.latest_calls = []
         for item in response.output:
+            # Such reasoning comes from chat completions. That of the Responses API is valid only with its response's other ids.
+            if item.type == "reasoning" and item.id == FAKE_RESPONSES_ID:
+                self._draft.keep_reasoning(FORMAT_NAME, item.model_dump(exclude_unset=True, warnings=False))
             is_hidden = item.type == "message" and (is_structured or all(part.type == "refusal" for part in item.content))
             if not is_hidden and (call := show_item(item.model_dump(warnings=False), self._draft)) is not None:
                 cast(Any, item).call_id = call.id  # The SDK would apply an approval to every call with the same id.

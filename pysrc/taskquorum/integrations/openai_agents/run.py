@@ -10,6 +10,7 @@ from typing import Any, cast
 from agents import (
     Agent,
     Handoff,
+    ItemHelpers,
     Model,
     ModelProvider,
     RunConfig,
@@ -27,6 +28,7 @@ from agents import (
 from agents.run import RunOptions
 
 from taskquorum import Context
+from taskquorum.agent.steps import replies
 from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls
 from taskquorum.integrations.openai_agents.model import recorded_model
@@ -89,6 +91,17 @@ class DurableRun:
         self.id = asyncio.ensure_future(begin_run(ctx, agent.name, given, context, is_unique=is_streamed))
         if (session := options.get("session")) is not None and not _is_in_task(session):
             self.options["session"] = cast(Session, RecordedSession(ctx, self.id, session))
+        self._given = given
+        self._appended_count = replies.appended_count(ctx)
+        self._checks_input = bool(agent.input_guardrails or config.input_guardrails or config.session_input_callback)
+
+    async def keep_stopped_input(self) -> None:
+        """Adds the input to a `TaskSession` if a stop has come before the SDK did so, unless the program has yet to check it."""
+        session = self.options.get("session")
+        if session is None or not _is_in_task(session) or self._checks_input:
+            return
+        if replies.is_stopped(self._ctx) and replies.appended_count(self._ctx) == self._appended_count:
+            await session.add_items(ItemHelpers.input_to_new_input_list(self._given))
 
     @property
     def options_to_resume(self) -> RunOptions[Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Unpack, cast
@@ -110,6 +111,9 @@ async def _finishing(run: DurableRun) -> AsyncIterator[None]:
         # be retried.
         if error.__cause__ is not None and stops_run(error.__cause__):
             raise error.__cause__ from error.__cause__.__cause__
+        raise
+    except asyncio.CancelledError:
+        await run.keep_stopped_input()
         raise
     finally:
         if run.own_provider is not None:

@@ -25,6 +25,7 @@ async def chat_turn(
     agent: AbstractAgent[Any, Any],
     *,
     turns: int = 20,
+    window_step: int = 1,
     outputs: Collection[str] = (),
     asks_page: Collection[str] = (),
     stop_charges_estimate: bool = False,
@@ -37,6 +38,7 @@ async def chat_turn(
         data: The task's data, as `submit_chat` has sent it.
         agent: An agent with the capability `TaskquorumDurability`.
         turns: The number of earlier turns that the model gets.
+        window_step: The number of turns that leave a full window at once. With more than 1, providers can cache the history.
         outputs: The names of the tools whose output the page may see.
         asks_page: The names of the tools that the page's user may approve. Other approvals go only to the inbox.
         stop_charges_estimate: Whether a stopped stream is charged its whole estimate. Set it for a provider that keeps
@@ -78,6 +80,7 @@ async def chat_turn(
         chat_memory.MessageFormat(),
         respond,
         turns=turns,
+        window_step=window_step,
         outputs=outputs,
         asks_page=asks_page,
         stop_charges_estimate=stop_charges_estimate,

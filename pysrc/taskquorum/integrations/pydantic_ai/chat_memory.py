@@ -26,7 +26,8 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import ModelRequestContext
 
-from taskquorum.integrations.chat.memory import Call, File
+from taskquorum.integrations.chat.memory import Call, File, Format
+from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result
 from taskquorum.integrations.models.history import is_final
 
 _NOT_STORED: Final = ("instructions", "run_id", "request_timestamp", "duration")
@@ -34,7 +35,7 @@ _EARLIER: Final = "earlier-"
 """The prefix of the run ids in a turn's history. It identifies an earlier message even after a processor has copied it."""
 
 
-class MessageFormat:
+class MessageFormat(Format):
     name = "pydantic-ai"
 
     def is_item(self, item: Any) -> bool:
@@ -58,6 +59,28 @@ class MessageFormat:
         if calls:
             messages.append(ModelRequest([ToolReturnPart(call.tool, call.result, call.id) for call in calls]))
         return items_of(messages)
+
+    def pieces_of(self, item: Any) -> list[Piece]:
+        parts = item["parts"]
+        if item["kind"] == "response":
+            return [piece for part in parts if (piece := _piece_of(part)) is not None]
+        results = [Result(part["tool_call_id"], part.get("content")) for part in parts if part.get("tool_name")]
+        others = [part for part in parts if not part.get("tool_name")]
+        return [*results, Kept(item | {"parts": others})] if others else [*results]
+
+    def without_signed_thinking(self, item: Any) -> Any:
+        parts = [part for part in item["parts"] if not _is_signed_thinking(part)]
+        return item | {"parts": parts} if parts else None
+
+
+def _piece_of(part: dict[str, Any]) -> Piece | None:
+    if part["part_kind"] == "tool-call":
+        return Requested(part["tool_call_id"], part["tool_name"], part.get("args"))
+    return part.get("content") if part["part_kind"] in ("text", "compaction") else None
+
+
+def _is_signed_thinking(part: dict[str, Any]) -> bool:
+    return part["part_kind"] == "thinking" and part.get("provider_name") in ("anthropic", "bedrock")
 
 
 def is_refusal(error: BaseException) -> bool:

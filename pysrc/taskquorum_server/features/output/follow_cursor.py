@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from taskquorum.common.output import NO_STEP, REPLAYED, Event, Run
+from taskquorum.common.output import NO_STEP, PROVIDER_WAIT, REPLAYED, Event, Run
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.output.appended import Appended, text_event
 from taskquorum_server.features.output.cursor import CHUNK_BYTES_MAX, Cursor
@@ -253,5 +253,7 @@ def _wait(state: TaskState, task: TaskOutput | None) -> Mapping[str, Any] | None
     attempt = next(reversed(task.attempts.values()))
     if attempt.epoch != state.epoch or not (wait := _decode_wait(attempt.tail.events.wait)).reason:
         return None
+    if (wait.reason, wait.name) == ("retry", PROVIDER_WAIT):
+        return wait_fields("provider", f"its step {wait.step} waits out an overloaded provider or a rate limit", step=wait.step)
     detail = f"waits for the quota {wait.name}" if wait.reason == "quota" else "has failed, and waits to be retried"
     return wait_fields(wait.reason, f"its step {wait.step} {detail}", name=wait.name, step=wait.step)

@@ -1,0 +1,85 @@
+// The cases of rules.test.ts in which the provider refuses a history.
+
+import assert from "node:assert/strict";
+import { DONE, HELLO, REFUND, REFUNDED } from "./cases.ts";
+import { type Conversation, client } from "./conversation.ts";
+import { BILLED, type Reply } from "./provider.ts";
+
+const TOO_LONG: Reply = { status: 400, message: "prompt is too long: 210000 tokens > 200000 maximum" };
+const BAD_CALL: Reply = { status: 400, message: "Tool call id was a but must be a-z, A-Z, 0-9, with a length of 9." };
+const turnsOf = (...prompts: string[]) => prompts.flatMap((prompt) => [`user: ${prompt}`, "assistant: Done."]);
+const warningsOf = async (chat: Conversation) => new Set((await client.get(chat.turn)).warnings?.map(({ code }) => code));
+
+async function sayAll(chat: Conversation, ...prompts: string[]): Promise<void> {
+  for (const prompt of prompts) await chat.say(prompt, DONE);
+}
+
+export const REFUSAL_CASES: Record<string, (chat: Conversation) => Promise<void>> = {
+  async "11: a history that is too long loses its older half, but the session keeps it"(chat) {
+    await sayAll(chat, "1", "2", "3", "4");
+    assert.deepEqual(await chat.say("5", TOO_LONG, DONE), ["Done."]);
+    assert.deepEqual([await warningsOf(chat), await chat.spent()], [new Set(["history_reduced"]), 5 * BILLED]);
+    assert.deepEqual(await chat.memory(), turnsOf("3", "4", "5"));
+    assert.equal((await chat.records()).length, 6);
+  },
+  async "11: a reduction that has not helped is not kept"(chat) {
+    await sayAll(chat, "1", "2", "3", "4");
+    await chat.say("A whole book", ...Array(3).fill(TOO_LONG));
+    assert.deepEqual([chat.ending, chat.requests.slice(4).map(({ length }) => length)], ["refused", [9, 5, 3, 1]]);
+    assert.deepEqual(await chat.memory(), turnsOf("1", "2", "3", "4"));
+  },
+  async "11: a summary is left out last"(chat) {
+    await chat.say("Hello", DONE);
+    chat.options.data = { processor: "summarise" };
+    await chat.say("1", { text: "SUMMARY" }, DONE);
+    chat.options.data = {};
+    await sayAll(chat, "2", "3", "4");
+    await chat.say("5", TOO_LONG, DONE);
+    assert.deepEqual(await chat.memory(), ["system: SUMMARY", ...turnsOf("1", "4", "5")]);
+  },
+  async "11: a refusal in mid-reply repeats no tool"(chat) {
+    await sayAll(chat, "1", "2");
+    await chat.start("Refund", REFUND, TOO_LONG, DONE);
+    await chat.answer(true);
+    assert.deepEqual(await chat.finish(), ["refund output-available", "Done."]);
+    assert.deepEqual([chat.ran, chat.ending], [["refund"], undefined]);
+    const memory = await chat.memory();
+    assert.deepEqual([memory.slice(0, 5), memory.at(-1)], [[...turnsOf("2"), ...REFUNDED], "assistant: Done."]);
+  },
+  async "11: calls that the provider refuses become text, and later calls do not"(chat) {
+    await chat.say("Look", { calls: ["lookup"] }, DONE);
+    const isRefused = (lines: string[] = []) => lines.includes("call: lookup");
+    // The first reduction is skipped if it would send the same request again.
+    chat.refuses = (lines) => (isRefused(lines) ? BAD_CALL : undefined);
+    assert.deepEqual(await chat.say("Hello", DONE), ["Done."]);
+    assert.match(String(chat.requests.at(-1)?.[1]), /^assistant: \(The tool lookup was called with .*42.*lookup done/);
+    chat.refuses = undefined;
+    await chat.say("Again", { calls: ["lookup"] }, DONE);
+    assert.deepEqual((await chat.memory()).slice(2, 7), [...HELLO, "user: Again", "call: lookup", "tool: lookup done"]);
+  },
+  async "11: a refusal about content, a key or credit is sent once"(chat) {
+    await chat.say("Look", { calls: ["lookup"] }, DONE);
+    const refusals = [
+      { status: 400, message: "messages.2: the prompt was flagged as violating our usage policy" },
+      { status: 400, message: "The response was filtered due to the prompt triggering the content management policy." },
+      { status: 400, message: "API key not valid." },
+      { status: 401, message: "The signature of the request is invalid." },
+      { status: 400, message: "Your credit balance is too low." },
+    ];
+    for (const refusal of refusals) await chat.say("Hello", refusal);
+    assert.equal(chat.requests.length, 2 + refusals.length);
+  },
+  async "11: a history that is refused without a reason costs one message"(chat) {
+    await sayAll(chat, "Poison", "2");
+    chat.refuses = (lines) => (lines.includes("user: Poison") ? { status: 400 } : undefined);
+    assert.deepEqual([await chat.say("3"), chat.ending], [[], "refused"]);
+    assert.deepEqual(await chat.say("4", DONE), ["Done."]);
+    assert.deepEqual(await chat.memory(), turnsOf("2", "4"));
+  },
+  async "11: code with an effect of its own is not run again"(chat) {
+    await sayAll(chat, "1", "2");
+    chat.options.data = { processor: "act" };
+    await chat.say("3", TOO_LONG);
+    assert.deepEqual([chat.ending, chat.ran], ["refused", ["audit"]]);
+  },
+};
