@@ -231,13 +231,18 @@ precheck: dev
 test-pinned:
 	$(BIN)/python -m pytest -q $(ORDINARY) --numprocesses 3 --dist loadfile $$(grep -v '^#' tests/quick.txt) $(PINNED_TESTS)
 
-##: test	Run the Rust, Python and TypeScript tests, including those that kill real processes
+##: test	Run the Rust, Python and TypeScript tests of every area, including some that kill real processes
 .PHONY: test
 test:
-	@echo "make: the tests take about 30 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
+	@echo "make: the tests take about 15 minutes on two cores, plus 15 for the first build. For a one-minute check, use 'make quick'."
 	@$(MAKE) --no-print-directory -j2 build linear-check
-	@$(MAKE) --no-print-directory -j2 -o build -o linear-check test-python compile-rust-tests
-	@$(MAKE) --no-print-directory -o build test-rust test-typescript
+	@$(MAKE) --no-print-directory -j2 -o build -o linear-check test-python compile-rust-tests PART=fast
+	@$(MAKE) --no-print-directory -o build test-rust test-typescript PART=fast
+
+##: test-slow	Run the slow Python and TypeScript tests, which `make test` leaves out
+.PHONY: test-slow
+test-slow: build linear-check
+	@$(MAKE) --no-print-directory -o build -o linear-check test-python test-typescript PART=slow
 
 # Optimising the test programs would take longer than it saves. Dependencies keep the wheel's settings.
 OWN_CRATES := $(filter-out lossyfs testing,$(notdir $(wildcard rust/* rust/testing/*)))
@@ -261,23 +266,31 @@ test-rust: prepare
 	$(ON_LINUX) CARGO_TARGET_DIR=$(CACHE)/target-lossyfs cargo test --release --locked --manifest-path rust/testing/lossyfs/Cargo.toml \
 		-- $$($(CAN_MOUNT) && echo --include-ignored)
 
-ORDINARY := -m "not (long or install or compatibility or external)"
+ORDINARY_MARKERS := not (long or install or compatibility or external)
+ORDINARY := -m "$(ORDINARY_MARKERS)"
+# `make test` passes PART=fast, and `make test-slow` passes PART=slow. Without it, the two targets below run both parts.
+MARKERS_fast := and not slow
+MARKERS_slow := and slow
+IN_PART = -m "$(ORDINARY_MARKERS) $(MARKERS_$(PART))"
+TYPESCRIPT_TESTS_ := $(patsubst typescript/%,%,$(wildcard typescript/test/*.test.ts))
+TYPESCRIPT_TESTS_slow := $(patsubst %,test/%.test.ts,conformance feedback memory package process retries tracing)
+TYPESCRIPT_TESTS_fast := $(filter-out $(TYPESCRIPT_TESTS_slow),$(TYPESCRIPT_TESTS_))
 
-##: test-python	Run the Python tests
+##: test-python	Run the Python tests [PART=fast|slow]
 .PHONY: test-python
 test-python: build linear-check
 	@$(ON_LINUX) $(MAKE) --no-print-directory lossyfs
-	$(WITH_NODE) $(BIN)/python -m pytest $(ORDINARY) $(WORKERS) $(call pytest-options,python) \
+	$(WITH_NODE) $(BIN)/python -m pytest $(IN_PART) $(WORKERS) $(call pytest-options,python$(PART:%=-%)) \
 		--ignore tests/failpoints --ignore tests/integrations --ignore tests/manual/test_model_pages.py
-	$(BIN)/python -m tests.integrations $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,integrations)
+	$(BIN)/python -m tests.integrations $(IN_PART) --numprocesses 3 --dist loadfile $(call pytest-options,integrations$(PART:%=-%))
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
 
-##: test-typescript	Run the tests of the TypeScript SDK against real nodes, if Node.js 22.18 or newer is installed
+##: test-typescript	Run the tests of the TypeScript SDK against real nodes, if Node.js 22.18 or newer is installed [PART=fast|slow]
 .PHONY: test-typescript
 test-typescript: build
 	@if $(WITH_NODE) node -e 'process.exit(process.features.typescript ? 0 : 1)' 2>/dev/null; then \
 		$(MAKE) --no-print-directory $(NPM_PACKAGES); \
-		cd typescript && $(WITH_NODE) PYTHON="$(CURDIR)/$(BIN)/python" npm test --silent; \
+		cd typescript && $(WITH_NODE) PYTHON="$(CURDIR)/$(BIN)/python" npm run --silent test-files -- $(TYPESCRIPT_TESTS_$(PART)); \
 	else \
 		echo "make: the TypeScript tests were skipped, because they need Node.js 22.18 or newer. 'make javascript' installs it."; \
 		test -z "$(CI)"; fi
@@ -411,9 +424,9 @@ test-windows: build
 test-long: build
 	$(BIN)/python -m pytest -m long -s
 
-##: verify	Run `gates`, then `test`
+##: verify	Run `gates`, then `test` and `test-slow`
 .PHONY: verify
-verify: gates test
+verify: gates test test-slow
 
 ##: gates	Run `lint`, `lint-javascript` and `docs`, and the checks that need a build (clippy and stubtest)
 .PHONY: gates

@@ -37,7 +37,18 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ["SSL_CERT_FILE"] = str(config.rootpath / "rust/transport/testdata/ca.pem")
 
 
+def _mark_later_cases_slow(items: list[pytest.Item]) -> None:
+    seen = set()
+    for item in items:
+        function = item.nodeid.partition("[")[0]
+        if function in seen and item.get_closest_marker("slow_cases"):
+            item.add_marker(pytest.mark.slow)
+        seen.add(function)
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    _mark_later_cases_slow(items)
     for item in items if PATIENCE != 1 else ():
         own = item.get_closest_marker("timeout")
         item.add_marker(pytest.mark.timeout(PATIENCE * float(own.args[0] if own else config.getini("timeout"))), append=False)

@@ -10,6 +10,7 @@ import re
 from typing import Any
 
 import h11
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -170,6 +171,7 @@ def test_valid_requests_are_parsed_like_h11_however_they_are_split(data: st.Data
 
 @settings(max_examples=1_000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
+@pytest.mark.slow
 def test_nothing_is_accepted_that_h11_rejects_or_parses_differently(data: st.DataObject) -> None:
     raw = data.draw(damaged())
     read, _ = ours(data.draw(pieces(raw)))

@@ -57,6 +57,7 @@ def without_defaults(value, name=""):
 
 @settings(max_examples=600, derandomize=True, deadline=None)
 @given(st.lists(changes(record_changes), max_size=2), changes(request_changes), st.booleans())
+@pytest.mark.slow
 def test_rust_gives_the_commands_that_python_gives(steps, fields, is_batch):
     request = REQUEST | {"steps": [RECORD | one for one in steps]} | ({"task_id": TASK} if is_batch else {}) | fields
     body = json.dumps({"items": [request, request]} if is_batch else request, ensure_ascii=False).encode()

@@ -142,6 +142,7 @@ def test_a_turn_that_was_stopped_in_a_stream_replays(site, words):
 
 
 @pytest.mark.parametrize("requires_approval", [False, True])
+@pytest.mark.slow
 def test_a_turn_that_was_stopped_at_a_tool_replays(site, requires_approval):
     turn = Turn(site, MODEL)
     mails = []

@@ -31,6 +31,7 @@ def scripted_reply(request: Request) -> Reply:
     return Reply(SCRIPT["reply_to"](request.body | {"model": model}))
 
 
+@pytest.mark.slow
 def test_the_printed_cost_is_the_providers_bill_and_the_dashboard_stays(provider, tmp_path):
     provider.script = scripted_reply
     log = tmp_path / "log"
@@ -49,6 +50,7 @@ def test_the_printed_cost_is_the_providers_bill_and_the_dashboard_stays(provider
     assert "writes" in json.dumps(provider.requests[0].body["response_format"])
 
 
+@pytest.mark.slow
 def test_a_failed_graph_is_planned_again_and_a_forgotten_file_fails_the_check(provider, tmp_path):
     files = iter(["../outside.py", "stock.py"])
 

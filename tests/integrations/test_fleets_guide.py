@@ -133,6 +133,7 @@ def test_tool_calls_are_children_and_a_new_supervisor_repeats_no_model_call(
     assert client.cost(task.id)["total"]["money"] == provider.charged["money"] + 30_000
 
 
+@pytest.mark.slow
 def test_the_model_can_correct_its_arguments(client: Client, provider: FakeProvider, start: Start) -> None:
     replies = [Reply(tool_calls=[("find_hotel", {"city": city})]) for city in (7, "Rome")] + [Reply("Booked.")]
     provider.script = lambda request: replies[request.turn]
@@ -145,6 +146,7 @@ def test_the_model_can_correct_its_arguments(client: Client, provider: FakeProvi
     assert "/city" in json.dumps(provider.requests[1].body)
 
 
+@pytest.mark.slow
 def test_remote_questions_are_asked_once_although_the_bridge_is_replaced(
     client: Client, remote: RemoteAgent, start: Start
 ) -> None:
@@ -161,6 +163,7 @@ def test_remote_questions_are_asked_once_although_the_bridge_is_replaced(
     assert (remote.messages, remote.states()) == (["Good morning", "French", "casual"], ["COMPLETED"])
 
 
+@pytest.mark.slow
 def test_stopping_the_bridge_leaves_the_remote_task_running(client: Client, remote: RemoteAgent, start: Start) -> None:
     bridge = start("bridge-1", "bridge.py")
     task = client.submit(Task("translate", "work"))
@@ -173,6 +176,7 @@ def test_stopping_the_bridge_leaves_the_remote_task_running(client: Client, remo
     assert remote.messages == ["work"]
 
 
+@pytest.mark.slow
 def test_an_attempt_that_times_out_leaves_the_remote_task_running(client: Client, remote: RemoteAgent, start: Start) -> None:
     start("bridge", "bridge.py")
     task = client.submit(Task("translate", "work", run_ms=3000, retry=10))
@@ -182,6 +186,7 @@ def test_an_attempt_that_times_out_leaves_the_remote_task_running(client: Client
     assert remote.messages == ["work"]
 
 
+@pytest.mark.slow
 def test_a_message_is_not_repeated_if_the_bridge_dies_while_sending(client: Client, remote: RemoteAgent, start: Start) -> None:
     remote.may_respond.clear()
     bridge = start("bridge-1", "bridge.py")
@@ -195,6 +200,7 @@ def test_a_message_is_not_repeated_if_the_bridge_dies_while_sending(client: Clie
     assert remote.messages == ["work"]
 
 
+@pytest.mark.slow
 def test_an_answer_is_not_repeated_if_the_bridge_dies_while_sending(client: Client, remote: RemoteAgent, start: Start) -> None:
     bridge = start("bridge-1", "bridge.py")
     task = client.submit(Task("translate", "Good morning"))
@@ -218,6 +224,7 @@ def test_a_failed_remote_task_fails_the_task(client: Client, remote: RemoteAgent
 
 
 @pytest.mark.parametrize("moment", ["sending", "working", "asking"])
+@pytest.mark.slow_cases
 def test_cancelling_the_task_cancels_the_remote_task(moment: str, client: Client, remote: RemoteAgent, start: Start) -> None:
     bridge = start("bridge-1", "bridge.py")
     if moment == "sending":

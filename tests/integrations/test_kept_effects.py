@@ -45,6 +45,7 @@ def site(cluster):
 
 @pytest.mark.parametrize("run", [with_runner, with_pydantic_ai, with_agents_sdk, with_langchain, with_durable_graph])
 @pytest.mark.parametrize("amount", [30, 25])
+@pytest.mark.slow_cases
 def test_a_fork_and_a_retry_pay_once(site, provider, run, amount):
     async def work(ctx, data):
         await run(refund)

@@ -73,6 +73,7 @@ def test_identical_tool_calls_are_approved_separately():
     assert finish(task_for(parallel(tools=calling(pay, ["5", "5"]))), lambda _: next(answers))[0] == ["yes", "no"]
 
 
+@pytest.mark.slow
 def test_a_node_and_its_tool_calls_keep_their_own_answers_through_any_crash():
     def confirm(item: str):
         """Asks."""

@@ -68,6 +68,7 @@ def test_without_a_budget_no_limit_is_sent(provider, way):
     assert run(lambda ctx: ask(way), None)[0] == TEXT and limit_of(provider.requests[0].body) is None
 
 
+@pytest.mark.slow
 def test_generated_workloads_stay_within_their_limits(cluster, provider):
     report, problems = bills.campaign(cluster.url, provider, range(8), 0)
     assert not problems and report["completed"] and report["failed"]
@@ -230,6 +231,7 @@ async def spender(ctx, data):
 
 
 @pytest.mark.parametrize("job", [consumer, enclosed, spender])
+@pytest.mark.slow_cases
 def test_a_large_reservation_does_not_stop_a_program_that_fits(cluster, provider, job):
     provider.delay_s, agent = 0.5, Agent(cluster.url, slots=4, drain_grace_s=0)
     agent.add(job.__name__, job)

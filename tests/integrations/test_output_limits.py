@@ -182,6 +182,7 @@ def test_a_servers_own_cut_is_returned(provider, stream):
 
 @streams
 @pytest.mark.parametrize("way", LIBRARIES)
+@pytest.mark.slow_cases
 def test_every_api_gets_a_limit(provider, way, stream):
     provider.script = longest_reply
     result, task = in_memory(lambda: ask(way, provider.url, stream=stream), 21_000)

@@ -50,6 +50,7 @@ def check(provider, function):
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize("model", ["openai/gpt-4o", "anthropic/claude-haiku-4-5"])
+@pytest.mark.slow_cases
 def test_litellm(provider, litellm, model, stream, is_async):
     options = {"stream": stream}
 

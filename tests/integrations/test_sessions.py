@@ -81,6 +81,7 @@ def tool_then_text(request: Request) -> Reply:
 
 @pytest.mark.parametrize("framework", [agents_sdk, streamed_agents_sdk, pydantic, langchain])
 @pytest.mark.parametrize(("last", "remembered"), [(None, [0, 1, 2, 3]), (6, [2, 3]), (0, [3])])
+@pytest.mark.slow_cases
 def test_each_message_is_stored_once_and_a_window_starts_at_a_question(provider, monkeypatch, framework, last, remembered):
     monkeypatch.setattr(Request, "turn", property(lambda _: len(provider.requests)))  # This makes the calls' ids unique.
     run, session, provider.script = framework(last), MemorySession(), tool_then_text
@@ -461,6 +462,7 @@ def test_each_request_has_one_copy_of_the_processed_history(provider, processor,
 
 
 @pytest.mark.parametrize(("is_legacy", "copies"), [(False, 1), (True, 2)])
+@pytest.mark.slow
 def test_a_run_that_an_older_sdk_began_still_adds_the_history_to_each_request(provider, is_legacy, copies):
     provider.script = tool_then_text
     chat = Chat(provider, after=[ProcessHistory(mask)])

@@ -150,12 +150,14 @@ def compare(program, way):
 
 @pytest.mark.parametrize("way", RECORDED + DURABLE)
 @pytest.mark.parametrize("program", [whole_and_streamed, parallel, under_a_rate_limit, without_usage, after(400)])
+@pytest.mark.slow_cases
 def test_a_program_runs_as_it_would_without_us(program, way):
     compare(program, way)
 
 
 @pytest.mark.parametrize("way", RECORDED)
 @pytest.mark.parametrize("program", [after(429, retry_after_ms=2_100), after(503), after(503, stream=True), after(500)])
+@pytest.mark.slow_cases
 def test_an_error_reaches_the_library(program, way):
     compare(program, way)
 

@@ -13,6 +13,7 @@ from tests.support.cluster import Node
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("page", [page for page in MODEL_PAGES if read_blocks(ROOT / page)])
+@pytest.mark.slow_cases
 def test_examples_run_as_printed(page: str, node: Node, tmp_path: Path) -> None:
     with FakeProvider() as provider:
         # The SDKs take long to compile, so these pages use the bytecode that was written when the packages were installed.

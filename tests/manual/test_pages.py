@@ -25,6 +25,7 @@ PAGES = [page for page in ALL_PAGES if not page.startswith(tuple(RUN_ELSEWHERE))
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("page", [page for page in PAGES if page not in MODEL_PAGES and read_blocks(ROOT / page)])
+@pytest.mark.slow_cases
 def test_examples_run_as_printed(page: str, node: Node, tmp_path: Path) -> None:
     reader = Reader(node, tmp_path, {})
     try:

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.cluster
 ENTRIES = "SELECT kind, status, cancelled, question ->> 'prompt' FROM task_steps ORDER BY kind, status"
 
 
+@pytest.mark.slow
 async def test_entries_and_warnings_follow_an_answer_and_a_fork(database: Database, node: Cluster) -> None:  # noqa: F811
     attempts = itertools.count()
 

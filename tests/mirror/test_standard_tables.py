@@ -98,6 +98,7 @@ async def run_workload(fleet, choice):
     await client.cancel((await client.submit(Task("nobody"))).id)
 
 
+@pytest.mark.slow
 async def test_every_column_equals_the_api_after_retries_kills_and_a_cut_link(database):
     await database.session.execute(TASKS + LOG + NODES)
     defined = await database.rows(DEFINITIONS)
@@ -155,6 +156,7 @@ async def test_the_option_creates_the_same_tables_as_the_users_statements(databa
     assert await database.rows(DEFINITIONS) == defined
 
 
+@pytest.mark.slow
 async def test_an_existing_mirror_adopts_tables_only_with_the_option(database, node):  # noqa: F811
     async with AsyncClient(node.servers) as client:
         await client.submit(Task("earlier"))
@@ -202,6 +204,7 @@ async def test_a_table_that_cannot_be_adopted_is_named_with_the_cause(database, 
     assert await database.rows("SELECT to_regclass('tasks')") == [(None,)]
 
 
+@pytest.mark.slow
 async def test_a_users_rows_in_distributed_tasks_are_left_alone(database, node):  # noqa: F811
     await database.session.execute(f"{TASKS} INSERT INTO distributed_tasks VALUES ('{9:032x}', NULL, 'mine', '1', 'ready')")
     async with AsyncClient(node.servers) as client, mirror(database, node):
@@ -212,6 +215,7 @@ async def test_a_users_rows_in_distributed_tasks_are_left_alone(database, node):
         await migrate(database.session, standard_tables=True)
 
 
+@pytest.mark.slow
 async def test_checked_at_stands_still_while_the_cluster_has_no_leader(database):
     checked_at = "SELECT checked_at FROM mirror_status"
     with Cluster(3, timers=QUICK_ELECTIONS) as cluster:

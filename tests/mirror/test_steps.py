@@ -102,6 +102,7 @@ async def test_steps_match_the_api_before_and_after_a_retry(database: Database, 
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_steps_are_added_and_deleted_without_a_task_event(database: Database, node: Cluster) -> None:
     """The table follows one attempt as it starts an effect, finishes it, deletes its steps and reuses the effect's name."""
     go_on = asyncio.Semaphore(0)
@@ -144,6 +145,7 @@ async def test_a_finished_child_is_mirrored_while_its_parent_waits_for_another(d
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_each_step_of_a_thousand_rounds_is_read_once(
     database: Database, node: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

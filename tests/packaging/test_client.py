@@ -41,6 +41,7 @@ def test_every_public_name_can_be_imported():
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_an_agent_works_and_drains_at_ctrl_c(tmp_path):
     with Cluster(1) as cluster:
         arguments = ["agent", "taskquorum.demo.basic:agent", "--json", "--server", cluster.servers]

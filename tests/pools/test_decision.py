@@ -176,6 +176,7 @@ class PoolProcess:
 
 
 @pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 100, 25)], ids=str)
+@pytest.mark.slow_cases
 def test_two_racing_processes_keep_the_maximum_finish_the_work_and_leave_no_job(seeds: range) -> None:
     for seed in seeds:
         rng = random.Random(seed)

@@ -132,6 +132,7 @@ def pool(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
     stop_all(process for _, process in pool.engine.running.values())
 
 
+@pytest.mark.slow
 def test_a_changed_file_replaces_an_agent_after_its_task(pool: Pool, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     pool.start(minimum=1)
     long = pool.submit(str(tmp_path / "gate"))
@@ -160,6 +161,7 @@ def test_a_changed_file_whose_engine_cannot_be_opened_does_not_stop_the_pool(
     assert pool.result(pool.submit()) == "1"
 
 
+@pytest.mark.slow
 def test_the_pool_outlasts_outages_of_the_engine_and_the_cluster(pool: Pool, cluster: Cluster) -> None:
     pool.start(agent={"idle": 1})
     pool.engine.outage = "the engine at https://user:hidden@engine does not respond"
@@ -195,6 +197,7 @@ def test_a_rejected_token_ends_the_pool_at_its_start(pool: Pool) -> None:
         PoolLoop(pool.file, "ray", pool.engine.open, client, pool.servers).run()
 
 
+@pytest.mark.slow
 def test_an_empty_pool_starts_an_agent_for_the_task_of_a_killed_one(pool: Pool, tmp_path: Path) -> None:
     pool.start()
     task = pool.submit(str(tmp_path / "gate"))

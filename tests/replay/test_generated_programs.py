@@ -15,6 +15,7 @@ from tests.replay.virtual_loop import abandoning_coroutines
 
 
 @pytest.mark.parametrize(("position", "feature"), list(enumerate(FEATURES)), ids=list(FEATURES))
+@pytest.mark.slow_cases
 def test_no_run_is_wrong_under_strict_replay(position: int, feature: str) -> None:
     tally = run_campaign(Setup("strict", Mix(frozenset({feature}))), range(100 * position, 100 * position + 20), runs=60)
     assert tally.runs.total() >= 60 and tally.count(SILENTLY_WRONG, WARNED, STUCK) == 0, (
@@ -24,12 +25,14 @@ def test_no_run_is_wrong_under_strict_replay(position: int, feature: str) -> Non
 
 
 @pytest.mark.parametrize("feature", sorted(HARD_CASES))
+@pytest.mark.slow_cases
 def test_no_run_is_wrong_when_warnings_are_failures(feature):
     setup = Setup("failing", Mix(frozenset({feature})))
     tally = run_campaign(setup, range(7, 12))
     assert tally.runs.total() >= 40 and tally.count(*setup.faults) == 0, tally
 
 
+@pytest.mark.slow
 def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() -> None:
     tally = run_campaign(Setup("strict", MIXES["basic"]), range(20), runs=200)
     assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, SILENTLY_WRONG, CAUTIONED, WARNED, STUCK) == 0, (
@@ -37,6 +40,7 @@ def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() 
     )
 
 
+@pytest.mark.slow
 def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
     tally = run_campaign(Setup("default", MIXES["prototype"]), range(20), runs=300)
     assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode default\n{tally}"
@@ -49,6 +53,7 @@ def test_a_setup_effect_needs_a_decision_after_each_checkpoint():
     assert tally.count(RIGHT) and tally.count(*setup.faults) == 0, tally
 
 
+@pytest.mark.slow
 def test_the_shortcuts_for_a_lone_step_change_no_journal():
     setup = Setup("strict", MIXES["full"])
     with abandoning_coroutines():
@@ -60,6 +65,7 @@ def test_the_shortcuts_for_a_lone_step_change_no_journal():
             assert (short.observed, short.world.task.store.rows) == (long.observed, long.world.task.store.rows), seed
 
 
+@pytest.mark.slow
 def test_no_run_is_wrong_without_the_shortcuts():
     setup = Setup("strict", MIXES["full"])
     with without_shortcuts():
@@ -68,6 +74,7 @@ def test_no_run_is_wrong_without_the_shortcuts():
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=[f"rule {bug.rule}: {bug.description}" for bug in BUGS])
+@pytest.mark.slow_cases
 def test_the_generator_finds_a_planted_bug(bug: Bug) -> None:
     assert finding(bug, bug.seed), "Look for a new seed with `python -m tests.replay.planted_bugs --search`."
 

@@ -260,6 +260,7 @@ def summary_of_task(task: Mapping[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TASKQUORUM_REPLAY_SEQUENCES", "8"))))
+@pytest.mark.slow_cases
 def test_the_journal_in_memory_responds_like_a_node(node: Node, seed: int) -> None:
     twins = Twins(node, seed)
     try:

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.slow
 def test_no_program_goes_wrong_when_agents_and_the_leader_are_killed() -> None:
     verdicts, kills = run_on_real_nodes(range(24), kills=3)
     assert kills >= 2, "an agent and the leader were killed"

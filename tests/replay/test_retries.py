@@ -24,6 +24,7 @@ BUGS = {
 """Each bug has the seed at which the search starts, and a replacement for one function."""
 
 
+@pytest.mark.slow
 def test_no_kept_payment_is_made_again():
     tally = total(map(check_seed, SEEDS))
     assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
@@ -37,6 +38,7 @@ def test_decisions_about_parallel_effects_inside_effects_come_to_an_end():
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("with_graphs", [False, True])
+@pytest.mark.slow
 def test_no_kept_payment_is_made_again_on_a_real_node(with_graphs):
     tally = Tally()
     with LocalCluster() as cluster:

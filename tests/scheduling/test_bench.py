@@ -27,6 +27,7 @@ def swf(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_the_report_has_the_expected_format(swf: Path, tmp_path: Path) -> None:
     out, decisions = tmp_path / "out.json", tmp_path / "decisions.ndjson"
     assert main(["lublin", "--data", str(swf), "--json", str(out), "--decisions", str(decisions), "--starts", "0,400"]) == 0
@@ -74,6 +75,7 @@ def test_the_policys_order_beats_fifo_and_random_order() -> None:
     assert ours < 0.8 * fifo and ours < 0.8 * chance
 
 
+@pytest.mark.slow
 def test_the_ageing_curve_marks_the_constant_in_use(swf: Path, tmp_path: Path) -> None:
     """A larger ageing constant increases the longest wait. At the shipped constant, the result equals that of the real policy."""
     out = tmp_path / "ageing.json"
@@ -90,6 +92,7 @@ def test_the_ageing_curve_marks_the_constant_in_use(swf: Path, tmp_path: Path) -
     assert f"{k.AGEING_DURATIONS:g} serves" in page([report], {})
 
 
+@pytest.mark.slow
 def test_a_flooding_tenant_does_not_reduce_the_shares_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fair, "WINDOWS", 1)
     monkeypatch.setattr(fair, "SPAN_S", fair.WARM_S + fair.WINDOW_S)

@@ -94,6 +94,7 @@ def test_a_kernel_releases_the_gil() -> None:
 
 
 @pytest.mark.parametrize("compiler", ["/no/such/compiler", """sh -c 'echo unusable > "$3"'"""], ids=["missing", "unusable"])
+@pytest.mark.slow
 def test_kernels_are_linked_in_memory_if_no_shared_library_can_be_loaded(compiler: str, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", COMPILE, tmp_path], env=os.environ | {"CC": compiler}, timeout=300, check=True)
     (path,) = tmp_path.iterdir()

@@ -141,6 +141,7 @@ def shown_on_failure(cluster, workers):
         raise
 
 
+@pytest.mark.slow_cases
 def test_all_work_ends_safely_and_no_task_waits_without_a_reason(seed):
     draw = random.Random(seed)
     workers = [draw_worker(draw, f"agent-{number}") for number in range(draw.randint(2, 6))]

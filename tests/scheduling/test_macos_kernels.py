@@ -26,6 +26,7 @@ LC_SYMTAB = 2
 
 @pytest.mark.timeout(1_500)
 @pytest.mark.parametrize("kernels", ["one", "all"])
+@pytest.mark.slow_cases
 def test_the_kernels_load_far_from_the_c_library(kernels):
     command = [sys.executable, "-m", "tests.scheduling.test_macos_kernels", kernels]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=1_400, check=False)

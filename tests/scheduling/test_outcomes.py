@@ -49,6 +49,7 @@ def usual():
     return results()
 
 
+@pytest.mark.slow
 def test_jobs_finish_sooner_than_in_a_plain_queue(usual):
     assert usual["all"].choices <= 0.95
     assert usual[SMALL_JOB].choices <= 2.0
@@ -64,6 +65,7 @@ def use_memory(worker):
 
 
 @pytest.mark.parametrize("options", [{"change": rename}, {"change": use_memory}, {"is_direct": False}])
+@pytest.mark.slow
 def test_names_memory_and_shortcuts_change_little(usual, options):
     assert results(**options)["all"].choices == pytest.approx(usual["all"].choices, abs=0.03)
 

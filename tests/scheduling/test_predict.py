@@ -32,6 +32,7 @@ def one_by_one(policy: Policy, seconds: np.ndarray, sizes: np.ndarray | None = N
 
 
 @pytest.mark.parametrize("spread", [0.2, 1.0])
+@pytest.mark.slow_cases
 def test_the_p90_covers_nine_of_ten_tasks(spread: float) -> None:
     """For 4,000 lognormal durations, the p90 predicted at each task's start covers 88 to 92 % of them."""
     policy, batch = start([class_told(0)], [agent_told(0)])
@@ -102,6 +103,7 @@ def p50s(starts: list[int], lasts: list[int], at_once: int) -> np.ndarray:
 
 @pytest.mark.parametrize("spread", [0.3, 1.5, 2.0])
 @pytest.mark.parametrize("at_once", [8, 64])
+@pytest.mark.slow_cases
 def test_under_a_steady_load_of_unequal_tasks_the_p50_is_their_median(spread: float, at_once: int) -> None:
     """Tasks with a median of 0.3 s arrive at random, and on average `at_once` of them are running.
 

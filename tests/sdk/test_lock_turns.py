@@ -255,6 +255,7 @@ def test_all_processes_of_the_command_exit_when_lock_run_is_killed(tmp_path: Pat
         os.close(ended)
 
 
+@pytest.mark.slow
 def test_lock_run_stops_the_command_before_an_unrenewed_lock_expires(
     tmp_path: Path, url: str, proxy: RecordingProxy, door: str
 ) -> None:

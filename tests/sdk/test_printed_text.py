@@ -147,6 +147,7 @@ def test_a_json_log_line_preserves_the_text_and_escapes_control_characters() -> 
     assert not controls(line, "") and json.loads(line)["message"] == TEXT[:-2]
 
 
+@pytest.mark.slow
 def test_importing_the_package_before_pytest_gives_no_warning(tmp_path: Path) -> None:
     (tmp_path / "test_nothing.py").write_text("def test_nothing(): assert 1 + 1 == 2\n")
     program = "import taskquorum, pytest; raise SystemExit(pytest.main(['-q', '-W', 'error', '-p', 'taskquorum']))"

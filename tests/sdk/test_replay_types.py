@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 SOURCES = Path(__file__).resolve().parents[2] / "pysrc"
 
 # With --strict, mypy reports a `type: ignore` that is not needed, so each one asserts an error.
@@ -59,6 +61,7 @@ async def keywords(ctx: Context) -> None:
 """
 
 
+@pytest.mark.slow
 def test_mypy_infers_the_types_of_durable_calls(tmp_path: Path) -> None:
     (tmp_path / "sample.py").write_text(SAMPLE)
     settings = f"[mypy]\nmypy_path = {SOURCES}\nfollow_imports = silent\ndisable_error_code = empty-body\n"

@@ -7,6 +7,8 @@ import typing
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 from taskquorum import Client, Page, TaskState
 from tools import response_types
 
@@ -68,6 +70,7 @@ def test_a_page_can_be_created_with_its_item_type():
     assert Page[dict]([{}], None, 1) == Page([{}], None, 1)
 
 
+@pytest.mark.slow
 def test_mypy_accepts_the_readme_and_reports_a_misspelt_key(tmp_path):
     readme = (ROOT / "README.md").read_text()
     for plain, typed in TYPED.items():

@@ -292,6 +292,7 @@ def test_errors_of_urllib_keep_their_code_and_reason(url: str) -> None:
 
 
 @pytest.mark.parametrize("library", ["openai", "anthropic"])
+@pytest.mark.slow
 def test_errors_of_model_providers_keep_their_body_and_response(url: str, library: str) -> None:
     sdk = pytest.importorskip(library)
     make = sdk.OpenAI if library == "openai" else sdk.Anthropic

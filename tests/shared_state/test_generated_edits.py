@@ -8,6 +8,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.slow
 async def test_every_document_ends_as_if_its_tasks_had_taken_turns():
     outcomes, _ = await edit_documents(range(1, 121))
     reports = [outcome.report() for outcome in outcomes if any(outcome.faults())]

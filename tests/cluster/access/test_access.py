@@ -168,6 +168,7 @@ def test_the_command_line_sends_its_token(guarded: Cluster, tmp_path: Path) -> N
     assert "cli" in run("token", "list", TASKQUORUM_TOKEN=ADMIN).stdout
 
 
+@pytest.mark.slow
 def test_tokens_and_certificates_are_rotated_without_downtime(tmp_path: Path) -> None:
     """Rotates the admin token and then the CA of a running cluster.
 

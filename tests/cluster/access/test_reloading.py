@@ -18,6 +18,7 @@ OLD_TOKEN = "a1" * 32
 NEW_TOKEN = "b2" * 32
 
 
+@pytest.mark.slow
 def test_a_half_copied_certificate_raises_an_alert_and_tokens_are_still_reloaded(tmp_path: Path) -> None:
     cluster = Cluster(1, settings="[alerts]\nreload_failing_s = 0.5\nclear_s = 0\n")
     [node] = cluster.nodes.values()

@@ -23,6 +23,7 @@ ADDITIONS: dict[str, tuple[str, str, dict[str, Any]]] = {
 }
 
 
+@pytest.mark.slow
 def test_a_full_share_blocks_only_its_own_tenant_even_after_a_leader_change(cluster: Cluster) -> None:
     def add(share: str, tenant: str, name: str) -> tuple[int, str]:
         method, path, body = ADDITIONS[share]

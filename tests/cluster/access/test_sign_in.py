@@ -304,6 +304,7 @@ def test_metadata_of_another_issuer_or_without_https_is_refused(node, provider):
         assert why in without_token(node, "GET").body["detail"]
 
 
+@pytest.mark.slow
 def test_a_provider_that_hangs_affects_no_other_request(node, provider):
     arrived, released = threading.Event(), threading.Event()
     provider.faults[METADATA] = lambda: (arrived.set(), released.wait(30), (500, {}))[-1]

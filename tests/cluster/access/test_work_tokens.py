@@ -93,6 +93,7 @@ def path_of(pattern: str, object_id: str) -> str:
 
 
 @pytest.mark.parametrize("tenant", ["default", "*"])
+@pytest.mark.slow_cases
 def test_a_work_token_cannot_act_for_the_agent_of_another_token(guarded: Cluster, tenant: str) -> None:
     attempt, other = running_attempt(guarded), Caller(guarded, "work", "submit", tenant=tenant)
     before = attempt.owner("GET", f"/tasks/distributed/{attempt.task_id}").body

@@ -22,6 +22,7 @@ MIB = 1 << 20
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.slow
 def test_blobs_are_kept_in_a_bucket(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, serving
 ) -> None:

@@ -78,6 +78,7 @@ def delete_all_copies(cluster: Cluster, blob: Blob) -> None:
     target.unlink()
 
 
+@pytest.mark.slow
 def test_blobs_survive_replacing_every_node_in_turn(cluster: Cluster) -> None:
     blobs = stored(cluster, 0, 100, *[9 * MIB] * 4)
     for node in cluster.nodes.values():
@@ -88,6 +89,7 @@ def test_blobs_survive_replacing_every_node_in_turn(cluster: Cluster) -> None:
         assert node.call("GET", "/cluster/status").body["blobs"] == {"count": 6, "bytes": 36 * MIB + 100, "missing": 0}
 
 
+@pytest.mark.slow
 def test_a_node_that_catches_up_from_a_snapshot_gets_the_current_blobs() -> None:
     cluster = Cluster(3, timers=QUICK_ELECTIONS)
     cluster.configure("[node]\nkeep_entries = 10\nflush_log_bytes = 65536\nflush_dirty_ms = 100\n")
@@ -157,6 +159,7 @@ def test_an_upload_is_not_acknowledged_with_only_one_copy(cluster: Cluster) -> N
         assert b"\ntaskquorum_blobs_missing 1.0" in lacking.call("GET", "/metrics").raw
 
 
+@pytest.mark.slow
 def test_damaged_files_are_never_served_and_are_replaced(cluster: Cluster) -> None:
     blobs = stored(cluster, 100, 9 * MIB, 50, 60)
     wait_copied(cluster, *blobs)
@@ -172,6 +175,7 @@ def test_damaged_files_are_never_served_and_are_replaced(cluster: Cluster) -> No
     assert {path.name for path in (small.parent / "damaged").iterdir()} == {small.name, big.name, unread.name}
 
 
+@pytest.mark.slow
 def test_a_verification_that_is_requested_during_another_checks_every_file(cluster: Cluster) -> None:
     blobs = stored(cluster, 100, 100)
     wait_copied(cluster, *blobs)
@@ -192,6 +196,7 @@ def test_a_verification_that_is_requested_during_another_checks_every_file(clust
         until(lambda: has_sound_files(cluster, node, only_first), "the first file is repaired again")
 
 
+@pytest.mark.slow
 def test_a_blob_without_a_copy_is_lost_until_it_is_uploaded_again(cluster: Cluster, tmp_path: Path) -> None:
     ((blob, content),) = stored(cluster, 100).items()
     wait_copied(cluster, blob)
@@ -233,6 +238,7 @@ def test_a_blob_is_deleted_when_nothing_refers_to_it(cluster: Cluster) -> None:
         assert set(listed(leader)) == left and client.read_blob(client.upload_blob(bytes([1]))) == bytes([1])
 
 
+@pytest.mark.slow
 def test_a_backup_includes_blobs_that_its_node_has_no_copy_of(cluster: Cluster, tmp_path: Path) -> None:
     node, file = cluster.follower(), tmp_path / "state.tqb"
     (cluster.data[node.name] / "blobs").write_text("no folder")
@@ -257,6 +263,7 @@ def test_a_backup_includes_blobs_that_its_node_has_no_copy_of(cluster: Cluster, 
         verify_backup(file)
 
 
+@pytest.mark.slow
 def test_an_observer_relays_blobs_and_stores_none(cluster: Cluster) -> None:
     with observer_node(cluster, "observer-1") as observer:
         cluster.wait_ready(observer)
@@ -268,6 +275,7 @@ def test_an_observer_relays_blobs_and_stores_none(cluster: Cluster) -> None:
         assert not list(cluster.directory.glob("observer-1/blobs"))
 
 
+@pytest.mark.slow
 def test_a_node_stops_in_the_middle_of_a_download(cluster: Cluster) -> None:
     """A stalled download does not block the node's shutdown, and the client sees an error instead of a truncated blob."""
     (blob,) = stored(cluster, 32 * MIB)

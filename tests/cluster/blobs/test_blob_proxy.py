@@ -82,6 +82,7 @@ async def test_the_error_names_a_proxy_that_refuses_even_the_smallest_part(proxy
 
 
 @pytest.mark.parametrize("status", [200, 404, 408, 429, 500, 502, 503, 507])
+@pytest.mark.slow_cases
 async def test_an_interrupted_offload_can_be_retried_and_sends_nothing_twice(node: Cluster, proxy: Proxy, status: int) -> None:
     """The retry uses a second proxy, because a request that the client has given up on may still be waiting at the first."""
     raw = b'"%b"' % os.urandom(1_500_000).hex().encode()

@@ -40,6 +40,7 @@ async def echo(ctx, data):
 # ---- large values, which the SDK stores as blobs automatically -----------------------------------
 
 
+@pytest.mark.slow
 async def test_large_data_and_results_arrive_whole(shared: Cluster) -> None:
     values = [large(), {"text": large(9)}, "x" * (MIB - 2), "x" * (MIB - 1), "small"]
     async with fleet_of(shared, echo) as fleet:
@@ -152,6 +153,7 @@ async def test_typed_functions_accept_and_return_blobs(shared: Cluster, tmp_path
 
 
 @pytest.mark.parametrize("size", [0, 1, 4 * MIB, 9 * MIB + 1])
+@pytest.mark.slow_cases
 def test_the_command_line_stores_and_fetches_a_file(shared: Cluster, tmp_path: Path, size: int) -> None:
     def run(*arguments: object) -> subprocess.CompletedProcess[str]:
         line = [sys.executable, "-m", "taskquorum", *map(str, arguments), "--server", shared.follower().url]

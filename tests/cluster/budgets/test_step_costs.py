@@ -35,6 +35,7 @@ async def question_of(client: AsyncClient, budget: str, after: int = 0) -> dict:
     return question
 
 
+@pytest.mark.slow
 async def test_a_quota_counts_calls_and_not_tasks(shared: Cluster) -> None:
     """With 10 requests per minute and 15 tasks of 5 calls each, 10 calls run at once and the eleventh has to wait."""
     quota, calls, tenth = uuid.uuid4().hex, [], asyncio.Event()

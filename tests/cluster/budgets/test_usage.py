@@ -61,6 +61,7 @@ def run_one(node: Node, name: str) -> None:
     assert node.call("DELETE", f"/agents/{name}").status < 300
 
 
+@pytest.mark.slow
 def test_everything_is_counted_once_across_nodes_replays_and_leaders() -> None:
     with Cluster(3, timers=QUICK_ELECTIONS) as cluster:
         nodes, old_leader = list(cluster.nodes.values()), cluster.leader()

@@ -25,6 +25,7 @@ async def plus_one(ctx: Context, number: int) -> int:
 
 @pytest.mark.parametrize("slots", [1, 2, 8])
 @pytest.mark.parametrize("is_plain", [False, True])
+@pytest.mark.slow_cases
 async def test_no_update_is_lost_however_few_slots_there_are(shared: Cluster, slots: int, is_plain: bool) -> None:
     store = {"count": 0}
 

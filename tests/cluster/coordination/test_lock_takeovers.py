@@ -63,6 +63,7 @@ async def test_a_takeover_interrupts_a_block_among_many_held_locks(node: Node) -
                 pytest.fail("the block was not interrupted")
 
 
+@pytest.mark.slow
 async def test_checks_write_nothing_and_their_failure_does_not_end_the_block(proxy: RecordingProxy) -> None:
     async with AsyncClient(proxy.url, token=ADMIN) as client, client.lock("quiet", ttl=TTL_S) as lock:
         await proxy.received("/locks/quiet")

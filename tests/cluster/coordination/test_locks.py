@@ -27,6 +27,7 @@ def queue(node: Node, name: str) -> list[Any]:
     return [wait["owner"] for wait in node.call("GET", f"/locks/{name}").body["queue"]]
 
 
+@pytest.mark.slow
 def test_a_release_at_one_node_ends_the_wait_at_another(shared: Cluster) -> None:
     one, other, third = shared.nodes.values()
     first = acquire(one, "door", "a").body["token"]

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
 
 
+@pytest.mark.slow
 def test_earlier_revisions_can_be_read_on_any_node(shared: Cluster) -> None:
     first, second = shared.leader(), shared.follower()
     with Client(first.url) as client:

@@ -90,6 +90,7 @@ def without_collector():
 @pytest.mark.parametrize(
     "function", [in_turn, in_parallel, nested, handles_an_error, fails, sleeps, sleeps_in_branches, streams, forgets]
 )
+@pytest.mark.slow_cases
 def test_finished_tasks_leave_no_data_behind(function, site, without_collector):
     def run():
         assert site.run(function, fetch("data")).succeeded == (function is not fails)

@@ -139,6 +139,7 @@ async def test_the_versions_that_a_client_chose_survive_a_hand_back_and_a_retry(
         (["write"], None, [1, "undone"], []),
     ],
 )
+@pytest.mark.slow_cases
 async def test_a_task_that_is_cancelled_during_a_deploy_cleans_up_or_warns(deploy, steps, successor, ran, warnings):
     async with deploy.release("1", ["write"]):
         task = await deploy.waiting(1)

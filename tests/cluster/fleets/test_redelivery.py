@@ -21,6 +21,7 @@ pytestmark = pytest.mark.cluster
         ("steps", {"steps": [{"name": "pay", "status": "completed", "result": 1}]}, {"has_steps": True}),
     ],
 )
+@pytest.mark.slow
 def test_a_restarted_node_delivers_an_attempt_with_its_last_write(route, work, expected):
     """Until a leader is elected, a restarted node does not know that the last entry in its log is committed."""
     with Cluster(3) as cluster:

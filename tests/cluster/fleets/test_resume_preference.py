@@ -28,6 +28,7 @@ async def serving_agent(cluster: Cluster, slots: int, functions: dict[str, Calla
         await serving
 
 
+@pytest.mark.slow
 async def test_sequential_calls_come_back_to_the_same_agent(shared: Cluster) -> None:
     """The first agent always has more load, so the parent stays there only because the scheduler prefers its last agent."""
     agents, release = [], asyncio.Event()

@@ -30,6 +30,7 @@ def pause(cluster, node):
 
 
 @pytest.mark.parametrize(("nodes", "fault"), [(1, restart), (3, restart), (1, pause)])
+@pytest.mark.slow
 def test_a_running_step_and_a_lock_survive(nodes, fault):
     calls, is_over = [], threading.Event()
 

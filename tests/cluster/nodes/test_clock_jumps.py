@@ -11,6 +11,7 @@ pytestmark = pytest.mark.skipif(not FAKETIME.exists(), reason="needs libfaketime
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.slow
 def test_a_clock_that_is_a_month_ahead_deletes_nothing(nodes, tmp_path):
     (offset := tmp_path / "offset").write_text("+0")
     cluster = Cluster(nodes)

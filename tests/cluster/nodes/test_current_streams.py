@@ -42,6 +42,7 @@ async def next_key(watch):
     return (await asyncio.wait_for(anext(watch), TIMEOUT_S)).id
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_cut_off_keeps_only_local_streams(nodes, links):
     node = nodes.follower()
     async with AsyncClient(nodes.servers) as client:
@@ -66,6 +67,7 @@ async def test_a_watch_continues_on_another_node(nodes, links):
         await watch.aclose()
 
 
+@pytest.mark.slow
 async def test_a_watch_with_one_address_waits_for_its_node_and_misses_nothing(nodes, links):
     node, leader = nodes.follower(), nodes.leader()
     async with AsyncClient(node.url, timeout_s=2) as watcher, AsyncClient(leader.url) as writer:
@@ -83,6 +85,7 @@ async def test_a_watch_with_one_address_waits_for_its_node_and_misses_nothing(no
         await watch.aclose()
 
 
+@pytest.mark.slow
 async def test_a_change_of_leader_ends_no_watch(nodes):
     leader = nodes.leader()
     node = nodes.follower()
@@ -93,6 +96,7 @@ async def test_a_change_of_leader_ends_no_watch(nodes):
         assert still_open(streams) == CURRENT
 
 
+@pytest.mark.slow
 async def test_a_followed_task_leaves_a_frozen_leader(nodes):
     leader = nodes.leader()
     node = nodes.follower()

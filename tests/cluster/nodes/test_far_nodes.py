@@ -31,6 +31,7 @@ def test_every_node_reads_and_writes(far: Cluster) -> None:
         assert node.call("GET", "/state/far").body["value"] == number
 
 
+@pytest.mark.slow
 def test_an_agent_keeps_its_lease(far: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
     """The task runs for longer than the 4 s lease, so it completes on its first attempt only if the lease is renewed."""
     servers = [node.url for node in far.nodes.values()]

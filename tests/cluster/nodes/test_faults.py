@@ -88,6 +88,7 @@ def run_kills(cluster: Cluster, kills: int, seed: int) -> tuple[int, int]:
     return len(writer.acked), max(len(ids) for ids in lost.values())
 
 
+@pytest.mark.slow
 def test_random_kills_lose_nothing(cluster: Cluster) -> None:
     acked, lost = run_kills(cluster, 4, seed=1)
     print(f"4 kills -9 under load: {acked} acknowledged, {lost} lost")
@@ -137,6 +138,7 @@ def test_all_nodes_killed_at_once_keep_every_acknowledged_task(cluster: Cluster)
     assert False not in hashes, "no replica may differ"
 
 
+@pytest.mark.slow
 def test_a_wiped_node_waits_to_be_replaced_and_reports_it(cluster: Cluster) -> None:
     """A node with an empty data directory must not vote in an existing cluster. It stays unready while the others serve."""
     node = cluster.follower()

@@ -12,6 +12,7 @@ def followers(nodes):
     return [node for node in nodes.alive if node is not leader]
 
 
+@pytest.mark.slow
 def test_a_restarted_node_waits_for_a_voter_that_has_its_old_address(nodes, links):
     restarted, outdated = followers(nodes)
     restarted.kill()
@@ -29,6 +30,7 @@ def test_a_restarted_node_waits_for_a_voter_that_has_its_old_address(nodes, link
     nodes.wait_ready(restarted, timeout_s=15)
 
 
+@pytest.mark.slow
 def test_a_restarted_node_does_not_wait_for_a_voter_that_is_down(nodes):
     restarted, dead = followers(nodes)
     dead.kill()

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("small", ["0", "1"])
+@pytest.mark.slow
 def test_every_node_has_compiled_kernels_without_loading_llvm(small: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TASKQUORUM_SMALL", small)
     with Cluster(3) as cluster:

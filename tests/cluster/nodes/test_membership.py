@@ -58,6 +58,7 @@ def wait_removed(node: Node) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(grown: Cluster) -> None:
     with Load(grown, "grow", clients=4, rate=100) as load:
         load.wait_for(20)
@@ -82,6 +83,7 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(grown: Cluster)
     assert counts["acknowledged"] > 60
 
 
+@pytest.mark.slow
 def test_a_node_can_be_replaced_right_after_it_has_died(grown: Cluster) -> None:
     lost = grown.follower()
     with Client(grown.leader().url) as client:
@@ -93,6 +95,7 @@ def test_a_node_can_be_replaced_right_after_it_has_died(grown: Cluster) -> None:
     assert voters(grown) == {"node-1", "node-2", "node-3"}
 
 
+@pytest.mark.slow
 def test_a_running_node_is_not_replaced(grown: Cluster) -> None:
     running = grown.follower()
     assert "still running" in command(grown, "replace", running.name, code=1)["error"]
@@ -136,6 +139,7 @@ def test_one_of_three_is_wiped_and_replaced_by_one_command(grown: Cluster) -> No
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_the_leader_can_be_removed_and_invalid_changes_are_rejected(grown: Cluster) -> None:
     leader = grown.leader()
     with Load(grown, "leader", clients=4, rate=100) as load:
@@ -159,6 +163,7 @@ def test_the_leader_can_be_removed_and_invalid_changes_are_rejected(grown: Clust
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_a_spare_takes_the_place_of_a_voter_that_was_killed() -> None:
     cluster = Cluster(3, timers=QUICK_ELECTIONS)
     cluster.configure("[node]\nreplace_dead_ms = 4000\n")

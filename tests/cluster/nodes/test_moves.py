@@ -73,6 +73,7 @@ def copy_of(original, timers=QUICK_ELECTIONS):
 
 
 @pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.slow
 def test_a_cluster_forms_at_new_addresses_and_stores_them_when_confirmed(cluster: Cluster, count: int) -> None:
     nodes = list(cluster.nodes.values())
     cluster.kill_all()
@@ -91,6 +92,7 @@ def test_a_cluster_forms_at_new_addresses_and_stores_them_when_confirmed(cluster
     assert "No node is running at a new address" in confirm_move(cluster)
 
 
+@pytest.mark.slow
 def test_confirming_names_a_node_that_was_left_with_the_old_list(cluster: Cluster) -> None:
     left, *moved = cluster.nodes.values()
     old_command = list(left.command)
@@ -115,6 +117,7 @@ def test_nodes_can_swap_their_addresses(cluster: Cluster) -> None:
     assert [get(node, "before") for node in cluster.alive] == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_another_name_for_the_same_addresses_is_no_move(cluster: Cluster) -> None:
     cluster.kill_all()
     names = ",".join(f"{name}={address.replace('127.0.0.1', 'localhost')}" for name, address in cluster.raft.items())
@@ -125,6 +128,7 @@ def test_another_name_for_the_same_addresses_is_no_move(cluster: Cluster) -> Non
     assert [node.name for node in cluster.alive if "cluster_moved" in alerts(node)] == []
 
 
+@pytest.mark.slow
 def test_an_observer_and_a_learner_follow_a_move(cluster: Cluster) -> None:
     learner = cluster.join("node-4")
     with Client(cluster.leader().url) as client:
@@ -150,6 +154,7 @@ def test_an_observer_and_a_learner_follow_a_move(cluster: Cluster) -> None:
     assert status(cluster.leader())["membership"]["learners"] == [learner.name]
 
 
+@pytest.mark.slow
 def test_a_copy_stops_without_touching_its_running_original(cluster: Cluster) -> None:
     stop_all(cluster.alive)
     copy = copy_of(cluster)
@@ -167,6 +172,7 @@ def test_a_copy_stops_without_touching_its_running_original(cluster: Cluster) ->
 
 
 @pytest.mark.parametrize("returning", [1, 3])
+@pytest.mark.slow
 def test_a_copy_that_has_formed_gives_way_when_the_original_returns(cluster: Cluster, returning: int) -> None:
     stop_all(cluster.alive)
     with copy_of(cluster) as copy:
@@ -185,6 +191,7 @@ def test_a_copy_that_has_formed_gives_way_when_the_original_returns(cluster: Clu
     assert [node.name for node in nodes if "fenced" in node.log.read_text()] == []
 
 
+@pytest.mark.slow
 def test_a_copy_stays_unconfirmed_while_the_original_returns() -> None:
     """The long election timeout keeps the copy's leader in office after it has noticed the original."""
     with Cluster(3) as original:
@@ -203,6 +210,7 @@ def test_a_copy_stays_unconfirmed_while_the_original_returns() -> None:
 
 
 @pytest.mark.parametrize(("count", "has_list"), [(1, False), (1, True), (3, True)])
+@pytest.mark.slow
 def test_nothing_is_deleted_from_the_bucket_until_the_move_is_confirmed(count: int, has_list: bool) -> None:
     bucket = MockBucket()
     cluster = Cluster(count, timers=QUICK_ELECTIONS)

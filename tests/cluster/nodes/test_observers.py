@@ -73,6 +73,7 @@ def test_an_observer_serves_clients_and_agents(cluster: Cluster) -> None:
         assert ended["status"] == "completed"
 
 
+@pytest.mark.slow
 def test_an_observer_finds_a_new_parent_and_resumes_after_a_restart(cluster: Cluster) -> None:
     with observing(cluster, "observer-1") as observer:
         parent = until(lambda: seen(cluster, "observer-1"), "the leader lists the observer")["parent"]

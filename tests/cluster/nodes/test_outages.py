@@ -38,6 +38,7 @@ async def first(items: AsyncIterator[Any]) -> Any:
 
 
 @pytest.mark.parametrize("outage", [signal.SIGKILL, signal.SIGTERM, 200, 404, 500, 503], ids=str)
+@pytest.mark.slow
 async def test_waits_and_running_tasks_outlast_an_outage(
     single: Cluster, outage: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

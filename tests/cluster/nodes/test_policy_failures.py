@@ -44,6 +44,7 @@ def alert(node: Node) -> str:
     return "".join(one["summary"] for one in alerts if one["name"] == "policy_failures")
 
 
+@pytest.mark.slow
 def test_a_tenant_whose_tasks_break_the_policy_does_not_stop_the_others(tmp_path: Path) -> None:
     with with_faults(Cluster(1, settings=SETTINGS), tmp_path) as cluster:
         node = cluster.leader()

@@ -44,6 +44,7 @@ def counted(node: Node, step: str) -> dict[str, Any]:
 
 
 @pytest.mark.short_leases
+@pytest.mark.slow
 def test_every_step_from_a_fault_to_its_recovery_is_measured(cluster: Cluster) -> None:
     """First an agent stops responding and its task moves to another agent. Then the leader is killed and replaced."""
     leader = cluster.leader()
@@ -63,6 +64,7 @@ def test_every_step_from_a_fault_to_its_recovery_is_measured(cluster: Cluster) -
     assert serves["count"] <= known["count"], "every recovery must first have found a new leader"
 
 
+@pytest.mark.slow
 def test_a_drain_reports_its_progress(shared: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
     node, drained = shared.leader(), shared.follower()
     agent, finish = Agent(node.url, node_id=drained.name), threading.Event()

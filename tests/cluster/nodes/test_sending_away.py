@@ -33,12 +33,14 @@ def client_of_a_cut_node(nodes, links):
     until(lambda: follower.call("GET", "/cluster/status").body["proposals_pending"] == 0, "no proposal is left")
 
 
+@pytest.mark.slow
 def test_a_released_lock_stays_free(nodes, links):
     with client_of_a_cut_node(nodes, links) as client, client.lock("stock", ttl=600):
         pass
     assert nodes.leader().call("GET", "/locks/stock").body["holders"] == []
 
 
+@pytest.mark.slow
 def test_an_undone_drain_stays_undone(nodes, links):
     name = nodes.follower().name
     with client_of_a_cut_node(nodes, links) as client:
@@ -47,12 +49,14 @@ def test_an_undone_drain_stays_undone(nodes, links):
     assert [one["drain"] for one in nodes.leader().call("GET", "/cluster/nodes").body["nodes"]] == [None] * 3
 
 
+@pytest.mark.slow
 def test_a_submit_takes_effect_once(nodes, links):
     with client_of_a_cut_node(nodes, links) as client:
         task = client.submit(Task("report"))
     assert [one["id"] for one in nodes.leader().call("GET", "/tasks/distributed").body["items"]] == [task.id]
 
 
+@pytest.mark.slow
 def test_a_request_in_a_locks_queue_is_sent_away(nodes, links):
     follower, leader = nodes.follower(), nodes.leader()
     assert leader.call("POST", "/locks/stock/acquire", {"owner": "first", "ttl_ms": 600_000}).status == 200

@@ -62,6 +62,7 @@ def assert_caught_up(cluster: Cluster, node: Node, ids: list[str]) -> None:
     until(agrees, "the node's state hash matches the others")
 
 
+@pytest.mark.slow
 def test_a_killed_receiver_resumes_the_transfer(slow: Cluster) -> None:
     leader, behind, ids = leave_behind(slow)
     behind.start()
@@ -84,6 +85,7 @@ def test_a_killed_receiver_resumes_the_transfer(slow: Cluster) -> None:
     assert counter(leader, "snapshots_sent") == 1
 
 
+@pytest.mark.slow
 def test_a_receiver_that_is_killed_while_it_installs_finishes(slow: Cluster) -> None:
     leader, behind, ids = leave_behind(slow)
     behind.start()
@@ -96,6 +98,7 @@ def test_a_receiver_that_is_killed_while_it_installs_finishes(slow: Cluster) -> 
     assert total < 12 << 20, f"{total} bytes: everything was sent twice"
 
 
+@pytest.mark.slow
 def test_a_frozen_receiver_does_not_block_writes(slow: Cluster) -> None:
     leader, behind, ids = leave_behind(slow)
     behind.start()
@@ -122,6 +125,7 @@ def test_a_follower_catches_up_after_the_sender_is_killed(slow: Cluster) -> None
 
 
 @pytest.mark.parametrize("is_disk_low", [False, True])
+@pytest.mark.slow
 def test_the_log_is_kept_for_a_follower_unless_disk_space_is_low(is_disk_low: bool) -> None:
     cluster = Cluster(3)
     cluster.configure(f"{SETTINGS}[alerts]\ndisk_free = {int(is_disk_low)}\n")

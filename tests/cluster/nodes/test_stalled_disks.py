@@ -115,6 +115,7 @@ def waiting_client_of(sdk: str, servers: str, task_id: str, folder: Path) -> Pro
     return typescript_process(TYPESCRIPT_CLIENT, folder / "client.mts", servers, task_id)
 
 
+@pytest.mark.slow
 def test_an_agent_and_a_waiting_client_leave_a_stalled_follower(sdk: str, folder: Path) -> None:
     with ExitStack() as stack:
         cluster, disks = stack.enter_context(lossy_cluster(folder))

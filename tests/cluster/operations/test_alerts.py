@@ -120,6 +120,7 @@ def watched() -> Iterator[Watched]:
 Serving = Callable[[Agent], AbstractContextManager[None]]
 
 
+@pytest.mark.slow
 def test_slow_links_make_assignments_late(watched: Watched, serving: Serving) -> None:
     """With a round trip of 160 ms between nodes, assignments exceed the alert threshold of 100 ms although the agent is idle.
 
@@ -171,6 +172,7 @@ def test_an_alert_fires_while_a_budget_waits_for_an_answer(watched: Watched) -> 
     watched.is_well()
 
 
+@pytest.mark.slow
 def test_alerts_fire_for_dead_nodes_and_a_lost_majority(watched: Watched) -> None:
     """One dead node of three puts the failure rate above 10 %. With two dead nodes, elections and requests fail as well."""
     first, second = [node for node in watched.cluster.nodes.values() if node is not watched.cluster.leader()]
@@ -186,6 +188,7 @@ def test_alerts_fire_for_dead_nodes_and_a_lost_majority(watched: Watched) -> Non
     watched.is_well()
 
 
+@pytest.mark.slow
 def test_an_alert_fires_for_a_replica_with_damaged_state(watched: Watched) -> None:
     """A node with a corrupt state file stays out of sync until it has fetched a snapshot, which is limited to 1 MiB/s here."""
     leader, victim = watched.cluster.leader(), watched.cluster.follower()
@@ -262,6 +265,7 @@ def test_rules_and_dashboard_name_metrics_that_exist(exported: set[str]) -> None
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is missing (Debian's package prometheus)")
+@pytest.mark.slow
 def test_promtool_accepts_the_rules_and_dashboard_expressions(tmp_path: Path) -> None:
     recorded = [{"record": f"panel:{at}", "expr": text} for at, text in enumerate(expressions())]
     dashboard = tmp_path / "dashboard.yaml"

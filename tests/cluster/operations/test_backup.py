@@ -61,6 +61,7 @@ def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluste
         yield cluster, file, manifest, tasks
 
 
+@pytest.mark.slow
 def test_a_backup_is_a_single_file_that_is_never_overwritten(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]],
 ) -> None:
@@ -117,6 +118,7 @@ def assert_restored(node: Node, tasks: dict[str, str]) -> None:
     assert node.call("GET", "/agents/worker").body["status"] == "lost"
 
 
+@pytest.mark.slow
 def test_restore_rejects_a_damaged_backup_and_a_non_empty_directory(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]], tmp_path: Path
 ) -> None:
@@ -138,6 +140,7 @@ def test_restore_rejects_a_damaged_backup_and_a_non_empty_directory(
     assert "not empty" in refused("restore", file, "--data-dir", target, "--node-id", "a")
 
 
+@pytest.mark.slow
 def test_a_restored_node_does_not_join_the_old_cluster(
     backed_up: tuple[Cluster, Path, dict[str, Any], dict[str, str]], tmp_path: Path
 ) -> None:

@@ -83,6 +83,7 @@ def _quorum_of_three(node: Node) -> "dict[str, int] | None":
     return quorum if quorum["voters"] == 3 and quorum["healthy"] == 3 else None
 
 
+@pytest.mark.slow
 def test_a_node_without_its_state_keeps_its_identity(cluster: Cluster) -> None:
     leader = cluster.leader()
     write_keys(leader)
@@ -101,6 +102,7 @@ def test_a_node_without_its_state_keeps_its_identity(cluster: Cluster) -> None:
     check_keys(victim)
 
 
+@pytest.mark.slow
 def test_a_damaged_majority_stops_safely_and_recovers_from_its_original_files(cluster: Cluster, tmp_path: Path) -> None:
     write_keys(cluster.leader())
     damaged = list(cluster.nodes.values())[1:]

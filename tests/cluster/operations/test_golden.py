@@ -29,6 +29,7 @@ GROUPS_VERSION = 10
 
 @pytest.mark.parametrize("kind", ["clean", "killed"])
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+@pytest.mark.slow_cases
 def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -> None:
     expected = json.loads((release / "expected.json").read_text())[kind]
     cluster = Cluster(1)
@@ -68,6 +69,7 @@ def test_a_directory_of_an_earlier_release_is_served(release: Path, kind: str) -
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+@pytest.mark.slow
 def test_old_and_new_tasks_are_listed_and_expire_together(release: Path) -> None:
     old = json.loads((release / "expected.json").read_text())["clean"]["tasks"]
     cluster = Cluster(1)
@@ -136,6 +138,7 @@ def _cancel_live(node: Node) -> list[Any]:
 
 
 @pytest.mark.parametrize("release", BACKUPS, ids=lambda path: path.name)
+@pytest.mark.slow_cases
 def test_a_backup_of_an_earlier_release_becomes_a_cluster(release: Path) -> None:
     expected = json.loads((release / "expected.json").read_text())["clean"]
     cluster = Cluster(1)

@@ -24,6 +24,7 @@ def replaced(command: list[str], **options: str) -> list[str]:
     return changed
 
 
+@pytest.mark.slow
 def test_a_copied_data_directory_does_not_run_twice(cluster: Cluster) -> None:
     """Starts a second node from a copy of a data directory, as happens when a machine is cloned.
 

@@ -79,6 +79,7 @@ def agent_at(url: str) -> Agent:
 
 
 @pytest.mark.parametrize(("settings", "limit"), [("", MIB), ("client_max_body_size 128k;", MIB // 8)], ids=["default", "128k"])
+@pytest.mark.slow_cases
 def test_values_pass_a_limit_on_request_bodies(node: Node, tmp_path: Path, settings: str, limit: int) -> None:
     """A value as large as the proxy's limit would fit in a log entry, but the whole request is too large for the proxy."""
     text = text_of(limit)
@@ -237,6 +238,7 @@ def test_names_that_a_proxy_preserves_can_be_deleted(node: Node, tmp_path: Path)
                 client.revoke_lease(client.grant_lease(60_000, name))
 
 
+@pytest.mark.slow
 def test_the_documented_proxy_serves_again_as_soon_as_the_nodes_do(node: Node, tmp_path: Path) -> None:
     """By default nginx would avoid each node for 10 s after one refused connection, which is longer than a lease."""
     paid, may_return = [], threading.Event()

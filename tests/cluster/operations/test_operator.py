@@ -63,6 +63,7 @@ def test_a_pause_holds_back_matching_tasks_until_it_is_deleted(shared: Cluster) 
     assert node.call("DELETE", "/agents/a").status == 200
 
 
+@pytest.mark.slow
 def test_a_schedule_fires_once_for_each_due_time_while_leaders_are_killed(cluster: Cluster) -> None:
     """The schedule fires every 400 ms, and the leader is killed right after a due time, three times in a row."""
     every_ms = 400

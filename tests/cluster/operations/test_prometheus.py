@@ -100,6 +100,7 @@ def own_alerts(node):
     return {alert["name"]: alert for alert in node.call("GET", "/cluster/status").body["alerts"] if alert["name"] in WATCHED}
 
 
+@pytest.mark.slow
 def test_a_backlog_and_a_drain_fire_nothing_and_the_panels_show_the_load(installation, serving):
     cluster, prometheus = installation
     since = time.time()
@@ -130,6 +131,7 @@ def test_a_backlog_and_a_drain_fire_nothing_and_the_panels_show_the_load(install
     assert all(0 < memory[f"{instance(node)} memory"] < 1 for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 def test_a_follower_that_is_cut_off_is_not_an_outage(installation, links):
     cluster, prometheus = installation
     since = time.time()
@@ -157,6 +159,7 @@ def test_a_follower_that_is_cut_off_is_not_an_outage(installation, links):
     assert prometheus.panel(LEADERLESS, interval_s=int(time.time() - since)) == {}
 
 
+@pytest.mark.slow
 def test_a_lost_majority_fires_and_clears(installation):
     cluster, prometheus = installation
     survivor = cluster.follower()

@@ -25,6 +25,7 @@ def run(*arguments, token=ADMIN):
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.slow
 def test_a_survivor_is_rescued_without_the_blobs_that_it_lacks(tmp_path: Path, is_restarted: bool) -> None:
     (tmp_path / "token").write_text(ADMIN)
     cluster = Cluster(3, timers=QUICK_ELECTIONS)

@@ -83,6 +83,7 @@ def run(node: Node, agent: HandAgent, task_type: str, *outcomes: str) -> None:
             agent.report(attempt, "fail", error={"code": "broken", "retryable": False})
 
 
+@pytest.mark.slow
 def test_a_task_type_that_keeps_failing_fires_and_clears(node: Node) -> None:
     agent = HandAgent(node, "failing", ["flaky", "broken"])
     run(node, agent, "flaky", "fail", "fail", "complete", "fail", "fail", "cancel")
@@ -151,6 +152,7 @@ def test_alerts_hide_names_from_a_token_of_another_tenant(node: Node) -> None:
         clears(node, name)
 
 
+@pytest.mark.slow
 def test_a_webhook_that_is_gone_fires_and_clears(node: Node) -> None:
     agent = HandAgent(node, "unheard", ["unheard"])
     Receiver.status = 410
@@ -166,6 +168,7 @@ def test_a_webhook_that_is_gone_fires_and_clears(node: Node) -> None:
     run(node, agent, "unheard", "complete")
 
 
+@pytest.mark.slow
 def test_a_receiver_that_is_gone_is_noticed_without_another_alert() -> None:
     cluster = Cluster(1)
     cluster.configure(SETTINGS.format(port=cluster.take_ports(1)[0]))

@@ -16,6 +16,7 @@ PROGRAM = Path(__file__).with_name("planning_agent.py")
 
 
 @pytest.mark.parametrize("victim", ["supervisor", "worker", "leader"])
+@pytest.mark.slow_cases
 def test_no_recorded_call_is_paid_again(cluster, tmp_path, victim):
     agents = {
         role: Process([sys.executable, str(PROGRAM), role, cluster.servers, str(tmp_path)], tmp_path / f"{role}.log")

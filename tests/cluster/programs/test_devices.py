@@ -133,6 +133,7 @@ def test_an_agent_cannot_offer_more_gpus_than_it_sees(commands):
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
+@pytest.mark.slow_cases
 def test_a_poor_rating_lowers_the_agents_learned_level(commands, isolation):
     agent = start(commands, "rates", "--capability", "nlp=0.8", "--isolation", isolation)
     assert commands.run(0, capabilities={"nlp": 0.1}).succeeded

@@ -143,6 +143,7 @@ def test_troubleshooting(shared: Cluster, tmp_path: Path) -> None:
     assert "log.last_index" in run_page("operations/troubleshooting.md", shared, tmp_path, instead)
 
 
+@pytest.mark.slow
 def test_deploy(tmp_path: Path) -> None:
     """Runs three local nodes with the page's settings. They start once the page's commands have created the certificates."""
     block = (DOCS / "operations" / "deploy.md").read_text().partition("```ini\n")[2].partition("```")[0]
@@ -175,6 +176,7 @@ def test_deploy(tmp_path: Path) -> None:
     assert "tokens" in printed and printed.splitlines()[-1].startswith("tq_")
 
 
+@pytest.mark.slow
 def test_autoscaling(cluster: Cluster, tmp_path: Path) -> None:
     """The page leaves tasks waiting, so the test uses its own cluster."""
     printed = run_page("operations/autoscaling.md", cluster, tmp_path, {"http://127.0.0.1:8080": cluster.follower().url})
@@ -189,6 +191,7 @@ def test_alerts(shared: Cluster, tmp_path: Path) -> None:
     run_page("operations/alerts.md", shared, tmp_path, {"https://example.org": f"http://127.0.0.1:{port}"})
 
 
+@pytest.mark.slow
 def test_the_upgrade_commands_delete_the_tasks_with_a_stored_secret(tmp_path: Path) -> None:
     def sign_in():
         error = ConnectionError("refused")
@@ -247,6 +250,7 @@ def test_metrics(shared: Cluster, tmp_path: Path) -> None:
     assert "taskquorum_elections_total" in run_page("reference/metrics.md", shared, tmp_path, instead)
 
 
+@pytest.mark.slow
 def test_access(shared: Cluster, tmp_path: Path) -> None:
     newest = '$(taskquorum token list --json | python3 -c \'import json, sys; print(json.load(sys.stdin)["items"][0]["id"])\')'
     (port,) = shared.take_ports(1)
@@ -254,10 +258,12 @@ def test_access(shared: Cluster, tmp_path: Path) -> None:
     assert "research" in run_page("operations/access.md", shared, tmp_path, instead)
 
 
+@pytest.mark.slow
 def test_testing(shared: Cluster) -> None:
     assert "leader_kill: 1 runs, 0 violations" in run_page("internals/testing.md", shared, DOCS.parent)
 
 
+@pytest.mark.slow
 def test_administration(cluster: Cluster, tmp_path: Path) -> None:
     """The page leaves pauses behind, so the test uses its own cluster."""
     run_page("operations/administration.md", cluster, tmp_path)

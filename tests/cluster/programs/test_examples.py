@@ -40,6 +40,7 @@ def told(cluster: Cluster, name: str) -> Any:
     return json.loads(printed(start(name, cluster.servers)))
 
 
+@pytest.mark.slow
 def test_a_singleton_job_runs_once_at_a_time(shared: Cluster, tmp_path: Path) -> None:
     """Four jobs start at once on different nodes. They write four lines, in the order of their lock tokens."""
     report = tmp_path / "report"

@@ -31,6 +31,7 @@ TASKQUORUM = [sys.executable, "-m", "taskquorum"]
 
 
 @pytest.mark.parametrize("faults", [True, False])
+@pytest.mark.slow_cases
 def test_the_demo_pays_each_call_once(tmp_path: Path, faults: bool) -> None:
     command = [*TASKQUORUM, "demo", "--files", "8", "--json", "--faults" if faults else "--no-faults"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
@@ -49,6 +50,7 @@ def test_the_demo_pays_each_call_once(tmp_path: Path, faults: bool) -> None:
     assert "nothing was paid twice" in report and ("from recorded steps" in report) == faults
 
 
+@pytest.mark.slow
 async def test_the_demo_notices_a_wrong_result_and_a_call_that_is_paid_twice(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def assert_in_order(output: str, *patterns: str) -> None:
     assert re.search(".*".join(patterns), output, re.DOTALL), output
 
 
+@pytest.mark.slow
 def test_the_fleet_migrates_a_copy_despite_a_bad_plan_a_bad_draft_and_a_kill() -> None:
     original = read_shop()
     example = run_example()
@@ -72,6 +73,7 @@ def test_the_fleet_migrates_a_copy_despite_a_bad_plan_a_bad_draft_and_a_kill() -
     assert read_shop() == original
 
 
+@pytest.mark.slow
 def test_a_budget_that_is_too_small_fails_the_example() -> None:
     example = run_example(FLEET_BUDGET="0.0001 USD")
     assert example.returncode == 1, example.stderr

@@ -194,6 +194,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
+@pytest.mark.slow_cases
 def test_clients_and_an_agent_run_under_gevent(site, tmp_path, isolation):
     assert run_program(site, tmp_path, GEVENT, isolation) == ["2", "True", "4", "True"]
 
@@ -243,6 +244,7 @@ def reads_program(ctx, data):
     return ctx.step("read", lambda: runs_program(ctx, data) if data and ctx.attempt == 1 else "complete")
 
 
+@pytest.mark.slow
 def test_a_timeout_ends_the_program_and_does_not_record_its_partial_output(site, tmp_path, monkeypatch):
     monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 0.5)
     site.serve(reads_program, isolation="process", slots=1)

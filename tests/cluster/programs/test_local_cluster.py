@@ -254,6 +254,7 @@ def test_the_node_ends_with_a_test_process_that_is_killed(tmp_path):
     until(has_ended, "the node has ended")
 
 
+@pytest.mark.slow
 def test_the_unit_test_guide_runs_with_the_installed_pytest_plugin(tmp_path):
     """Also checks that the node ignores settings in the environment and that its directory is deleted afterwards."""
     whole, client = (tomllib.loads((ROOT / name).read_text())["project"] for name in ("pyproject.toml", "client/pyproject.toml"))

@@ -127,6 +127,7 @@ def test_output_arrives_while_the_program_runs_and_may_be_binary(commands: Comma
     assert commands.client.wait(task, timeout_s=WAIT_S).result == "café"
 
 
+@pytest.mark.slow
 def test_endless_output_takes_bounded_memory(commands: Commands) -> None:
     script = 'yes | head -c 300000000; echo $$ > "$FOLDER/pids"; exec yes'
     agent = start_script(commands, script)
@@ -139,6 +140,7 @@ def test_endless_output_takes_bounded_memory(commands: Commands) -> None:
 
 
 @pytest.mark.parametrize("cause", ["cancel", "kill", "drain", "agent killed"])
+@pytest.mark.slow_cases
 def test_the_whole_group_gets_sigterm_and_then_sigkill(commands: Commands, cause: str) -> None:
     agent = start_script(commands, STUBBORN, "--kill-after", "2", "--grace", "0")
     task = commands.submit()

@@ -22,6 +22,7 @@ SLOTS = 2
 
 
 @pytest.mark.short_leases
+@pytest.mark.slow
 def test_the_desk_survives_its_agents_and_pays_recorded_calls_once(cluster: Cluster, tmp_path: Path) -> None:
     """The only agent is killed after 8, 16 and 24 calls. The report is still written once, and the budget adds up."""
     bill = tmp_path / "bill"

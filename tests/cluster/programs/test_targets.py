@@ -21,6 +21,7 @@ LOCUSTFILE = Path(__file__).resolve().parents[3] / "loadtest" / "locustfile.py"
 ADMIN = "an-administrator-token-for-this-test"
 
 
+@pytest.mark.slow
 def test_a_rate_below_the_target_fails_the_command(tmp_path, capsys):
     assert targets.main(["--only", "load", "--users", "4", "--seconds", "3", "--out", str(tmp_path)]) == 1
     [rate] = [line for line in capsys.readouterr().out.splitlines() if "10,000 tasks a minute" in line]
@@ -60,6 +61,7 @@ def locust(cluster, token, folder):
     )
 
 
+@pytest.mark.slow
 def test_locust_leaves_the_work_of_a_cluster_alone(guarded, serving, tmp_path):
     taken = []
     bystander = Agent(guarded.servers, token=ADMIN, id="takes-any-type")

@@ -123,6 +123,7 @@ def delivery() -> str:
     return f"msg_{uuid.uuid4().hex}"
 
 
+@pytest.mark.slow
 def test_a_retry_starts_no_task_even_after_the_first_has_finished(
     receiver: Receiver, client: Client, log: Path, delivery: str
 ) -> None:
@@ -233,6 +234,7 @@ def test_a_killed_receiver_leaves_one_task(shared: Cluster, receiver: Receiver, 
     assert handled(log).count(event) == 1
 
 
+@pytest.mark.slow
 def test_a_delivery_during_an_outage_succeeds_when_it_is_retried(agentless: tuple[Cluster, Receiver]) -> None:
     cluster, receiver = agentless
     with Client(cluster.servers) as client:

@@ -76,6 +76,7 @@ def distribute_ca(deployment: Deployment, pem: str) -> None:
         deployment.restart(name)
 
 
+@pytest.mark.slow
 def test_an_agent_a_client_a_pool_and_the_mirror_follow_a_new_ca(
     deployment: Deployment, workload: Workload, pool: Process, mirror_dsn: str | None
 ) -> None:

@@ -11,6 +11,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 
 
+@pytest.mark.slow
 def test_a_survivor_is_rescued_and_restored_into_three_nodes(deployment: Deployment, workload: Workload) -> None:
     [rescue] = manual.commands("backup.md", "Rescue a surviving node")
     [restore] = manual.commands("backup.md", "Restore")

@@ -24,6 +24,7 @@ def check_service_without(name: str, deployment: Deployment, workload: Workload)
     deployment.wait_ready(name)
 
 
+@pytest.mark.slow
 def test_a_single_node_grows_to_three(machines: Deployment, tmp_path: Path) -> None:
     options = ["--data-dir", str(machines.data("node-1"))]
     options += ["--http", f"127.0.0.1:{machines.http_port}", "--raft", f"127.0.0.1:{machines.raft_port}"]
@@ -53,6 +54,7 @@ def test_a_single_node_grows_to_three(machines: Deployment, tmp_path: Path) -> N
         workload.check_undisturbed()
 
 
+@pytest.mark.slow
 def test_a_node_is_added_removed_and_replaced(deployment: Deployment, workload: Workload) -> None:
     create_certificate, add, remove, replace = manual.commands("deploy.md", "Add, remove or replace a node")
     workload.hold()
@@ -79,6 +81,7 @@ def test_a_node_is_added_removed_and_replaced(deployment: Deployment, workload: 
     workload.check_undisturbed()
 
 
+@pytest.mark.slow
 def test_one_node_moves_without_downtime(deployment: Deployment, workload: Workload) -> None:
     store_address, _ = manual.commands("deploy.md", "Change addresses")
     workload.hold()
@@ -94,6 +97,7 @@ def test_one_node_moves_without_downtime(deployment: Deployment, workload: Workl
     workload.check_undisturbed()
 
 
+@pytest.mark.slow
 def test_the_whole_cluster_moves(deployment: Deployment, tmp_path: Path) -> None:
     _, confirm_move = manual.commands("deploy.md", "Change addresses")
     old_and_new = deployment.urls([*MACHINES.values(), *NEW_MACHINES.values()])
@@ -117,6 +121,7 @@ def test_the_whole_cluster_moves(deployment: Deployment, tmp_path: Path) -> None
         assert workload.bill()["held/draft"] == 1
 
 
+@pytest.mark.slow
 def test_an_upgrade_restarts_the_agents_and_then_each_node(deployment: Deployment, workload: Workload) -> None:
     [take_backup] = manual.commands("backup.md", "Take a backup")
     with workload.submitting():

@@ -266,6 +266,7 @@ def test_a_date_without_a_time_zone_is_refused(site):
 
 @in_both_modes
 @pytest.mark.parametrize("waits_for", ["question", "signal", "child", "sleep"])
+@pytest.mark.slow_cases
 def test_a_durable_time_limit_expires_while_the_task_is_suspended(site, waits_for):
     def nobody_runs_this(ctx, data): ...
 

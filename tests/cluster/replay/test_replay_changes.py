@@ -38,6 +38,7 @@ async def shout(ctx, text):
 @in_both_modes
 @pytest.mark.parametrize("is_async", [True, False])
 @pytest.mark.parametrize("interruption", ["sleep", "question", "failure", "manual retry"])
+@pytest.mark.slow_cases
 def test_a_handled_error_keeps_its_fallback(site, is_async, interruption):
     calls = Counter()
 
@@ -286,6 +287,7 @@ def test_a_recorded_step_that_the_replay_does_not_reach_is_reported(site, is_asy
 @in_both_modes
 @pytest.mark.parametrize("kind", ["argument", "closure", "child", "question", "signal", "uuid", "uuid in a scope"])
 @pytest.mark.parametrize("interruption", ["failure", "sleep"])
+@pytest.mark.slow_cases
 def test_a_loop_that_resumes_from_a_checkpoint_does_not_silently_get_old_results(site, kind, interruption):
     failed = []
 
@@ -366,6 +368,7 @@ def test_a_retry_with_other_data_does_not_silently_use_the_old_results(site, kin
 @in_both_modes
 @pytest.mark.parametrize("how", ["retry", "fork"])
 @pytest.mark.parametrize("is_async", [True, False])
+@pytest.mark.slow_cases
 def test_a_task_runs_again_from_a_step_and_keeps_its_effects(site, how, is_async):
     calls = Counter()
 
@@ -421,6 +424,7 @@ def test_a_retry_from_an_inner_step_runs_its_outer_step_again(site):
 
 
 @pytest.mark.parametrize("shape", ["sequence", "plain", "branches", "thread", "checkpoint", "failure", "kept", "forget"])
+@pytest.mark.slow_cases
 def test_cost_outside_of_steps_is_counted_once(site, shape):
     rounds = 12 if shape == "kept" else 3
 

@@ -54,6 +54,7 @@ def test_each_step_gets_the_answer_to_its_own_question(site, is_async, through):
 
 @in_both_modes
 @pytest.mark.parametrize("branches", ["gather", "task group", "threads", "to_thread", "own loop"])
+@pytest.mark.slow_cases
 def test_branches_that_ask_under_one_name_keep_their_answers_when_their_order_changes(site, branches):
     def amounts(ctx):
         return [5, 9000] if ctx.attempt % 2 else [9000, 5]
@@ -239,6 +240,7 @@ def test_a_task_asks_more_than_64_questions(site, is_parallel):
 
 @in_both_modes
 @pytest.mark.parametrize("forgets", [True, False])
+@pytest.mark.slow_cases
 def test_addressed_signals_arrive_in_order(site, forgets):
     def work(ctx, count):
         received = ctx.checkpoint or []

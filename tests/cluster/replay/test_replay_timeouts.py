@@ -57,6 +57,7 @@ def shown_question(site, task_id, prompt):
 
 @pytest.mark.parametrize("form", ["timeout", "wait_for", "wait"])
 @pytest.mark.parametrize("is_in_step", [False, True])
+@pytest.mark.slow_cases
 def test_a_long_asyncio_timeout_expires_during_a_suspension_and_at_once_in_later_replays(site, form, is_in_step):
     reminders = []
 

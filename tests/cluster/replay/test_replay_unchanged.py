@@ -20,6 +20,7 @@ async def double(ctx, number):
 
 
 @pytest.mark.parametrize("how", ["asyncio.run", "run_until_complete", "gather"])
+@pytest.mark.slow_cases
 def test_a_plain_function_runs_an_async_step_on_a_loop_of_its_own(site, how):
     calls = []
 

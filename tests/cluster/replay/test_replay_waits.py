@@ -30,6 +30,7 @@ def nobody_runs_this(ctx, data): ...
 
 @in_both_modes
 @pytest.mark.parametrize("race", ["wait", "as_completed", "wait_for", "threads"])
+@pytest.mark.slow_cases
 def test_a_child_that_ends_after_it_has_lost_a_race_does_not_win_the_replay(site, race):
     paths, may_end = [], threading.Event()
 

@@ -402,6 +402,7 @@ def test_a_deleted_session_loses_its_turns_and_can_start_again(site, name):
     assert site.client.session(name)["last_number"] == 1_000
 
 
+@pytest.mark.slow
 def test_only_idle_sessions_expire(site, name):
     site.serve(chat, waits)
     site.run(chat, "a", session=name)

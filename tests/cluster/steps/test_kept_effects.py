@@ -63,6 +63,7 @@ FIRST = ("refund", 42, 30)
         (("refund", 43, 25), str, "same line"),
     ],
 )
+@pytest.mark.slow_cases
 def test_the_same_line_inputs_or_key_needs_a_decision(site, call, key, shared):
     shop = Shop([FIRST], [call], key=key)
     forked(site, site.run(shop.work), True)
@@ -89,6 +90,7 @@ def test_a_fork_of_a_fork_asks_again(site):
 
 
 @pytest.mark.parametrize(("amount", "answers"), [(30, []), (25, [True])])
+@pytest.mark.slow_cases
 def test_verify_decides_alone_unless_it_may_have_missed_the_earlier_call(site, amount, answers):
     shop = Shop([FIRST], [("refund", 42, amount)], verify=lambda *payment: payment in shop.paid)
     forked(site, site.run(shop.work), *answers)
@@ -151,6 +153,7 @@ def test_only_an_identical_call_needs_a_decision_in_a_later_round(site, forgets)
 
 
 @pytest.mark.parametrize("forgets", [False, True])
+@pytest.mark.slow_cases
 def test_a_loop_that_has_claimed_its_kept_effect_repeats_it_without_a_question(site, forgets):
     shop = Shop()
     shop.plans = [[("a", *FIRST)]] * 4

@@ -36,6 +36,7 @@ async def busy(ctx, seconds):
 
 
 @pytest.mark.parametrize(("pause_s", "expected"), [(0, (True, [])), (3.1, ("expired", ["answer_too_late"]))])
+@pytest.mark.slow
 async def test_an_answer_and_a_timer_keep_their_order_without_a_free_agent(shared, pause_s, expected):
     free = asyncio.Event()
 
@@ -182,6 +183,7 @@ async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival
 @pytest.mark.parametrize("retry", [3, None])
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("wrapper", [(), (asyncio.to_thread,)])
+@pytest.mark.slow_cases
 async def test_an_effect_never_runs_beside_its_earlier_call(shared, monkeypatch, retry, hangs, wrapper):
     calls, payments, may_pay = [], [], threading.Event()
     monkeypatch.setattr(effect_threads, "WAIT_S", 0.2 if hangs else 30)
@@ -327,6 +329,7 @@ async def test_a_task_suspends_while_it_holds_its_own_wrapped_semaphore(shared, 
 
 
 @pytest.mark.parametrize(("rivals", "expected"), [([None], 1), ([10], 11), ([10, None], 11), ([10, 20], 21)])
+@pytest.mark.slow_cases
 async def test_a_write_that_runs_again_counts_once_and_keeps_the_writes_of_others(shared, rivals, expected):
     key, left = f'"{uuid.uuid4().hex}', list(rivals)
 
@@ -415,6 +418,7 @@ async def test_a_leaving_agent_waits_for_an_effect_that_has_timed_out(shared, ma
 
 @pytest.mark.parametrize("max_tasks", [1, None], ids=["retires", "is stopped"])
 @pytest.mark.parametrize(("grace_s", "is_cut_off"), [(60, False), (0.2, True)])
+@pytest.mark.slow_cases
 async def test_a_leaving_agent_waits_for_an_isolated_effect(shared, max_tasks, grace_s, is_cut_off, tmp_path, caplog):
     stop, kind = asyncio.Event(), uuid.uuid4().hex
     agent = Agent(shared.servers, max_tasks=max_tasks, drain_grace_s=grace_s)
@@ -431,6 +435,7 @@ async def test_a_leaving_agent_waits_for_an_isolated_effect(shared, max_tasks, g
 
 
 @pytest.mark.parametrize(("grace_s", "is_stuck", "is_cut_off"), [(60, False, False), (0.2, False, True), (60, True, True)])
+@pytest.mark.slow_cases
 async def test_an_isolated_effect_outlasts_the_timeout_of_the_next_task(
     shared, grace_s, is_stuck, is_cut_off, tmp_path, caplog, monkeypatch
 ):

@@ -103,6 +103,7 @@ def wait_beyond_the_timeout(proxy: HttpProxy, *parts_of_paths: str) -> None:
         until(lambda part=part: keeps_trying(part), f"the agent keeps sending requests to {part}", 60)
 
 
+@pytest.mark.slow
 def test_a_result_survives_an_outage_longer_than_the_timeout_and_the_lease(tmp_path: Path) -> None:
     """Steps and effects end during the outage. Other functions call `ctx.check()` or `ctx.wait()` on the suspended lease."""
     with Cluster(1, timers=PRODUCT_TIMERS) as cluster, working(cluster, cluster.servers, tmp_path) as work:
@@ -131,6 +132,7 @@ def test_a_result_survives_a_pause_of_the_leader(tmp_path: Path) -> None:
         work.assert_paid_once()
 
 
+@pytest.mark.slow
 def test_a_large_result_is_kept_until_the_disk_has_room(tmp_path: Path) -> None:
     with behind_a_proxy(tmp_path) as (work, proxy):
         work.start("step", OFFLOADED)
@@ -147,6 +149,7 @@ def test_a_large_result_is_kept_until_the_disk_has_room(tmp_path: Path) -> None:
     [Fault(502), Fault(502, forwards=True), Fault(200), Fault(404)],
     ids=["502", "502 instead of the node's response", "a maintenance page with 200", "a default page with 404"],
 )
+@pytest.mark.slow
 def test_a_result_survives_a_proxy_that_responds_with_its_own_page(fault: Fault, tmp_path: Path) -> None:
     with behind_a_proxy(tmp_path) as (work, proxy):
         work.start("effect")
@@ -160,6 +163,7 @@ def test_a_result_survives_a_proxy_that_responds_with_its_own_page(fault: Fault,
 
 
 @pytest.mark.parametrize(("limit", "size"), [(1 << 20, OFFLOADED), (100_000, INLINE)], ids=["offloaded", "inline"])
+@pytest.mark.slow_cases
 def test_a_result_passes_a_proxy_that_rejects_large_requests(limit: int, size: int, tmp_path: Path) -> None:
     """The agent splits the result into smaller parts, so the proxy's configuration does not need to change."""
     with behind_a_proxy(tmp_path) as (work, proxy):

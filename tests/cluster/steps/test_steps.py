@@ -163,6 +163,7 @@ async def test_a_step_result_that_cannot_be_stored_fails_the_task_without_a_retr
     assert codes == ["step_not_json", "step_too_large"] and ran == ["bytes", "large"]
 
 
+@pytest.mark.slow
 async def test_a_journal_can_span_several_pages_but_has_a_size_limit(shared: Cluster) -> None:
     ran = []
 
@@ -422,6 +423,7 @@ async def test_a_first_step_runs_after_the_start_is_stored_and_a_write_of_its_ow
         assert (await fleet.run("work")).result == ["running"] * 2 and len(reported) == reports
 
 
+@pytest.mark.slow
 async def test_a_lone_step_takes_few_calls(shared):
     async def add(number):
         return number + 1

@@ -150,6 +150,7 @@ def large_line(response: http.client.HTTPResponse) -> Any:
 @pytest.mark.parametrize(
     "send", [follow, follow_late, watch_key, watch_key_late, changed_tasks, get_task, wait_for_tasks, submit_and_wait]
 )
+@pytest.mark.slow_cases
 def test_slow_readers_share_one_copy(cluster: Cluster, send: Callable[[Readers], None]) -> None:
     with Readers(cluster.leader(), cluster.leader(), send.__name__) as readers:
         send(readers)
@@ -184,6 +185,7 @@ def test_a_relaying_node_keeps_no_copies_and_ends_the_stream_after_the_result(cl
             assert large_line(response)["result"] == LARGE and response.read() == b"\n"
 
 
+@pytest.mark.slow
 def test_followers_share_the_questions_of_descendants(cluster: Cluster) -> None:
     with Readers(cluster.leader(), cluster.leader(), "asked", 2 * READERS) as readers:
         follow_questions(readers)

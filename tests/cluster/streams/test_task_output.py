@@ -91,6 +91,7 @@ def write(node: Node, agent: str, task_id: str, epoch: int, offset: int, text: s
     return answer.body["items"][0]
 
 
+@pytest.mark.slow
 async def test_text_arrives_while_the_function_runs_and_a_late_watcher_gets_it_too(shared: Cluster) -> None:
     """The agent and the watcher use different followers. One watcher connects before its task has started."""
     leader, first, second = roles(shared)
@@ -233,6 +234,7 @@ def test_a_writer_over_its_rate_is_deferred_and_a_stalled_watcher_blocks_nobody(
         until(lambda node=node: counter(node, "output_watchers") == 0, "no stream is left")
 
 
+@pytest.mark.slow
 async def test_a_running_attempt_loses_nothing_when_nodes_die(cluster: Cluster) -> None:
     """The leader is killed, then the watcher's node is killed, and then the next leader hangs.
 
@@ -302,6 +304,7 @@ def guarded(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 async def test_output_stays_within_its_tenant_over_tls(guarded: Cluster, tmp_path: Path) -> None:
     leader, first, second = roles(guarded)
     ca, go_on, stop = str(tmp_path / "ca.pem"), asyncio.Event(), asyncio.Event()

@@ -39,6 +39,7 @@ def test_large_values_of_children_become_links_that_the_client_follows(node: Nod
     assert all(child["result"] == child["task_data"][:2].ljust(1_000_000) and "href" not in child for child in children)
 
 
+@pytest.mark.slow
 def test_many_children_and_edges_are_paginated(node: Node) -> None:
     """Seven layers of 300 tasks, each of which depends on the whole layer before, have 540,000 edges."""
     parent = node.call("POST", SUBMIT, {"task_type": "fan"}).body["id"]

@@ -12,6 +12,7 @@ from taskquorum.testing import LocalCluster
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.slow
 def test_only_appended_items_are_new():
     with LocalCluster() as cluster, Client(cluster.url) as client:
         command = [sys.executable, "-m", "taskquorum", "submit", "-", "--server", cluster.url, "--idempotency-key", "k"]

@@ -236,6 +236,7 @@ def test_a_result_above_the_blob_limit_waits_for_room(site, tmp_path):
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
+@pytest.mark.slow
 def test_a_result_above_the_blob_limit_is_paid_once_despite_a_timeout(site, tmp_path, isolation):
     site.client.put_document("tenants", site.prefix, {"max_blob_bytes": 1_000})
     with Client(site.cluster.url, tenant=site.prefix) as client:

@@ -50,6 +50,7 @@ def children(node: Node, task: str) -> dict[str, str]:
     return {child["name"]: child["status"] for child in shown}
 
 
+@pytest.mark.slow
 def test_a_task_waits_for_the_children_it_added(shared: Cluster) -> None:
     """A task that adds two children waits until both are done and then returns their result. A stale attempt cannot add any."""
     node, leader = shared.follower(), shared.leader()

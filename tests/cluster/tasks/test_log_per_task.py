@@ -34,6 +34,7 @@ def _log(node: Node) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize("stall_s", [0, 3])
+@pytest.mark.slow_cases
 async def test_a_trivial_task_takes_a_small_share_of_an_entry_and_few_bytes(stall_s: int) -> None:
     stalls = [stall_s]
 

@@ -65,6 +65,7 @@ def overfill(node):
     until(lambda: severity(node) == "critical", "the node is full")
 
 
+@pytest.mark.slow
 def test_a_full_node_refuses_submits_until_the_backlog_has_shrunk(small):
     node = small.leader()
     ids, refused = fill(node)
@@ -83,6 +84,7 @@ def test_a_full_node_refuses_submits_until_the_backlog_has_shrunk(small):
     until(lambda: accepts(node), "submits succeed again")
 
 
+@pytest.mark.slow
 def test_every_node_refuses_what_the_smallest_voter_has_no_room_for():
     cluster = Cluster(3)
     smallest = cluster.nodes["node-2"]
@@ -140,6 +142,7 @@ async def run_watching(node, client, ids):
     return waiting.result(), largest / gauge(node, "backlog_capacity_bytes"), was_delayed
 
 
+@pytest.mark.slow
 async def test_a_tree_of_calls_that_does_not_fit_finishes_on_two_slots(small):
     """Level by level, the tree would take three times the capacity."""
 
@@ -157,6 +160,7 @@ async def test_a_tree_of_calls_that_does_not_fit_finishes_on_two_slots(small):
 
 
 @pytest.mark.parametrize("style", ["async", "plain", "unawaited"])
+@pytest.mark.slow
 async def test_parents_that_expand_wait_without_using_up_attempts(small, style):
     done = []
     runs = Counter()
@@ -193,6 +197,7 @@ async def test_parents_that_expand_wait_without_using_up_attempts(small, style):
     assert runs.total() <= 2.2 * 60
 
 
+@pytest.mark.slow
 async def test_a_job_that_waits_for_a_person_does_not_stall_the_others(small):
     async def leaf(ctx, asks):
         return await ctx.ask("Go on?") if asks else 1
@@ -209,6 +214,7 @@ async def test_a_job_that_waits_for_a_person_does_not_stall_the_others(small):
         assert [(await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result for task in tasks[1:]] == [20] * 3
 
 
+@pytest.mark.slow
 def test_an_agent_that_keeps_asking_loses_its_slot_until_there_is_room(small):
     """The SDKs of earlier releases repeat a refused request instead of suspending the task."""
     node = small.leader()

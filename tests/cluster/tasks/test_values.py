@@ -23,6 +23,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow
 def test_any_value_comes_back_the_same(shared: Cluster, serving: Callable[[Agent], AbstractContextManager[None]]) -> None:
     servers = [node.url for node in shared.nodes.values()]
     agent = Agent(servers, slots=64)
