@@ -16,6 +16,7 @@ from langchain.agents.middleware import (
     PIIMiddleware,
     SummarizationMiddleware,
     ToolRetryMiddleware,
+    wrap_model_call,
 )
 from langchain.agents.structured_output import ToolStrategy
 from langchain_core.language_models import GenericFakeChatModel
@@ -45,6 +46,7 @@ class Chat:
     def __init__(self, provider):
         self.provider = provider
         self.session = MemorySession()
+        self.answers = None
 
     def use(self, adapter, agent, **options):
         async def turn(ctx, data):
@@ -54,9 +56,14 @@ class Chat:
 
     def say(self, prompt, *replies, **options):
         waiting = list(replies)
-        self.provider.script = lambda _: waiting.pop(0) if waiting else Reply("Done.")
+
+        def script(request):
+            reply = waiting.pop(0) if waiting else Reply("Done.")
+            return reply(request) if callable(reply) else reply
+
+        self.provider.script = script
         part = {"type": "text", "text": prompt} if isinstance(prompt, str) else prompt
-        self.environment = TaskEnvironment(session=self.session, strict_replay=True)
+        self.environment = TaskEnvironment(session=self.session, strict_replay=True, answers=self.answers)
         reply = self.environment.run(self.turn, {"message": {"id": "1", "role": "user", "parts": [part]}}, **options)
         self.ended = reply.get("metadata", {}).get("ended")
         parts = [part for part in reply["parts"] if part["type"] != "step-start"]
@@ -225,6 +232,44 @@ def test_a_finished_result_is_remembered_unless_middleware_has_yet_to_see_it(cha
     for prompt in ("Again", "Once more"):
         chat.say(prompt)
         assert ("seen" in chat.sent, "withheld" in chat.sent) == (not is_redacted, is_redacted)
+
+
+def test_a_result_that_a_guard_of_requests_has_blocked_does_not_block_later_turns(chat):
+    @wrap_model_call
+    async def guard(request, handler):
+        if "seen" in str(request.messages):
+            raise ValueError("blocked")
+        return await handler(request)
+
+    use_langchain(chat, guard, tools=[look])
+    assert (chat.say("Hi", calling("look")), chat.ended) == (["output-available"], "failed")
+    assert chat.say("Again") == ["Done."]
+
+
+def test_the_agent_that_has_taken_over_continues_after_a_refused_history(chat):
+    use_agents(chat, handoffs=[agents.Agent("billing", instructions="You bill.", model="gpt-4o")])
+    chat.say("Hi")
+
+    def hand_over(_):
+        chat.provider.refuse("prompt is too long")
+        chat.provider.script = lambda _: Reply("Billed.")
+        return calling("transfer_to_billing")
+
+    assert chat.say("My bill", hand_over) == ["output-available", "Billed."]
+    assert "You bill." in chat.sent
+
+
+def test_a_loop_that_has_asked_a_person_is_not_run_again(chat):
+    async def reply(turn):
+        await current().ask("May we?", name="consent")
+        async with openai.durable(AsyncOpenAI()) as client:
+            await turn.respond(client.chat.completions.create(model="gpt-4o", messages=turn.messages))
+
+    chat.use(openai, reply)
+    chat.answers = {"consent": True}
+    chat.say("Hi")
+    chat.provider.refuse("prompt is too long")
+    assert (chat.say("Again"), chat.ended, len(chat.provider.requests)) == ([], "refused", 2)
 
 
 def test_a_reduced_history_does_not_bring_redacted_text_back(chat):

@@ -198,6 +198,7 @@ class Recorded:
 
 
 @pytest.mark.parametrize("program", [wrapped, loop_turn, *FRAMEWORKS])
+@pytest.mark.slow_cases
 def test_another_model_is_called_and_no_effect_is(cluster, provider, program):
     tasks = Recorded(cluster, provider, program, 3)
     assert (tasks.verdicts(Code()), provider.requests, CALLS) == (["same"] * 3, [], []), tasks.report.summary
@@ -276,6 +277,15 @@ def test_a_stopped_reply_is_not_paid_for_again(cluster, provider):
     has_stopped.set()
     cluster.stop_agent(turn.agent)
     assert (report.tasks[0].verdict, len(provider.requests)) == ("not_checked", 1)
+
+
+def test_a_refused_history_is_reduced_in_a_rerun_too(cluster, provider):
+    tasks = Recorded(cluster, provider, loop_turn, 2)
+    tasks.histories = tasks.histories[1:]
+    provider.refuse("prompt is too long")
+    assert tasks.verdicts(Code(prompt="Be brief.")) == ["same"], tasks.report.summary
+    provider.refuse("prompt is too long", times=2)
+    assert tasks.verdicts(Code(prompt="Be brief.")) == ["not_checked"]
 
 
 def test_records_without_digests_are_not_checked(cluster, provider):

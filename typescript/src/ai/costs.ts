@@ -12,6 +12,9 @@ import { currentDraft } from "../turns/draft.ts";
  * errs on the high side.
  */
 const BYTES_PER_TOKEN = 3;
+/** Matches the rate limits that no wait ends, such as that of an account without credit. */
+const HOPELESS =
+  /insufficient_quota|billing_hard_limit_reached|billing_not_active|enforced_spend_limit_reached|Request too large/;
 const CAUSES_MAX = 8;
 /** The codes of a connection that has timed out, or whose certificate was rejected. */
 const NOT_CONNECTED = /^UND_ERR_CONNECT_TIMEOUT$|CERT|^UNABLE_TO_VERIFY/;
@@ -119,7 +122,9 @@ export class Meter {
     const isPriced = this.#money({ input: 0, output: 0 }) !== undefined;
     if (statusCode >= 400 || wasNotSent(original.cause)) this.#ctx.addCost({ tokens: 0, ...(isPriced && { money: 0 }) });
     const retryAfterMs = Number(responseHeaders["retry-after-ms"]) || 1_000 * Number(responseHeaders["retry-after"]) || undefined;
-    const failure = new TaskFailed("model_error", error.message, { retryable: isRetryable || statusCode < 400, retryAfterMs });
+    const isHopeless = currentDraft.getStore() !== undefined && HOPELESS.test(`${original.message} ${original.responseBody}`);
+    const retryable = (isRetryable || statusCode < 400) && !isHopeless;
+    const failure = new TaskFailed("model_error", error.message, { retryable, retryAfterMs });
     return Object.assign(failure, { name: error.name, status: original.statusCode });
   }
 

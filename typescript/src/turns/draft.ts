@@ -42,6 +42,8 @@ export interface DraftCall {
   result?: string;
 }
 
+type Entry = { part: Part } | { call: DraftCall };
+
 /** The reply of the chat turn in which the caller runs. While it is set, other models and tools emit nothing. */
 export const currentDraft = shared("chat.draft", () => new AsyncLocalStorage<Draft>());
 
@@ -59,7 +61,7 @@ export class Draft {
   readonly sources: Sources;
   readonly calls = new Map<string, DraftCall>();
   readonly #ctx: Context;
-  readonly #entries: ({ part: Part } | { call: DraftCall })[] = [];
+  readonly #entries: Entry[] = [];
 
   constructor(ctx: Context, options: TurnOptions) {
     this.#ctx = ctx;
@@ -141,32 +143,42 @@ export class Draft {
   }
 
   shownParts(): Part[] {
-    return this.#parts(finalPart).filter(({ type }) => type !== REASONING);
+    return partsOf(this.#shownEntries(), finalPart);
+  }
+
+  /** Returns `shownParts` with the sources. They precede the last part, where programs look for the reply's text. */
+  finalParts(): Part[] {
+    const sources = this.sources.parts().map((part) => ({ part }));
+    return partsOf(this.#shownEntries().toSpliced(-1, 0, ...sources), finalPart);
   }
 
   /** Returns the parts with the results that the model gets. */
   rememberedParts(): Part[] {
-    return this.#parts(rememberedPart);
+    return partsOf(this.#entries, rememberedPart);
   }
 
   /** Returns those of `rememberedParts` that follow the latest request. */
   unsentParts(): Part[] {
-    return this.#parts(rememberedPart, this.#sentCount);
+    return partsOf(this.#entries.slice(this.#sentCount), rememberedPart);
   }
 
   #show(call: DraftCall): void {
     this.#ctx.emit(livePart(call), { kind: "ui" });
   }
 
-  #parts(convert: (call: DraftCall) => Part, start = 0): Part[] {
-    const parts: Part[] = [];
-    for (const entry of this.#entries.slice(start)) {
-      const followsCall = parts.at(-1)?.toolCallId !== undefined;
-      if ("part" in entry && followsCall) parts.push({ type: "step-start" });
-      parts.push("part" in entry ? entry.part : convert(entry.call));
-    }
-    return parts;
+  #shownEntries(): Entry[] {
+    return this.#entries.filter((entry) => "call" in entry || entry.part.type !== REASONING);
   }
+}
+
+function partsOf(entries: Entry[], convert: (call: DraftCall) => Part): Part[] {
+  const parts: Part[] = [];
+  for (const entry of entries) {
+    const followsCall = parts.at(-1)?.toolCallId !== undefined;
+    if ("part" in entry && followsCall) parts.push({ type: "step-start" });
+    parts.push("part" in entry ? entry.part : convert(entry.call));
+  }
+  return parts;
 }
 
 function partOf({ id, tool, input }: DraftCall, state: string, fields: object = {}): Part {

@@ -6,7 +6,7 @@ import type { Earlier } from "./earlier.ts";
 import { loadFiles } from "./files.ts";
 import { converted, type Format, type NewPart, type Remembered, rememberedOf } from "./memory.ts";
 import { type ChatMessage, isTurnRecord, type Reduction, wasRefused } from "./records.ts";
-import { furtherReductions, type PastTurn, reduced, restyled, withoutSignedThinking } from "./reductions.ts";
+import { endedWithText, furtherReductions, type PastTurn, reduced, restyled, withoutSignedThinking } from "./reductions.ts";
 import type { Cause } from "./refusals.ts";
 
 const CONTINUE = "(A technical problem has interrupted your reply. Continue it, and do not repeat the calls that have results.)";
@@ -77,9 +77,8 @@ export class History {
     if (cause === "unknown" && !this.#followsRefusal) return undefined;
     const current = this.reduction ?? {};
     const refused = this.#itemsWith(current);
-    const hasOwnWork = hasProgressed || this.#own.length > 0;
     for (const reduction of furtherReductions(current, this.turnCount, cause === "too_long")) {
-      const restylesOwnWork = hasOwnWork && reduction.style !== current.style;
+      const restylesOwnWork = hasProgressed && reduction.style !== current.style;
       if (restylesOwnWork || !isDeepStrictEqual(this.#itemsWith(reduction), refused)) return reduction;
     }
     return undefined;
@@ -87,9 +86,11 @@ export class History {
 
   /** `progress` is what the refused run had added, if it got beyond its first request. */
   reduce(reduction: Reduction, progress: NewPart | undefined): void {
-    this.reduction = reduction;
     if (progress !== undefined) [this.#own, this.#restarts] = this.withOwnWork(progress);
-    this.#own = restyled(this.#own, reduction.style ?? "plain", this.#format);
+    // The turn's own calls always keep their results, or the model would repeat them.
+    if (reduction.style !== this.reduction?.style) this.#own = restyled(this.#own, "plain", this.#format);
+    this.#own = endedWithText(withoutSignedThinking(this.#own, this.#format), this.#format);
+    this.reduction = reduction;
   }
 
   #itemsWith(reduction: Reduction): unknown[] {

@@ -21,7 +21,7 @@ const DECLINED = "The call was not approved, so it did not happen.";
 export const MAY_HAVE_HAPPENED = "The call was interrupted or has failed, but it may have happened. Check before you repeat it.";
 /** The type of a remembered part that has a response's reasoning as the provider sent it. The page never gets that part. */
 export const REASONING = "data-reasoning";
-const REPLY_ENDS = "(The reply ends here.)";
+export const REPLY_ENDS = "(The reply ends here.)";
 
 /** The result of `newPart`, as a framework's items. */
 export type NewPart = [items: unknown[], restarts: boolean];

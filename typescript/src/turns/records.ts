@@ -38,7 +38,7 @@ export interface Memory {
   restarts?: true;
 }
 
-/** How responses are rebuilt: from their texts and calls, or with the calls as text too. */
+/** How responses are rebuilt: from their texts and calls, or from their texts with a note for each call. */
 export type Style = "plain" | "text";
 
 /** What was left out of a history so that the provider accepts it. */

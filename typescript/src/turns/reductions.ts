@@ -1,7 +1,7 @@
 // Reduces a history that a provider has refused, and chooses the next reduction to try. It does no I/O.
 
 import type { Part } from "../chat/parts.ts";
-import { callOf, closed, converted, type Format, jsonOf, newestTurns } from "./memory.ts";
+import { callOf, closed, converted, type Format, jsonOf, newestTurns, REPLY_ENDS } from "./memory.ts";
 import { newReply, type Reduction, type Style } from "./records.ts";
 
 /** What the model remembers of one earlier turn, as the framework's items. */
@@ -10,7 +10,7 @@ export interface PastTurn {
   isSummary: boolean;
 }
 
-const STYLES = { plain: "without reasoning and the provider's ids", text: "with its tool calls as text" };
+const STYLES = { plain: "without reasoning and the provider's ids", text: "with notes in place of its tool calls" };
 
 /** Returns the items to send. */
 export function reduced(turns: PastTurn[], { style, turns: count }: Reduction, format: Format): unknown[] {
@@ -22,6 +22,12 @@ export function reduced(turns: PastTurn[], { style, turns: count }: Reduction, f
 /** Anthropic signs each thinking block together with all that precedes it, so a shorter history makes the block invalid. */
 export function withoutSignedThinking(items: unknown[], format: Format): unknown[] {
   return items.map((item) => format.withoutSignedThinking(item)).filter((item) => item !== undefined);
+}
+
+/** Does for a framework's items what `closed` does for parts. */
+export function endedWithText(items: unknown[], format: Format): unknown[] {
+  const endsWithResult = items.slice(-1).some((item) => format.piecesOf(item).some((piece) => "result" in piece));
+  return endsWithResult ? [...items, ...format.ofResponse([REPLY_ENDS], [])] : items;
 }
 
 /** Yields the reductions that go beyond the current one, the mildest first. */
@@ -69,7 +75,8 @@ function responseItems(parts: Part[], style: Style, format: Format): unknown[] {
   return converted(newReply("", [{ type: "text", text: texts.filter(Boolean).join("\n\n") }]), format);
 }
 
+/** Leaves the result out, because code that redacts the results of tools would not look for one in the model's text. */
 function describedCall(part: Part): string {
-  const { tool, input, result } = callOf(part);
-  return `(The tool ${tool} was called with ${jsonOf(input)}. Its result: ${jsonOf(result)})`;
+  const { tool, input } = callOf(part);
+  return `(A call of ${tool} with ${jsonOf(input)} was requested. Its outcome is left out, so check before you repeat it.)`;
 }

@@ -7,10 +7,10 @@ export type Cause = "too_long" | "form" | "unknown";
 const STATUSES = [400, 404, 413, 422];
 const anyOf = (...patterns: RegExp[]): RegExp => new RegExp(patterns.map(({ source }) => source).join("|"), "i");
 
-/** Matches the refusals that are about content, a key or credit. */
+/** Matches the refusals that are about content, a key or credit, but not a tool's name such as `get_balance`. */
 const NEVER_AGAIN = anyOf(
-  /content.?(?:filter|polic|management|exists risk)|usage polic|invalid_prompt|moderation|flagged|safety|prohibited/,
-  /inappropriate|sensitive|guardrail|api.?key|credit|billing|balance|payment|quota|spend(?:ing)?.limit|usage limit/,
+  /content.?(?:filter|polic|management|exists risk)|usage polic|invalid_prompt|api.?key|(?:spend|spending|usage).limit/,
+  /(?<![\w:`])(?:moderation|flagged|safety|prohibited|inappropriate|sensitive|guardrail|credits?|billing|balance|payment|quota)\b/,
 );
 const TOO_LONG = anyOf(
   /context.(?:length|window|size|limit)|(?:prompt|input|conversation|request) (?:is )?too (?:long|large)/,
@@ -25,9 +25,11 @@ const FORM = anyOf(
 export function causeOf(error: unknown): Cause | undefined {
   const { code, status = 0, message } = describe(error);
   if (code !== "model_error") return undefined;
-  // A request that is larger than a whole minute's rate limit gets the status 429.
-  if (status === 429 && TOO_LONG.test(message)) return "too_long";
-  if (!STATUSES.includes(status) || NEVER_AGAIN.test(message)) return undefined;
-  if (status === 413 || TOO_LONG.test(message)) return "too_long";
-  return FORM.test(message) ? "form" : "unknown";
+  const text = message.replace(/https?:\/\/\S+/g, "");
+  // Waiting helps against any other rate limit, even if its message asks for a shorter prompt.
+  if (status === 429 && /request too large/i.test(text)) return "too_long";
+  if (!STATUSES.includes(status) || NEVER_AGAIN.test(text)) return undefined;
+  if (status === 413 || TOO_LONG.test(text)) return "too_long";
+  if (FORM.test(text)) return "form";
+  return status === 404 ? undefined : "unknown";
 }

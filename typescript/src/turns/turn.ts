@@ -5,6 +5,7 @@ import type { Context } from "../agent/context.ts";
 import { checkCount, hasChangedItems } from "../agent/session.ts";
 import { scope } from "../replay/call.ts";
 import { describe, refusal } from "../replay/failures.ts";
+import type { Row } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { currentDraft, Draft, type TurnOptions } from "./draft.ts";
 import { type Earlier, readEarlier } from "./earlier.ts";
@@ -71,7 +72,7 @@ export async function runTurn(
     run.onUiPart = undefined;
   });
   run.hasReplied = true;
-  const reply = newReply(ctx.taskId, [...draft.shownParts(), ...draft.sources.parts()], ended);
+  const reply = newReply(ctx.taskId, draft.finalParts(), ended);
   const hasNoReply = ended !== undefined && draft.shownParts().length === 0;
   const unedited = hasNoReply ? earlier.unedited : undefined;
   const [droppedCount, preceding] = unedited ?? earlier.place;
@@ -155,14 +156,15 @@ function reductionAfter(turn: Turn, error: unknown): Reduction | undefined {
   const cause = causeOf(error);
   if (cause === undefined || !draft.awaitsResponse || draft.streamed.length > 0) return undefined;
   // The program's own code runs again with the reduced history, so it must not have done anything that cannot be repeated.
-  if (hasActedOutsideTools(turn)) return undefined;
+  if (hasActedOutsideTools(turn) || hasChangedItems(turn.run)) return undefined;
   return history.nextReduction(cause, hasProgressed(turn));
 }
 
 function hasActedOutsideTools({ run, draft, start }: Turn): boolean {
-  const tools = new Set([...draft.calls.values()].map(({ tool }) => tool));
-  const actions = [...run.journal.rows.values()].filter(({ kind }) => kind === "effect" || kind === "child");
-  return actions.some(({ name, called_after = 0 }) => called_after >= start && !tools.has(name));
+  const calls = [...draft.calls.values()];
+  const isOfTool = ({ name, key }: Row): boolean => calls.some(({ id, tool }) => name === tool || key?.includes(id));
+  const actions = [...run.journal.rows.values()].filter(({ kind }) => ["effect", "child", "question"].includes(String(kind)));
+  return actions.some((row) => (row.called_after ?? 0) >= start && !isOfTool(row));
 }
 
 async function reduce(turn: Turn, reduction: Reduction, error: unknown): Promise<void> {

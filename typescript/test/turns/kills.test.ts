@@ -43,7 +43,7 @@ const KILLS: Record<string, (chat: Conversation, killed: () => Promise<void>) =>
     await client.wait(chat.turn, { until: "input_required" });
     await killed();
     await chat.answer(true);
-    assert.deepEqual(await chat.finish(), ["cite output-available", "refund output-available", "Done.", "source-url"]);
+    assert.deepEqual(await chat.finish(), ["cite output-available", "refund output-available", "source-url", "Done."]);
     assert.deepEqual([chat.requests.length, await chat.spent()], [5, 4 * BILLED]);
   },
   async "in a sub-agent"(chat, killed) {

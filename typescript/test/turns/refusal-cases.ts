@@ -52,7 +52,8 @@ export const REFUSAL_CASES: Record<string, (chat: Conversation) => Promise<void>
     // The first reduction is skipped if it would send the same request again.
     chat.refuses = (lines) => (isRefused(lines) ? BAD_CALL : undefined);
     assert.deepEqual(await chat.say("Hello", DONE), ["Done."]);
-    assert.match(String(chat.requests.at(-1)?.[1]), /^assistant: \(The tool lookup was called with .*42.*lookup done/);
+    assert.match(String(chat.requests.at(-1)?.[1]), /^assistant: \(A call of lookup with .*42/);
+    assert.doesNotMatch(String(chat.requests.at(-1)), /lookup done/, "a filter of tools' results would not see it there");
     chat.refuses = undefined;
     await chat.say("Again", { calls: ["lookup"] }, DONE);
     assert.deepEqual((await chat.memory()).slice(2, 7), [...HELLO, "user: Again", "call: lookup", "tool: lookup done"]);
@@ -65,9 +66,28 @@ export const REFUSAL_CASES: Record<string, (chat: Conversation) => Promise<void>
       { status: 400, message: "API key not valid." },
       { status: 401, message: "The signature of the request is invalid." },
       { status: 400, message: "Your credit balance is too low." },
+      { status: 429, message: "You exceeded your current quota (insufficient_quota)." },
     ];
-    for (const refusal of refusals) await chat.say("Hello", refusal);
+    for (const refusal of refusals) {
+      await chat.say("Hello", refusal);
+      assert.equal(chat.ending, "refused", refusal.message);
+    }
     assert.equal(chat.requests.length, 2 + refusals.length);
+  },
+  async "11: a tool's name or a link does not hide the cause"(chat) {
+    await sayAll(chat, "1", "2", "3", "4");
+    const refusals = [
+      { status: 413, message: "Request too large. Upgrade at https://console.example.com/settings/billing" },
+      { status: 400, message: "Function call `default_api:balance` of get_payment is missing a thought_signature." },
+    ];
+    for (const refusal of refusals) assert.deepEqual(await chat.say("Hello", refusal, DONE), ["Done."]);
+  },
+  async "11: a rate limit or an unknown model costs no history"(chat) {
+    await sayAll(chat, "1", "2");
+    for (const prompt of ["3", "4"]) await chat.say(prompt, { status: 404, message: "The model does not exist." });
+    assert.equal(chat.requests.length, 4);
+    await chat.say("5", { status: 429, message: "Please reduce the prompt length, or try again later." }, DONE);
+    assert.deepEqual(chat.requests.at(-1), [...turnsOf("1", "2"), "user: 5"]);
   },
   async "11: a history that is refused without a reason costs one message"(chat) {
     await sayAll(chat, "Poison", "2");

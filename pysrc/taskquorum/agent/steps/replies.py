@@ -50,9 +50,9 @@ def has_step(context: Context, name: str, key: str) -> bool:
 
 
 def has_acted_outside(context: Context, start: int, call_ids: Collection[str]) -> bool:
-    """Returns whether an effect or a child has begun since a `position`, other than in a step whose key has one of the ids."""
+    """Returns whether an effect, a child or a question has begun since a `position`, except under a key with a call's id."""
     history = context._state.ensure_replay().history
-    actions = (entry for entry in history.entries.values() if entry.kind in ("effect", "child"))
+    actions = (entry for entry in history.entries.values() if entry.kind in ("effect", "child", "question"))
     owners = (_outermost(history, action) for action in actions)
     keys = (str(owner.id.key or "") for owner in owners if owner.called_after >= start)
     return any(not any(call_id in key for call_id in call_ids) for key in keys)

@@ -221,8 +221,15 @@ class Draft:
     # ---- the finished reply ------------------------------------------------------------------------
 
     def shown_parts(self) -> list[Json]:
-        shown = [entry for entry in self._entries if isinstance(entry, ToolCall) or entry["type"] != REASONING]
-        return _parts_of(shown, _final_part)
+        return _parts_of(self._shown_entries(), _final_part)
+
+    def final_parts(self) -> list[Json]:
+        """Returns `shown_parts` with the sources. They precede the last part, where programs look for the reply's text."""
+        shown = self._shown_entries()
+        return _parts_of([*shown[:-1], *self.sources.parts(), *shown[-1:]], _final_part)
+
+    def _shown_entries(self) -> list[Json | ToolCall]:
+        return [entry for entry in self._entries if isinstance(entry, ToolCall) or entry["type"] != REASONING]
 
     def remembered_parts(self, remark: str, *, only_unsent: bool = False) -> list[Json]:
         """Returns the parts with the results that the model gets. `remark` follows the error of each unfinished call."""

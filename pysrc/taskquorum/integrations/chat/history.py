@@ -72,19 +72,21 @@ class History:
         if cause == "unknown" and not self._follows_refusal:
             return None
         refused = self._items_with(self.reduction)
-        has_own_work = has_progressed or bool(self._own)
         for reduction in reductions.further_reductions(self.reduction, self.turn_count, is_too_long=cause == "too_long"):
-            restyles_own_work = has_own_work and reduction.get("style") != self.reduction.get("style")
+            restyles_own_work = has_progressed and reduction.get("style") != self.reduction.get("style")
             if restyles_own_work or self._items_with(reduction) != refused:
                 return reduction
         return None
 
     def reduce(self, reduction: Reduction, progress: NewPart | None) -> None:
         """`progress` is what the refused run had added, if it got beyond its first request."""
-        self.reduction = reduction
         if progress is not None:
             self._own, self._restarts = self.with_own_work(progress)
-        self._own = reductions.restyled(self._own, reduction.get("style", "plain"), self._form)
+        # The turn's own calls always keep their results, or the model would repeat them.
+        if reduction.get("style") != self.reduction.get("style"):
+            self._own = reductions.restyled(self._own, "plain", self._form)
+        self._own = reductions.ended_with_text(reductions.without_signed_thinking(self._own, self._form), self._form)
+        self.reduction = reduction
 
     def _items_with(self, reduction: Reduction) -> list[Any]:
         return [] if self._restarts else reductions.reduced(self._turns, reduction, self._form)

@@ -14,7 +14,7 @@ T = TypeVar("T")
 NewPart = tuple[list[Any], bool]
 """The result of `new_part`, as a framework's items."""
 Style = Literal["plain", "text"]
-"""How responses are rebuilt: from their texts and calls, or with the calls as text too."""
+"""How responses are rebuilt: from their texts and calls, or from their texts with a note for each call."""
 
 FORGOTTEN: Final = {"format": "none"}
 """The memory of a turn whose first request was refused."""
@@ -23,7 +23,7 @@ DECLINED: Final = "The call was not approved, so it did not happen."
 MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
 REASONING: Final = "data-reasoning"
 """The type of a remembered part that has a response's reasoning as the provider sent it. The page never gets that part."""
-_REPLY_ENDS: Final = "(The reply ends here.)"
+REPLY_ENDS: Final = "(The reply ends here.)"
 
 
 class Reduction(TypedDict, total=False):
@@ -211,7 +211,7 @@ def closed(parts: list[Json]) -> list[Json]:
     """Ends a reply with a text, because Mistral refuses a prompt that directly follows a tool's result."""
     said = [part for part in parts if "toolCallId" in part or (part["type"] == "text" and part["text"].strip())]
     ends_with_call = bool(said) and "toolCallId" in said[-1]
-    return [*parts, {"type": "text", "text": _REPLY_ENDS}] if ends_with_call else parts
+    return [*parts, {"type": "text", "text": REPLY_ENDS}] if ends_with_call else parts
 
 
 def _content_of(part: Json) -> str | File:

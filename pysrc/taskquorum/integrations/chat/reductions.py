@@ -33,6 +33,12 @@ def without_signed_thinking(items: list[Any], form: Format) -> list[Any]:
     return [kept for item in items if (kept := form.without_signed_thinking(item)) is not None]
 
 
+def ended_with_text(items: list[Any], form: Format) -> list[Any]:
+    """Does for a framework's items what `memory.closed` does for parts."""
+    ends_with_result = any(isinstance(piece, Result) for item in items[-1:] for piece in form.pieces_of(item))
+    return items + form.of_response([memory.REPLY_ENDS], []) if ends_with_result else items
+
+
 def further_reductions(current: Reduction, turn_count: int, *, is_too_long: bool) -> Iterator[Reduction]:
     """Yields the reductions that go beyond the current one, the mildest first."""
     style = current.get("style")
@@ -47,7 +53,7 @@ def further_reductions(current: Reduction, turn_count: int, *, is_too_long: bool
 
 
 def described(reduction: Reduction, turn_count: int) -> str:
-    styles = {"plain": "without reasoning and the provider's ids", "text": "with its tool calls as text"}
+    styles = {"plain": "without reasoning and the provider's ids", "text": "with notes in place of its tool calls"}
     changes = [styles[reduction["style"]]] if "style" in reduction else []
     if "turns" in reduction:
         changes.append(f"with {reduction['turns']} of its {turn_count} turns")
@@ -85,6 +91,7 @@ def _response_items(parts: list[Json], style: Style, form: Format) -> list[Any]:
 
 
 def _described_call(part: Json) -> str:
+    """Leaves the result out, because code that redacts the results of tools would not look for one in the model's text."""
     call = memory.call_of(part)
     arguments = json.dumps(call.input, ensure_ascii=False)
-    return f"(The tool {call.tool} was called with {arguments}. Its result: {json.dumps(call.result, ensure_ascii=False)})"
+    return f"(A call of {call.tool} with {arguments} was requested. Its outcome is left out, so check before you repeat it.)"

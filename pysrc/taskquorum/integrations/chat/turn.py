@@ -51,7 +51,7 @@ async def run_turn(
     turn = _Turn(ctx, draft, form, earlier, data["message"])
 
     def store(ended: Ended | None, remembered: Json | None) -> Json:
-        reply = records.new_reply(ctx.task_id, draft.shown_parts() + draft.sources.parts(), ended)
+        reply = records.new_reply(ctx.task_id, draft.final_parts(), ended)
         has_no_reply = ended is not None and not draft.shown_parts()
         place = earlier.place
         own = [records.new_record(ctx.task_id, [data["message"], reply], remembered, turn.accepted_reduction(ended))]
@@ -202,7 +202,7 @@ class _Turn:
         if cause is None or not self._draft.awaits_response or self._draft.streamed():
             return None
         # The program's own code runs again with the reduced history, so it must not have done anything that cannot be repeated.
-        if replies.has_acted_outside(self._ctx, self._start, self._draft.calls):
+        if replies.has_acted_outside(self._ctx, self._start, self._draft.calls) or replies.has_changed_items(self._ctx):
             return None
         return self._history.next_reduction(cause, has_progressed=self._has_progressed())
 

@@ -18,9 +18,12 @@ from langgraph.pregel import Pregel
 FallsBack = Callable[[BaseException], bool]
 
 _RESULT_HOOKS: Final = ("before_model", "abefore_model", "wrap_tool_call", "awrap_tool_call")
+_REQUEST_HOOKS: Final = ("wrap_model_call", "awrap_model_call")
 _LEAVING_RESULTS: Final = (
     builtin.HumanInTheLoopMiddleware,
     builtin.ModelCallLimitMiddleware,
+    builtin.ModelFallbackMiddleware,
+    builtin.ModelRetryMiddleware,
     builtin.SummarizationMiddleware,
     builtin.ToolRetryMiddleware,
 )
@@ -30,8 +33,10 @@ _LEAVING_RESULTS: Final = (
 class Middleware:
     def __init__(self, agent: Pregel[Any, Any, Any, Any]) -> None:
         found = _reachable(value for node in agent.nodes.values() for value in getattr(node.bound, "__dict__", {}).values())
-        self.checks_results = any(map(_may_check_results, found))
+        self.checks_results = any(_has_hook(one, _RESULT_HOOKS) for one in found)
         """Whether middleware may redact or block a tool's result before the model gets it."""
+        self.checks_requests = any(_has_hook(one, _REQUEST_HOOKS) for one in found)
+        """Whether middleware may block a whole request, for example because of a result in it."""
         self._fallbacks = [one for one in found if isinstance(one, ModelFallbackMiddleware)]
 
     def fallbacks_after(self, model: object) -> list[FallsBack]:
@@ -48,11 +53,11 @@ def _meets_any(conditions: list[Any], error: BaseException) -> bool:
     return any(isinstance(error, one) if isinstance(one, tuple | type) else one(error) for one in conditions)
 
 
-def _may_check_results(middleware: AgentMiddleware[Any, Any, Any]) -> bool:
+def _has_hook(middleware: AgentMiddleware[Any, Any, Any], hooks: tuple[str, ...]) -> bool:
     is_ours = type(middleware).__module__.startswith("taskquorum.")
     if is_ours or isinstance(middleware, _LEAVING_RESULTS):
         return False
-    return any(getattr(type(middleware), hook) is not getattr(AgentMiddleware, hook) for hook in _RESULT_HOOKS)
+    return any(getattr(type(middleware), hook) is not getattr(AgentMiddleware, hook) for hook in hooks)
 
 
 def _reachable(values: Iterable[Any]) -> list[AgentMiddleware[Any, Any, Any]]:

@@ -66,7 +66,8 @@ class Speaker(BaseCallbackHandler):
             if self._is_unchecked and isinstance(error, Exception):
                 self._draft.begin_stream()
             # A later turn's middleware checks only that turn's results, so it would not redact or block these.
-            if self._middleware.checks_results:
+            may_be_blocked = isinstance(error, Exception) and self._middleware.checks_requests
+            if self._middleware.checks_results or may_be_blocked:
                 for call in self._unchecked_calls:
                     call.result = _WITHHELD
             raise

@@ -63,10 +63,14 @@ async def chat_turn(
         raise invalid_option(f"neither chat_turn nor Runner.run_streamed has the argument {unknown[0]}. Remove it.")
 
     async def respond(draft: Draft, history: list[Any], prompt: list[Any]) -> NewPart:
+        nonlocal agent
         given = await _processed(options, history, prompt)
         run = ChatRun(ctx, runner.calls, agent, given, options, draft, lambda: new_part_of_same(history, given))
         result = runner.stream(run, given)
-        await _follow(run, result, draft)
+        try:
+            await _follow(run, result, draft)
+        finally:
+            agent = result.current_agent  # After a refused history, the agent that had taken over continues.
         is_tool_error = any(call.state == "failed" for call in run.latest_calls or ())
         if not is_tool_error:
             _show_output(result, draft)

@@ -27,6 +27,7 @@ from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import call_on
+from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
 from taskquorum.common.json_values import encode, text_of
@@ -65,6 +66,8 @@ class RerunEngine(Replay):
     def __init__(self, state: AttemptState, records: Records, permissions: Permissions, run_child: RunChild) -> None:
         super().__init__(state, state.hold, state.costs, state.checkpoints)
         self.stop: Finding | None = None
+        self.refusal: Finding | None = None
+        """A provider's refusal in a chat turn, until the turn has got a response with a reduced history."""
         self.doubts_found: list[Finding] = []
         """The reasons for which an equal result does not show that nothing has changed."""
         self.reused_cost: Counter[str] = Counter()
@@ -273,9 +276,15 @@ class RerunEngine(Replay):
 
     def deliver(self, call: DurableCall, entry: Entry) -> bool:
         entry.child_id = self._child_ids.pop(call, None)
-        if (finding := _finding_for(call, entry)) is not None:
+        finding = _finding_for(call, entry)
+        is_in_chat_turn = self.finishing is not None
+        if finding is not None and is_in_chat_turn and call.raised is not None and provider_errors.is_final(call.raised):
+            self.refusal = finding
+        elif finding is not None:
             self.halt(finding)
             return True
+        elif "model" in entry.notes and entry.error is None:
+            self.refusal = None
         return super().deliver(call, entry)
 
 

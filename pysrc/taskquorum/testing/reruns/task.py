@@ -153,8 +153,8 @@ class TaskRun:
     def _finding(self, found: TaskRerun) -> Finding:
         if missed := self._environment.blobs.missed:
             return Finding("not_checked", "the history lacks a blob", missed[0])
-        if self._engine.stop is not None:
-            return self._engine.stop
+        if (obstacle := self._engine.refusal or self._engine.stop) is not None:
+            return obstacle
         if not found.has_finished:
             return Finding("not_checked", "the task would be suspended")
         if self._environment.expanded:
@@ -292,12 +292,12 @@ def _comparable(result: Any) -> Any:
     """
     match result:
         case {"role": "assistant", "parts": [*parts]}:
-            return {**result, "parts": [_without_ids(part) for part in parts if not _is_source(part)]}
+            return {**result, "parts": [_without_ids(part) for part in parts if not _is_source_or_divider(part)]}
     return result
 
 
-def _is_source(part: Any) -> bool:
-    return isinstance(part, dict) and part.get("type") in ("source-url", "source-document")
+def _is_source_or_divider(part: Any) -> bool:
+    return isinstance(part, dict) and part.get("type") in ("source-url", "source-document", "step-start")
 
 
 def _without_ids(part: Any) -> Any:

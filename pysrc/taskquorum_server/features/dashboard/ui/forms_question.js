@@ -8,7 +8,7 @@ import { clearErrors, controlAt, InputError, jsonControl, schemaControl, showErr
 import { ago, button } from "./parts.js";
 import { reload } from "./route.js";
 
-/** @typedef {{id?: number, prompt: string, schema: unknown, asked_at: string, deadline: string | null, otherwise?: unknown}} Question */
+/** @typedef {{id?: number, name?: string, prompt: string, schema: unknown, asked_at: string, deadline: string | null, otherwise?: unknown}} Question */
 /** @typedef {{name: string | null, token: string | null, person?: string}} Answerer */
 
 const NAME = "taskquorum.name";
