@@ -8,12 +8,14 @@ It deletes its tasks when it stops. The exit code is 1 if a target is missed or 
 import dataclasses
 import json
 import os
+import signal
 import sys
 import time
 import uuid
 from pathlib import Path
 from typing import Any
 
+import gevent
 from locust import events
 from locust.env import Environment
 from locust.exception import StopTest
@@ -36,6 +38,22 @@ DEFAULT_SERVER = "http://127.0.0.1:8080"
 def add_options(parser: Any) -> None:
     parser.add_argument("--keep-tasks", action="store_true", help="Do not delete the run's tasks.")
     parser.add_argument("--summary-file", default="", help="Write the rate and the latency to this file as JSON.")
+
+
+@events.init.add_listener
+def stop_cleanly_on_interrupt(**_: Any) -> None:
+    """Treats Ctrl-C like SIGTERM. A KeyboardInterrupt would kill whichever user or cleanup is running at that moment."""
+    is_stopping = False
+
+    def interrupt() -> None:
+        nonlocal is_stopping
+        if is_stopping:
+            print("The run is still cleaning up. Ctrl-\\ ends it at once, and leaves its tasks behind.", file=sys.stderr)
+            return
+        is_stopping = True
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    gevent.signal_handler(signal.SIGINT, interrupt)
 
 
 @events.test_start.add_listener

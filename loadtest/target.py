@@ -42,10 +42,13 @@ class Target:
         return {"task_type": self.task_type, "requirements": {"labels": self.labels}, **fields}
 
     def check(self) -> None:
-        """Raises UnusableCluster unless the token can list and delete tasks, so that the run leaves nothing behind."""
+        """Raises UnusableCluster unless the token can work on tasks, and list and delete them so that none is left behind."""
         with self._session() as session:
             self._own_tasks(session)
             response = self._request(session, "DELETE", "/tasks/distributed/00000000-0000-7000-8000-000000000000")
+            heartbeat = self._request(session, "POST", f"/agents/{self.task_type}/heartbeat", json={"agent_epoch": 1})
+        if heartbeat.status_code == 403:
+            raise UnusableCluster(f"the run could not work on its tasks: {heartbeat.text[:300]}")
         if response.status_code != 404:
             raise UnusableCluster(f"the run could not delete its tasks: {response.text[:300]}")
 

@@ -20,7 +20,8 @@ def render(results: Sequence[Result], where: str) -> str:
         f"<!doctype html><html lang=en><meta charset=utf-8><title>taskquorum's targets</title><style>{STYLE}</style>"
         f"<h1>taskquorum's targets</h1><p>{html.escape(where)}</p>"
         f"<table><tr><th>Target<th>Result<th>Verdict</tr>{rows}</table>"
-        f"<h2>Results beside their targets</h2>{_overview(results)}<h2>Details</h2>{charts}</html>"
+        f"<h2>Results beside their targets</h2><p>A dashed line marks each target.</p>{_overview(results)}"
+        f"<h2>Details</h2>{charts}</html>"
     )
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from bench.targets import many_nodes
 from bench.trend import figures
 from taskquorum import Agent, Client, Task
 from tests.support.cluster import Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -80,12 +82,29 @@ def test_locust_leaves_the_work_of_a_cluster_alone(guarded, serving, tmp_path):
     assert taken == ["mine"]
 
 
-def test_locust_does_not_start_if_it_could_not_delete_its_tasks(guarded, tmp_path):
+@pytest.mark.parametrize(("missing", "problem"), [("operate", "could not delete its tasks"), ("work", "could not work")])
+def test_locust_does_not_start_without_a_scope_that_it_needs(guarded, tmp_path, missing, problem):
     with Client(guarded.servers, token=ADMIN) as client:
         before = client.list().items
-        ended = locust(guarded, client.create_token(["read", "submit", "work"])["token"], tmp_path)
-        assert ended.returncode == 2 and "could not delete its tasks" in ended.stderr and "operate" in ended.stderr
+        scopes = [scope for scope in ("read", "submit", "work", "operate") if scope != missing]
+        ended = locust(guarded, client.create_token(scopes)["token"], tmp_path)
+        assert ended.returncode == 2 and problem in ended.stderr and missing in ended.stderr
         assert client.list().items == before
+
+
+@pytest.mark.slow
+def test_locust_cleans_up_however_often_it_is_interrupted(guarded, tmp_path):
+    command = [sys.executable, "-m", "locust", "-f", str(LOCUSTFILE), "--headless", "-u", "8", "-r", "8", "-t", "60s"]
+    options = {"env": {**os.environ, "TASKQUORUM_TOKEN": ADMIN}, "cwd": tmp_path, "stdout": subprocess.PIPE, "text": True}
+    with Client(guarded.servers, token=ADMIN) as client, subprocess.Popen([*command, "-H", guarded.servers], **options) as run:
+        before = len(client.list().items)
+        until(lambda: len(client.list(limit=500).items) > before + 200, "the run has submitted tasks")
+        run.send_signal(signal.SIGINT)
+        next(line for line in run.stdout if line.startswith("Deleting the tasks"))
+        run.send_signal(signal.SIGINT)
+        assert "Deleted" in run.communicate(timeout=60)[0]
+        assert len(client.list().items) == before
+        assert not [agent for agent in client.agents().items if agent["agent_id"].startswith("load-")]
 
 
 def test_a_silent_node_is_not_counted_as_one_that_lacks_a_task():
