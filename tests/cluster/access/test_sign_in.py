@@ -320,6 +320,8 @@ def test_a_provider_that_hangs_affects_no_other_request(node, provider):
 
 
 def test_the_rate_is_limited(node, provider):
+    # An earlier test may have used up the allowance.
+    accepted = until(lambda: (answer := node.call("GET", "/sign-in")).status == 200 and answer, "a request is accepted")
     with ThreadPoolExecutor(8) as pool:
         answers = list(pool.map(lambda _: node.call("GET", "/sign-in"), range(100)))
-    assert {(answer.status, answer.headers.get("retry-after")) for answer in answers} == {(200, None), (429, "1")}
+    assert {(answer.status, answer.headers.get("retry-after")) for answer in [accepted, *answers]} == {(200, None), (429, "1")}
