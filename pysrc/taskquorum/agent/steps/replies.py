@@ -7,9 +7,11 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from taskquorum.agent.context import Context
+from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.finishing import Finishing
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.steps.session_reads import SessionReads
+from taskquorum.common.output import PROVIDER_WAIT
 
 
 @contextlib.contextmanager
@@ -36,6 +38,11 @@ def watching_ui(context: Context, watcher: Callable[[Any], None]) -> Iterator[No
         yield
     finally:
         emitter.ui_watcher = None
+
+
+def waiting_for_provider(context: Context, step: DurableCall) -> contextlib.AbstractContextManager[None]:
+    """Shows in the task's output that the step waits out an overload or a rate limit in this block."""
+    return context._state.emitter.waiting(step, "retry", PROVIDER_WAIT)
 
 
 def position(context: Context) -> int:

@@ -17,10 +17,10 @@ from taskquorum.agent.replay.call import Default, ModelWork, Preview
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.step_inputs.request_digests import Noted
+from taskquorum.agent.steps import replies
 from taskquorum.agent.steps.model_costs import replay_of
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
-from taskquorum.common.output import PROVIDER_WAIT
 from taskquorum.common.patches import has_http_hooks
 from taskquorum.common.surrogates import whole_characters, with_well_formed_texts
 from taskquorum.integrations.chat.draft import current_draft
@@ -544,7 +544,7 @@ class _AsyncWork(_Work):
         step = running_step.get()
         if step is None or current_draft.get() is None:
             return contextlib.nullcontext()
-        return self._ctx._state.emitter.waiting(step, "retry", PROVIDER_WAIT)
+        return replies.waiting_for_provider(self._ctx, step)
 
 
 class _BlockingWork(_Work):

@@ -2,6 +2,7 @@
 
 from taskquorum.agent.step_errors.provider_errors import is_final
 from taskquorum.agent.steps.model_costs import warn
+from taskquorum.agent.steps.replies import appended_count, is_stopped
 from taskquorum.agent.steps.session import read_history
 
-__all__ = ["is_final", "read_history", "warn"]
+__all__ = ["appended_count", "is_final", "is_stopped", "read_history", "warn"]

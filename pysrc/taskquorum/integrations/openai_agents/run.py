@@ -28,9 +28,9 @@ from agents import (
 from agents.run import RunOptions
 
 from taskquorum import Context
-from taskquorum.agent.steps import replies
 from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls
+from taskquorum.integrations.models.history import appended_count, is_stopped
 from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
 from taskquorum.integrations.openai_agents.sessions import RecordedSession
@@ -92,7 +92,7 @@ class DurableRun:
         if (session := options.get("session")) is not None and not _is_in_task(session):
             self.options["session"] = cast(Session, RecordedSession(ctx, self.id, session))
         self._given = given
-        self._appended_count = replies.appended_count(ctx)
+        self._appended_count = appended_count(ctx)
         self._checks_input = bool(agent.input_guardrails or config.input_guardrails or config.session_input_callback)
 
     async def keep_stopped_input(self) -> None:
@@ -100,7 +100,7 @@ class DurableRun:
         session = self.options.get("session")
         if session is None or not _is_in_task(session) or self._checks_input:
             return
-        if replies.is_stopped(self._ctx) and replies.appended_count(self._ctx) == self._appended_count:
+        if is_stopped(self._ctx) and appended_count(self._ctx) == self._appended_count:
             await session.add_items(ItemHelpers.input_to_new_input_list(self._given))
 
     @property
