@@ -2,18 +2,23 @@
 //! leads and obtains a read index, which serves many readers.
 //!
 //! A reader that arrives during a round waits for the next round, so a read never uses a round that started before it. If a round
-//! is not confirmed soon, because it was lost or the network is slow, another round starts. A confirmed round serves every reader
-//! that was waiting when it started. Followers ask the leader, which merges their reads with its own.
+//! is not confirmed soon, because the network is slow or the round was lost, the next one overlaps it. A confirmed round serves
+//! every reader that was waiting when it started. Followers ask the leader, which merges their reads with its own.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::event::{Micros, Token};
 
+/// New readers wait this long after the start of an unconfirmed request. On a fast network, the request is confirmed sooner, so
+/// that rounds do not overlap and each serves as many readers as possible.
+const OVERLAP_US: Micros = 5_000;
+/// With this many unconfirmed requests, new readers wait for `ROUND_US` instead.
+const OVERLAPPING_MAX: usize = 64;
 /// Another read index request is started if the latest one has not been confirmed within this time.
 const ROUND_US: Micros = 150_000;
 /// Maximum number of unconfirmed read index requests. This many requests span about ten seconds, by which time all their readers
 /// have timed out.
-const ROUNDS_MAX: usize = 64;
+const ROUNDS_MAX: usize = OVERLAPPING_MAX + 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
@@ -72,7 +77,7 @@ impl Reads {
     /// Starts a round for all waiting readers and returns its id. Returns `None` if a round started recently or no reader is
     /// waiting.
     pub fn begin(&mut self, now_us: Micros) -> Option<u64> {
-        if self.rounds.back().is_some_and(|latest| now_us < latest.begun_us + ROUND_US) {
+        if self.rounds.back().is_some_and(|latest| now_us < latest.begun_us + self.pause_us()) {
             return None;
         }
         if self.waiting.is_empty() && self.rounds.iter().all(|round| round.readers.is_empty()) {
@@ -91,6 +96,12 @@ impl Reads {
         }
         self.rounds.push_back(Round { id, begun_us: now_us, readers: std::mem::take(&mut self.waiting) });
         Some(id)
+    }
+
+    /// Returns the time from the start of an unconfirmed round to the start of the next.
+    fn pause_us(&self) -> Micros {
+        let has_new_readers = self.waiting.iter().any(|reader| *reader != Reader::Lease);
+        if has_new_readers && self.rounds.len() < OVERLAPPING_MAX { OVERLAP_US } else { ROUND_US }
     }
 
     /// Abandons the unconfirmed read index requests. Their readers wait for the next request instead.
@@ -159,7 +170,7 @@ mod tests {
         reads.wait(local(1));
         let first = reads.begin(0).expect("a round");
         reads.wait(local(2));
-        assert_eq!(reads.begin(10), None, "one round at a time");
+        assert_eq!(reads.begin(10), None, "a fast network confirms the round before the next one starts");
         assert!(reads.confirm(first, 5).is_some());
         assert_eq!(reads.take_readable(5), [1]);
         let second = reads.begin(20).expect("the next round");
@@ -168,6 +179,35 @@ mod tests {
         assert!(reads.confirm(second, 7).is_some());
         assert!(reads.take_readable(6).is_empty(), "not before the index is applied");
         assert_eq!(reads.take_readable(7), [2]);
+    }
+
+    /// Sends a read every millisecond for two seconds, and returns the longest time that one of them took.
+    fn longest_read_us(round_trip_us: u64) -> u64 {
+        let mut reads = Reads::new(1);
+        let mut on_the_way = std::collections::VecDeque::new();
+        let mut times_us = Vec::new();
+        for now_us in (0..10_000_000).step_by(1_000) {
+            if now_us < 2_000_000 {
+                reads.wait(Reader::Local { token: now_us, deadline_us: u64::MAX });
+            }
+            if let Some(&(id, due_us)) = on_the_way.front()
+                && due_us <= now_us
+            {
+                on_the_way.pop_front();
+                reads.confirm(id, 5);
+            }
+            times_us.extend(reads.take_readable(5).into_iter().map(|began_us| now_us - began_us));
+            on_the_way.extend(reads.begin(now_us).map(|id| (id, now_us + round_trip_us)));
+        }
+        assert_eq!(times_us.len(), 2_000, "every read is served");
+        times_us.into_iter().max().expect("reads")
+    }
+
+    #[test]
+    fn a_busy_read_takes_little_more_than_one_round_trip() {
+        assert!(longest_read_us(80_000) <= 85_000);
+        assert!(longest_read_us(300_000) <= 305_000);
+        assert!(longest_read_us(3_000_000) <= 3_150_000);
     }
 
     #[test]
