@@ -414,6 +414,8 @@ class StateReader:
         as {constraint, name, …}, and `pause` is the pause that blocks its assignment. Both can be null.
         """
     def has_idempotency_key(self, tenant: str, key: str) -> bool: ...
+    def includes_revision(self, revision: int) -> bool:
+        """Returns whether this node has applied the revision."""
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         """Returns (revision, status or −1 for an unknown task, epoch)."""
     def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...

@@ -293,6 +293,9 @@ class FakeNative:
     def task_placement(self, task_id: bytes) -> tuple[int, bytes | None]:
         return 9, self.placements.get(task_id)
 
+    def includes_revision(self, revision: int) -> bool:
+        return revision <= 9
+
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         return (9, *self.statuses.get(task_id, (-1, 0)))
 

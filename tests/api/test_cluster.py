@@ -187,6 +187,19 @@ async def test_status_endpoints_never_wait_for_a_quorum(api: Api) -> None:
     assert stats["http"]["routes_us"]["GET /api/v1/cluster/status"]["count"] == 1
 
 
+@pytest.mark.parametrize("path", ["/tasks/distributed", "/state"])
+async def test_a_read_that_names_a_revision_asks_the_leader_only_if_the_node_lacks_it(api: Api, path: str) -> None:
+    for named, rounds in (("9", 0), ("10", 1)):
+        assert (await api.call("GET", path, **{"Taskquorum-Min-Revision": named})).status == 200
+        assert api.native.reads == rounds
+    answer = await api.call("GET", path, **{"Taskquorum-Min-Revision": "new"})
+    assert (answer.status, answer.json["field"]) == (422, "Taskquorum-Min-Revision")
+    api.native.tell((7, None, 1, False))
+    await api.native.heard()
+    api.clock.ahead_s += ELECTION_TIMEOUT_S
+    assert (await api.call("GET", path, **{"Taskquorum-Min-Revision": "9"})).status == 503
+
+
 async def test_an_isolated_node_immediately_rejects_requests_that_need_a_leader(api: Api) -> None:
     """After one election timeout without a leader, writes and linearizable reads are rejected without being forwarded.
 

@@ -309,7 +309,7 @@ class SimulatedAgent:
 
     # ---- the connection to the cluster ------------------------------------------------------------
 
-    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0) -> Any:
         await asyncio.sleep(0.001 + self._chance.random() / 200)
         event = None if body is None else await self._point("before a write")
         response = self._send(method, path, body, query)

@@ -30,7 +30,9 @@ class Connection(Protocol):
 
     loop: Any
 
-    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any: ...
+    async def request(
+        self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0
+    ) -> Any: ...
     async def call(self, method: str, path: str, json: Any = None, **options: Any) -> Any: ...
 
 

@@ -26,7 +26,9 @@ after the operation ids below, which stay the same between releases.
 - **Retries.** Send an `Idempotency-Key` header to make a request safe to retry. The retry must have the same JSON value as its
   body, but the order of the fields may differ.
 - **Reads.** Reads are linearizable unless you pass `consistency=local`. The `Taskquorum-Revision` header gives the revision of
-  the state that was read.
+  the state that was read or written. If you know a revision that is new enough, such as that of your own write, send it as
+  `Taskquorum-Min-Revision` to a route that takes `consistency`. A node that has the revision then responds without asking the
+  leader. Any other node makes a linearizable read.
 - **Caching.** Send a response's `ETag` back as `If-None-Match` to get status 304 if nothing has changed.
 - **Streams.** Streams use server-sent events. To resume a stream, send the id of the last event as `Last-Event-ID`.
 - **`HEAD`.** Every `GET` endpoint except streams also supports `HEAD`.

@@ -39,6 +39,8 @@ export interface Call extends Abortable {
   isPatient?: boolean;
   /** The only tenant whose blobs and sessions the call uses. An agent sets it, because its token may cover all tenants. */
   tenant?: string;
+  /** A revision that is new enough for the call's reads. Without it, they are linearizable. */
+  minRevision?: number;
 }
 
 export type Query = Record<string, string | number | boolean | null | undefined>;
@@ -210,7 +212,7 @@ export class Link {
   }
 
   /** Sends the request once to the current server, and yields the response's body. Throws a `Failure`, or the signal's reason. */
-  async *#exchange({ signal }: Call, request: Request): AsyncGenerator<Uint8Array> {
+  async *#exchange({ signal, minRevision }: Call, request: Request): AsyncGenerator<Uint8Array> {
     signal?.throwIfAborted();
     const url = new URL(this.servers[this.#current] + request.path);
     for (const [name, value] of Object.entries(request.query ?? {})) {
@@ -222,6 +224,7 @@ export class Link {
     // A node that cannot keep up ends such a request early, so that the retry goes to the next node.
     const isRepeatable = request.method === "GET" || (request.isSafe && !request.conflictsWithItself);
     if (isRepeatable) headers.set("Taskquorum-Repeatable", "1");
+    if (minRevision) headers.set("Taskquorum-Min-Revision", String(minRevision));
 
     const controller = new AbortController();
     const abort = (): void => controller.abort();

@@ -35,6 +35,8 @@ export interface components {
             quota: string | null;
             /** @description The revision at which the task was submitted. If it rises for a known id, that task was deleted and this is a new one. */
             submit_revision?: number;
+            /** @description A revision that includes the task's steps and its session. Name it in `Taskquorum-Min-Revision` to read them sooner. */
+            revision?: number;
             /**
              * Format: date-time
              * @description The time at which the schedule was due, if a schedule has submitted the task or one of its ancestors.

@@ -52,6 +52,7 @@ from taskquorum.client.transport import (
     Answer,
     Credentials,
     Link,
+    min_revision_header,
 )
 from taskquorum.common.durations import seconds
 from taskquorum.common.ids import uuid7
@@ -187,6 +188,7 @@ class AsyncClient(
         """
         started, timeout_s = time.monotonic(), seconds(timeout_s)
         wire = self._with_tenant(spec_to_wire(spec, "submit"))
+        is_new = idempotency_key is None and "id" not in wire and "idempotency_key" not in wire
         if isinstance(spec, Task) and idempotency_key is None:
             wire.setdefault("id", uuid7())
         headers = {"Idempotency-Key": idempotency_key or uuid7()} if "id" not in wire or idempotency_key else {}
@@ -211,7 +213,8 @@ class AsyncClient(
             log_warnings([(spec, answer.body.get("warnings", ()))])
         elif (state := TaskState(answer.body)).status in SETTLED_STATUSES:
             return await Patience(self.link, left_s).outlast(partial(self._with_result, answer, state))
-        return await self.wait(answer.body["id"], timeout_s=left_s)
+        # A repeated submit returns the first one's revision, which is too old if the task has been retried since.
+        return await self._wait(answer.body["id"], left_s, None, answer.revision if is_new else 0)
 
     async def _submit(self, wire: Mapping[str, Any], alone: Callable[[], Awaitable[Answer]], may_merge: bool) -> Answer:
         with self._merging:
@@ -292,7 +295,9 @@ class AsyncClient(
             TimeoutError: The task did not finish within `timeout_s`. It is not cancelled.
         """
         warn_if_waiting_in_a_task()
-        timeout_s = seconds(timeout_s)
+        return await self._wait(task_id, seconds(timeout_s), until, 0)
+
+    async def _wait(self, task_id: str, timeout_s: float | None, until: str | None, min_revision: int) -> TaskState:
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         path, patience = f"/tasks/distributed/{segment(task_id)}", Patience(self.link, timeout_s)
         long_polls = self.link.long_polls
@@ -307,7 +312,8 @@ class AsyncClient(
                 wait_ms = int(min(self.link.wait_ms_max, max(0, (deadline - time.monotonic()) * 1000)))
                 async with long_polls.turn(wait_ms, is_first=is_first) as held_ms:
                     params = {"wait_ms": str(held_ms)} | ({} if until is None else {"until": until})
-                    return await self.link.call("GET", path, params=params, wait_ms=held_ms)
+                    headers = min_revision_header(min_revision if is_first else 0)
+                    return await self.link.call("GET", path, params=params, headers=headers, wait_ms=held_ms)
 
         is_first = True
         while True:

@@ -35,7 +35,13 @@ from taskquorum.common.blob import MEMBER, MEMBER_BYTES, MEMBER_HEADER
 from taskquorum.common.forward_proxy import basic_credentials, proxy_for
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.logs import escape_records
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BLOB_PART_BYTES_MAX, REPEATABLE_HEADER, WAIT_MS_MAX
+from taskquorum.common.protocol import (
+    BATCH_BODY_BYTES_MAX,
+    BLOB_PART_BYTES_MAX,
+    MIN_REVISION_HEADER,
+    REPEATABLE_HEADER,
+    WAIT_MS_MAX,
+)
 from taskquorum.common.sse import SseMessage, SseParser
 from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 from taskquorum.common.urls import no_server_hint, url_of, without_userinfo
@@ -145,6 +151,11 @@ class Answer:
     has_blobs: bool = False
     is_early: bool = False
     """True if the request asked the server to wait, and the response arrived before that time was over."""
+
+
+def min_revision_header(revision: int) -> dict[str, str]:
+    """Returns the headers of a read for which this revision is new enough. With 0, the read is linearizable."""
+    return {MIN_REVISION_HEADER: str(revision)} if revision else {}
 
 
 def retry_after_s(value: str | None) -> int | None:

@@ -177,10 +177,13 @@ class MemoryAttempt:
 
     # ---- what Context needs -----------------------------------------------------------------------
 
+    def send_output(self, key: Key) -> None:
+        """Output is never held back here."""
+
     def has_free_slot(self) -> bool:
         return True
 
-    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0) -> Any:
         """Handles a request whose path starts with `/tasks/{id}/steps`, `/sessions` or `/task-types`."""
         if self.is_over:
             raise StaleEpochError(

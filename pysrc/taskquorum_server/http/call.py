@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from taskquorum.common.ids import is_uuid
-from taskquorum.common.protocol import API_BASE
+from taskquorum.common.protocol import API_BASE, MIN_REVISION_HEADER
 from taskquorum.errors import BusyError, InvalidError, ProblemError
 from taskquorum_server._http import Request, Stream
 from taskquorum_server._native import Refusal
-from taskquorum_server.http import blob_references, problems
+from taskquorum_server.http import blob_references, problems, query
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.http.caller import Caller, Host
 from taskquorum_server.node import commands as cmd
@@ -37,6 +37,8 @@ SSE: Final = b"text/event-stream"
 OCTETS: Final = b"application/octet-stream"
 LARGE_RESPONSE_BYTES: Final = 32 << 10
 IF_MATCH_RETRIES_MAX: Final = 32
+_MIN_REVISION: Final = MIN_REVISION_HEADER.lower()
+_REVISION: Final = query.integer(MIN_REVISION_HEADER, 0, 10**18 - 1)
 ANY_REVISION: Final = cmd.KeyCondition(revision=0)
 """A placeholder for `If-Match: *`, which fails on purpose. `Call.propose` then retries with the object's real revision."""
 _NO_QUERY: Final[Mapping[str, Any]] = {}
@@ -88,6 +90,25 @@ class Call(Caller):
         """Whether the request accepts this node's state even if it is out of date."""
         return self.query.get("consistency") == "local"
 
+    def may_read_now(self) -> bool:
+        """Returns whether this node's state is new enough for the request without asking the leader.
+
+        If the node lacks the revision that the request names, the read is linearizable. That includes every revision, and fails
+        after a timeout (invariants.md: named-revision).
+        """
+        if self.is_local:
+            return True
+        named = self.request.headers.get(_MIN_REVISION)
+        if named is None or self.request.route.query.get("consistency") is not query.CONSISTENCY:
+            return False
+        try:
+            revision = _REVISION.parse(named)
+        except ValueError as error:
+            detail = f"the header {MIN_REVISION_HEADER} must be {error}, got {named[:100]!r}"
+            raise InvalidError(detail, field=MIN_REVISION_HEADER) from error
+        # A long poll would wait in vain on a node that is out of service.
+        return self.node.has_current_data and not self.node.is_cut_off and self.state.includes_revision(revision)
+
     @property
     def currency(self) -> Callable[[], str]:
         """The function that reads the cluster's currency, in which a body may give amounts of money."""
@@ -122,7 +143,7 @@ class Call(Caller):
 
     def read(self, then: Callable[[], None]) -> None:
         """Calls `then` when local state may be read at the requested consistency."""
-        if self.query.get("consistency") == "local":
+        if self.may_read_now():
             then()
         else:
             self.node.await_read_index(then, self.fail)

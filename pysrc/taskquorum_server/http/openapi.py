@@ -20,6 +20,7 @@ _PARAMETER = re.compile(r"\{(\w+)(:path)?\}")
 _HEADERS: Final[Mapping[str, Mapping[str, Any]]] = {
     "If-Match": {"pattern": '^(\\*|(W/)?"[0-9]{1,19}")$'},
     "Last-Event-ID": {"pattern": "^[0-9]{1,18}$"},
+    "Taskquorum-Min-Revision": {"pattern": "^[0-9]{1,18}$"},
     "Idempotency-Key": {"minLength": 1, "maxLength": 255},
 }
 """JSON Schema constraints for the values of request headers."""

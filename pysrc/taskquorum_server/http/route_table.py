@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from taskquorum.common.protocol import API_BASE, BODY_BYTES_MAX
+from taskquorum.common.protocol import API_BASE, BODY_BYTES_MAX, MIN_REVISION_HEADER
 from taskquorum_server.auth.access import Permission
 from taskquorum_server.http import lists, query
 from taskquorum_server.http.field_types import DocumentDeleted
@@ -29,6 +29,7 @@ EVENTS: Final = ("text/event-stream",)
 """The media type of routes that stream when `follow` is set."""
 RESUMES: Final = {"Last-Event-ID": "The `id` of the last message received. The stream resumes after it."}
 SEEN: Final = {"If-None-Match": "The `ETag` of an earlier response. If nothing has changed, the response is a 304."}
+_MIN_REVISION: Final = {MIN_REVISION_HEADER: "A revision that is new enough. A node that has it responds from its own state."}
 CONDITIONS: Final = {
     "If-Match": 'The key\'s revision in quotes, such as "7", or `*` for any revision of a key that exists.',
     "If-None-Match": "With `*`, the request succeeds only if the object does not exist.",
@@ -39,6 +40,8 @@ def route(name: str, method: str, path: str, handler: Handler, summary: str, tag
     """Declares a route under the API's base path. `more` must include the `permission` that a token needs."""
     if "body" in more:
         more.setdefault("body_bytes_max", BODY_BYTES_MAX + _SLACK)
+    if query.CONSISTENCY in more.get("query", {}).values():
+        more["headers"] = {**more.get("headers", {}), **_MIN_REVISION}
     return Route(name, method, API_BASE + path, handler, summary, tag, answers=answers, **more)
 
 

@@ -17,7 +17,7 @@ use codec::TaskId;
 use codec::frame::DecodeError;
 use codec::row::{self, AgentRow, AgentStatus, Cf, ReadError, StateRead, Status, TaskRow, index};
 
-use crate::AgentNews;
+use crate::{AgentNews, revisions};
 
 /// Maximum number of tasks that an agent can report as held. It also limits how many of an agent's tasks are read from the state.
 pub const HELD_MAX: usize = 10_000;
@@ -65,12 +65,14 @@ pub enum Over {
 #[derive(Debug)]
 pub enum Message {
     /// Assigns a task to the agent. If the task is sent in advance (prefetched), `after` lists the agent's other tasks, and the
-    /// new task starts when one of them finishes. `task` may lack fields that an assignment does not show.
+    /// new task starts when one of them finishes. `task` may lack fields that an assignment does not show. The attempt can
+    /// read its steps and its session at `revision`. A prefetched task has none, because its attempt has not begun.
     Assign {
         id: TaskId,
         epoch: u32,
         task: Box<TaskRow>,
         after: Option<Vec<TaskId>>,
+        revision: Option<u64>,
     },
     Command {
         id: TaskId,
@@ -276,10 +278,11 @@ impl AgentStream {
         if let Some(epoch) = new.filter(|_| self.assignments_left > 0) {
             let mut after = (task.status() == Status::Ready).then(|| self.indexed_tasks(rows)).transpose()?;
             after.iter_mut().for_each(|tasks| tasks.retain(|other| *other != id));
+            let revision = if after.is_some() { None } else { revisions::of_delivery(rows, &task)? };
             self.assignments_left -= 1;
             self.forget(id);
             self.held.insert(id, (epoch, Some(task.submit_revision)));
-            messages.push(Message::Assign { id, epoch, task, after });
+            messages.push(Message::Assign { id, epoch, task, after, revision });
         }
         Ok(())
     }
@@ -352,7 +355,7 @@ impl AgentStream {
     }
 }
 
-fn get<M: codec::Message + Default>(rows: &dyn StateRead, cf: Cf, key: &[u8]) -> Result<Option<M>> {
+pub(crate) fn get<M: codec::Message + Default>(rows: &dyn StateRead, cf: Cf, key: &[u8]) -> Result<Option<M>> {
     rows.get(cf, key).map_err(StreamError::Read)?.map(|value| row::decode(&value)).transpose().map_err(StreamError::Row)
 }
 

@@ -3,7 +3,7 @@
 //! Each loop has two halves. `take` combines a bounded number of queued requests into one piece of work. The second half does
 //! that work and sends the notifications. `runtime` runs each loop in a thread with channels. `sim` calls the same loops with
 //! simulated disks, networks and faults, and advances time between the two halves. [`agent_stream`], which decides which messages
-//! an agent receives, is shared in the same way.
+//! an agent receives, and [`revisions`] are shared in the same way.
 //!
 //! Invariants:
 //! * A loop owns no thread, channel, clock or socket, and never blocks by itself. The caller passes in everything that it needs.
@@ -15,6 +15,7 @@ mod apply;
 mod disk;
 mod log_writer;
 mod raft;
+pub mod revisions;
 mod snapshot_queue;
 
 pub use agent_news::AgentNews;

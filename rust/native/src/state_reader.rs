@@ -132,6 +132,10 @@ impl StateReader {
         Ok(self.read(py, |rows| query::has_idempotency_key(rows, tenant, key))?.1)
     }
 
+    fn includes_revision(&self, py: Python<'_>, revision: u64) -> PyResult<bool> {
+        Ok(self.read(py, |rows| query::includes_revision(rows, revision))?.1)
+    }
+
     fn task_status(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(u64, i32, u32)> {
         let id = self::task_id(task_id)?;
         let (revision, found) = self.read(py, |rows| query::task_status(rows, id))?;

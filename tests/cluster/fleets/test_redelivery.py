@@ -40,6 +40,8 @@ def test_a_restarted_node_delivers_an_attempt_with_its_last_write(route, work, e
         [again] = until(agent.listen, "the attempt is delivered again")
         agent.close()
         assert {name: again.get(name) for name in expected} == expected
+        if route == "steps":
+            assert again["revision"] >= int(saved.headers["taskquorum-revision"])
 
 
 async def test_a_function_that_is_revoked_by_mistake_records_nothing_while_it_unwinds(shared):

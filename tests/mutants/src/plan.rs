@@ -14,6 +14,8 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "read-context-reused" => &[(Partition, 3), (Everything, 3)],
         "read-before-first-commit" => &[(Crash, 3), (Partition, 3)],
         "read-before-round" | "lease-read" => &[(Partition, 3), (Bridge, 5)],
+        "named-revision-unchecked" => &[(Partition, 3)],
+        "delivery-names-old-revision" => &[(Steps, 3)],
         "vote-not-durable" => &[(Crash, 3), (Crash, 5)],
         "ack-before-fsync" => &[(Crash, 3)],
         "hard-state-apart" => &[(Crash, 3), (Disk, 3)],

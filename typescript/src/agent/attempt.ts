@@ -30,6 +30,8 @@ export class Attempt {
   readonly signal: AbortSignal;
   /** The options that are passed to `link` with each request of this attempt. */
   readonly call: Call;
+  /** Like `call`, for reading what cannot have changed since the attempt was delivered, such as the turn's session. */
+  readonly callAtDelivery: Call;
   /** The cost that was not charged with a step's record, and is therefore charged to the attempt itself. */
   readonly cost: Amounts = {};
   /** Numbers the requests with step records, log lines and progress. */
@@ -37,6 +39,8 @@ export class Attempt {
   isCancelled: boolean;
   /** True once the function has finished or is suspended. */
   isEnding = false;
+  /** False once the journal may have changed since the delivery. Reads of it are then linearizable. */
+  #isJournalAsDelivered = true;
   /** A callback for the cluster's notification that the journal has changed, for example because a child has finished. */
   onNotice: ((lastNumber: number) => void) | undefined;
   readonly #lease: Pick<Lease, "isValid">;
@@ -58,6 +62,7 @@ export class Attempt {
     this.signal = this.#controller.signal;
     setMaxListeners(0, this.signal);
     this.call = { name: `task ${task_id}`, signal: this.signal, tenant };
+    this.callAtDelivery = { ...this.call, minRevision: assignment.revision };
     this.isCancelled = assignment.cancel_requested === true;
     this.#lease = lease;
   }
@@ -91,6 +96,12 @@ export class Attempt {
     return Object.freeze([...numbers]);
   }
 
+  /** Handles the cluster's notification that the journal has changed. */
+  notice(lastNumber: number): void {
+    this.#isJournalAsDelivered = false;
+    this.onNotice?.(lastNumber);
+  }
+
   async closeOutput(): Promise<void> {
     await this.#updates?.close();
     await this.#output?.close();
@@ -105,6 +116,8 @@ export class Attempt {
 
   /** Makes a request about the task. */
   request<Body>(method: string, route: string, body?: object, query?: Query): Promise<Body> {
+    const call = method === "GET" && this.#isJournalAsDelivered ? this.callAtDelivery : this.call;
+    this.#isJournalAsDelivered = false;
     const claim = body && { agent_id: this.channel.agentId, epoch: this.epoch, ...body };
     const request = {
       method,
@@ -113,11 +126,12 @@ export class Attempt {
       isSafe: true,
       waitMs: Number(query?.wait_ms ?? 0),
     };
-    return this.persist(() => exchange<Body>(this.link, this.call, request, claim));
+    return this.persist(() => exchange<Body>(this.link, call, request, claim));
   }
 
   /** Records steps. `size` estimates the length of their JSON. */
   async record(body: object, size: number): Promise<wire.StepsChanged> {
+    this.#isJournalAsDelivered = false;
     const item = { ...this.held, agent_id: this.channel.agentId, ...body };
     // If the batched request fails for this item, send it again alone, so that any error is specific to it.
     const shared = size <= SHARED_CHARACTERS_MAX ? await this.channel.records.add(item, size).catch(() => null) : null;

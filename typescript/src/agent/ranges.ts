@@ -54,7 +54,7 @@ async function readAgain(run: Run, { after, before, digest }: ItemRange<unknown>
   const { attempt } = run;
   const name = attempt.assignment.session ?? attempt.assignment.forked_session ?? "";
   try {
-    const { items } = await attempt.persist(() => readItems(attempt.link, attempt.call, name, { after, before }));
+    const { items } = await attempt.persist(() => readItems(attempt.link, attempt.callAtDelivery, name, { after, before }));
     if (digestOf(items) === digest) return items;
     const changed = `the session's items ${after + 1} to ${before - 1}, which have been edited or deleted since the turn read them`;
     throw refusal("session_changed", `the replay needs ${changed}. Submit a new turn instead`);

@@ -49,7 +49,8 @@ export class TurnSession {
   items<Item = unknown>({ last, copy = true }: { last?: number; copy?: boolean } = {}): Promise<Item[]> {
     if (last !== undefined) checkCount(last);
     const run = this.#run;
-    const read = (name: string): Promise<SessionItems<Item>> => readItems(run.attempt.link, run.attempt.call, name, { last });
+    const read = (name: string): Promise<SessionItems<Item>> =>
+      readItems(run.attempt.link, run.attempt.callAtDelivery, name, { last });
     if (copy || scope.getStore()?.step) return this.#read("session.items", last, async (name) => (await read(name)).items);
     const items = recordRange(run, last, async (name) => [await read(name), null]).then(([found]) => found as Item[]);
     items.catch(() => {}); // Like any durable call, it may fail while the function awaits another one.
@@ -59,8 +60,8 @@ export class TurnSession {
   /** Returns the state as it was before this turn. It is null at first. */
   state<State = unknown>(): Promise<State | null> {
     return this.#read("session.state", null, async (name) => {
-      const { link, call } = this.#run.attempt;
-      return (await readSession<State>(link, call, name))?.state ?? null;
+      const { link, callAtDelivery } = this.#run.attempt;
+      return (await readSession<State>(link, callAtDelivery, name))?.state ?? null;
     });
   }
 

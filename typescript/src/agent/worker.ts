@@ -147,7 +147,7 @@ export class Worker {
           const { assign, command, steps } = line ? (decode(line) as wire.StreamLine) : {};
           if (assign !== undefined) void this.#run(new Attempt(assign, channel, lease), line ?? "");
           if (command !== undefined) this.#obey(command);
-          if (steps !== undefined) this.#attempts.get(keyOf(steps))?.onNotice?.(steps.last_number);
+          if (steps !== undefined) this.#attempts.get(keyOf(steps))?.notice(steps.last_number);
         }
       } catch (error) {
         if (signal.aborted && !channel.signal.aborted) continue;

@@ -41,7 +41,7 @@ export async function readEarlier(
 ): Promise<Earlier> {
   const [items, detail] = await recordRange(run, { replaces }, async (session) => {
     const { attempt } = run;
-    const read: records.ReadItems = (last, before) => readItems(attempt.link, attempt.call, session, { last, before });
+    const read: records.ReadItems = (last, before) => readItems(attempt.link, attempt.callAtDelivery, session, { last, before });
     const count = Math.max(turns, records.ITEMS_MIN);
     let page = await read(count);
     const end = page.last_number + 1;
@@ -103,7 +103,7 @@ async function unrecorded(
   read: records.ReadItems,
   page: SessionItems,
 ): Promise<[number, unknown[], unknown[]]> {
-  const { link, call, held } = attempt;
+  const { link, callAtDelivery: call, held } = attempt;
   const session: records.RecentTurns = (await readSession(link, call, name)) ?? {};
   const turnIds = records.unrecordedTurns(session.recent_turns ?? [], page.items);
   const position = turnIds.indexOf(held.task_id);

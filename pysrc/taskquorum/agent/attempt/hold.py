@@ -40,6 +40,8 @@ class Hold:
         """Switches to the attempt that `assignment` describes."""
         self.key: Key = (assignment["task_id"], assignment["epoch"])
         self.tenant = str(assignment.get("tenant") or DEFAULT_TENANT)
+        self.journal_revision: int = assignment.get("revision", 0)
+        """A revision that is new enough for reading the journal, or 0 once the journal may have changed since the delivery."""
         self._progress = progress
         self._is_clone = "clone_of" in assignment
         self._must_report_start = "after" in assignment

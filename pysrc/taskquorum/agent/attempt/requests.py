@@ -23,7 +23,7 @@ from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.locks import Lock
 from taskquorum.client.outages import is_limit
 from taskquorum.client.task import Submitted
-from taskquorum.client.transport import Answer, Link
+from taskquorum.client.transport import Answer, Link, min_revision_header
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key
@@ -59,6 +59,8 @@ class AgentRequests:
         """
         self.histories = HistoryCache() if keeps_steps else None
         self.has_free_slot: Callable[[], bool] = lambda: True
+        self.send_output: Callable[[Key], None] = lambda key: None
+        """Sends the text that an attempt has emitted, without waiting for the next batch."""
         self.steps = StepSender(link, agent_id)
         self._emit = emit
         self._link = link
@@ -90,10 +92,12 @@ class AgentRequests:
         """Appends text or an event to the attempt's output, without blocking or raising. Ignored if the attempt has finished."""
         self._emit(key, item, step, begins)
 
-    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Any:
-        """Sends a request that is safe to retry, and returns the response body."""
+    async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0) -> Any:
+        """Sends a request that is safe to retry, and returns the response body. A read may name a revision that is new enough."""
         wait_ms = int(query.get("wait_ms", 0))
-        return (await self._link.call(method, path, body=body, params=query or None, safe=True, wait_ms=wait_ms)).body
+        headers = min_revision_header(min_revision)
+        answer = await self._link.call(method, path, body=body, params=query or None, headers=headers, safe=True, wait_ms=wait_ms)
+        return answer.body
 
     def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
         """Returns a lock that is owned by the attempt once it is acquired."""

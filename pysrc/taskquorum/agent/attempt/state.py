@@ -56,6 +56,8 @@ class AttemptRequests(Requests, Protocol):
     def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]: ...
     def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]: ...
     def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None: ...
+    @property
+    def send_output(self) -> Callable[[Key], None]: ...
     def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock: ...
 
 
@@ -291,6 +293,7 @@ class AttemptState:
 
     def announce(self, last_number: int) -> None:
         """Handles the cluster's notice that the task's journal has reached this number. Call it on the agent's event loop."""
+        self.hold.journal_revision = 0
         if self.replay is not None:
             self.replay.journal.announced = last_number
             if self.replay.ledger.phase is not Phase.LOADING and last_number > self.replay.history.last_number:
@@ -352,7 +355,7 @@ class AttemptState:
         self._take_attempt(assignment, wake)
         self.is_kept = self.is_over_budget = False
         self.replay.ledger.moved_at = self.requests.loop.time()
-        self.replay.journal.refresh()
+        self.replay.journal.load_changes()
 
     def evict(self) -> None:
         """Unwinds a function that was kept in memory. The next attempt replays it from the start."""

@@ -189,6 +189,11 @@ class Journal:
 
     def refresh(self) -> None:
         """Schedules a read of the journal, to pick up results of child tasks and answers to questions."""
+        self.hold.journal_revision = 0
+        self.load_changes()
+
+    def load_changes(self) -> None:
+        """Schedules a read of the rows that were added before this attempt was delivered."""
         self._wants_page = True
         self.announced = 0
         self._send_soon()
@@ -439,6 +444,7 @@ class Journal:
         """
         fields = {"agent_id": self._requests.agent_id, "epoch": self.hold.key[1], "generation": self.history.generation}
         self._sequence += 1
+        self.hold.journal_revision = 0
         if not batch.are_children:
             fields |= batch.extras
             fields["sequence"] = self._sequence
@@ -526,9 +532,12 @@ class Journal:
     async def _read(self, *, is_first: bool = False) -> list[Entry] | None:
         """Reads the rows that are newer than `history`. Returns None if `history` is no longer valid."""
         self._wants_page = False
+        min_revision = self.hold.journal_revision
+        self.hold.journal_revision = 0
         changed = []
         while True:
-            page = await self._request("GET", "", None, {"after": str(self.history.last_number)})
+            page = await self._request("GET", "", None, {"after": str(self.history.last_number)}, min_revision)
+            min_revision = 0  # The next request may reach a node that is further behind than this page.
             if not self.history.continues(page):
                 if not is_first:
                     self._restart()
@@ -545,13 +554,16 @@ class Journal:
 
     async def _post(self, path: str, fields: Mapping[str, Any], query: Mapping[str, str] = {}) -> Mapping[str, Any]:
         attempt = {"agent_id": self._requests.agent_id, "epoch": self.hold.key[1], "generation": self.history.generation}
+        self.hold.journal_revision = 0
         return await self._request("POST", path, orjson.dumps({**attempt, **fields}), query)
 
-    async def _request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str]) -> Mapping[str, Any]:
+    async def _request(
+        self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0
+    ) -> Mapping[str, Any]:
         url = f"/tasks/{self.hold.key[0]}/steps{path}"
 
         async def once() -> Mapping[str, Any]:
-            response = await self._requests.request(method, url, body, query)
+            response = await self._requests.request(method, url, body, query, min_revision)
             if not isinstance(response, Mapping):
                 raise ServerUnreachableError(
                     f"the response to {method} {url} is not JSON. Check the proxy in front of the cluster."

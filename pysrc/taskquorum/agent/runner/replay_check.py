@@ -99,7 +99,8 @@ class _Check:
         self.read = real.read
         self.blobs = real.blobs
         self.start = real.start
-        assignment = {**state.assignment, "has_steps": True, "checkpoint": checkpoint}
+        # The steps to replay are newer than the revision of the delivery.
+        assignment = {**state.assignment, "has_steps": True, "checkpoint": checkpoint, "revision": 0}
         self._context = Context(
             assignment, inputs, state.hold.lease, self._drop_report, cast("AgentRequests", self), strict_replay=True
         )
@@ -152,6 +153,9 @@ class _Check:
 
     def emit(self, *event: Any) -> None:
         """Drops the output, which the real run has sent."""
+
+    def send_output(self, key: object) -> None:
+        """There is no output to send."""
 
     def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
         return self.start(asyncio.sleep(0))

@@ -31,11 +31,15 @@ class SessionReads:
         self._attempt = attempt
 
     async def get(self, path: str, query: Mapping[str, str]) -> Mapping[str, Any]:
-        """Returns the response of any GET route, with the values that were moved into blobs."""
+        """Returns the response of any GET route, with the values that were moved into blobs.
+
+        It may be as old as the attempt's delivery, because a turn's session and the earlier turns cannot change while it runs.
+        """
         attempt = self._attempt
 
         async def get() -> Mapping[str, Any]:
-            body: Mapping[str, Any] = await load(attempt.blobs, await attempt.requests.request("GET", path, None, query))
+            stored = await attempt.requests.request("GET", path, None, query, attempt.assignment.get("revision", 0))
+            body: Mapping[str, Any] = await load(attempt.blobs, stored)
             return body
 
         return await await_from(attempt.requests.loop, for_attempt(attempt, get))

@@ -46,6 +46,8 @@ class Assignment(Struct):
     """The quota that this attempt counts against."""
     submit_revision: int | UnsetType = UNSET
     """The revision at which the task was submitted. If it rises for a known id, that task was deleted and this is a new one."""
+    revision: int | UnsetType = UNSET
+    """A revision that includes the task's steps and its session. Name it in `Taskquorum-Min-Revision` to read them sooner."""
     due_at: datetime | UnsetType = UNSET
     """The time at which the schedule was due, if a schedule has submitted the task or one of its ancestors."""
     session: str | UnsetType = UNSET

@@ -132,7 +132,7 @@ async def get(call: Call, tasks: TaskOperations) -> None:
         cursor=call.query.get("cursor"),
         wait_ms=call.query.get("wait_ms", 0),
         until=call.query.get("until"),
-        local=call.is_local,
+        local=call.may_read_now(),
     )
     call.json(*found)
 
@@ -140,7 +140,7 @@ async def get(call: Call, tasks: TaskOperations) -> None:
 async def listing(call: Call, tasks: TaskOperations) -> None:
     """Lists tasks, newest first."""
     options = {name: value for name, value in call.query.items() if name != "consistency"}
-    page = await tasks.list(call, local=call.is_local, **options)
+    page = await tasks.list(call, local=call.may_read_now(), **options)
     lists.answer_items(call, page.revision, page.items, page.cursor, page.count, **search.progress(page.cursor))
 
 
@@ -215,7 +215,9 @@ def graph(call: Call) -> None:
 
 async def explain(call: Call, tasks: TaskOperations) -> None:
     """Explains why a task has its current status."""
-    shown = await tasks.explain(call, call.task_id(), agents=call.query.get("agents", EXPLAINED_AGENTS), local=call.is_local)
+    shown = await tasks.explain(
+        call, call.task_id(), agents=call.query.get("agents", EXPLAINED_AGENTS), local=call.may_read_now()
+    )
     call.object(shown, shown["revision"])
 
 

@@ -168,7 +168,7 @@ async def failures(call: Call) -> None:
     """Groups the matching tasks by their errors."""
     given = {name: value for name, value in call.query.items() if name not in ("tenant", "cursor", "consistency")}
     tenant = tenancy.requested_tenant(call, call.query.get("tenant")) or DEFAULT_TENANT
-    if not call.is_local:
+    if not call.may_read_now():
         await call.catch_up()
     filters = native_filters(tenant, {"status": FAILED_STATUSES, **given})
     revision, found = await tally(call, filters, call.query.get("cursor"), by_error=True)

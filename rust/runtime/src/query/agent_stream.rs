@@ -133,13 +133,13 @@ impl AgentStream {
         self.messages.step(rows, messages)?;
         for message in messages.drain(..) {
             match message {
-                Message::Assign { id, epoch, task, after } => {
+                Message::Assign { id, epoch, task, after, revision } => {
                     let currency = match currency {
                         Some(currency) => currency,
                         None => currency.insert(cost::currency(rows)?),
                     };
                     json.clear();
-                    write_assignment(json, rows, (id, epoch), &task, after.as_deref(), currency)?;
+                    write_assignment(json, rows, (id, epoch), &task, after.as_deref(), revision, currency)?;
                     write(Kind::Assign, json);
                 }
                 Message::Command { id, epoch, kind, reason } => {

@@ -36,6 +36,7 @@ pub(super) fn write_assignment(
     (id, epoch): (TaskId, u32),
     task: &TaskRow,
     after: Option<&[TaskId]>,
+    revision: Option<u64>,
     currency: &Currency,
 ) -> Result<()> {
     let mut object = Object::new(out);
@@ -43,6 +44,9 @@ pub(super) fn write_assignment(
     object.number("epoch", epoch.into());
     object.number("attempt", (task.attempts + u32::from(after.is_some())).into());
     object.number("submit_revision", task.submit_revision);
+    if let Some(revision) = revision {
+        object.number("revision", revision);
+    }
     if let Some(after) = after {
         object.ids("after", after.iter().map(|other| &other.0[..]));
     }
@@ -186,6 +190,19 @@ mod tests {
         let recalled = TaskRow { ahead_agent_id: String::new(), epoch: 5, ..ahead };
         rows.put_task(task_id(2), &recalled);
         assert_eq!(poll(&rows, &[(1, 1), (2, 5)]).1[0]["kind"], "revoke");
+    }
+
+    #[test]
+    fn an_attempt_with_steps_is_sent_with_the_revision_of_each_delivery() {
+        let mut rows = Rows::default();
+        let held = TaskRow { epoch: 3, assigned_agent_id: "a".into(), ..rows.plain_task(1, Status::Running) };
+        rows.put_task(task_id(1), &TaskRow { steps: Some(Box::default()), ..held });
+        assigned(&mut rows, 2, Status::Assigned, 1);
+        for revision in [40, 47] {
+            rows.put(Cf::Meta, Vec::new(), codec::row::encode(&codec::row::MetaRow { revision, ..Default::default() }));
+            let (list, _) = poll(&rows, &[]);
+            assert_eq!((&list[0]["revision"], &list[1]["revision"]), (&json!(revision), &json!(null)));
+        }
     }
 
     #[test]

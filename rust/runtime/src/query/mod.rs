@@ -141,6 +141,11 @@ pub fn revision(rows: &dyn StateRead) -> Result<u64> {
     Ok(meta(rows)?.revision)
 }
 
+/// Returns whether a read that asks for at least `revision` may be served from this view.
+pub fn includes_revision(rows: &dyn StateRead, revision: u64) -> Result<bool> {
+    Ok(loops::revisions::includes(rows, revision)?)
+}
+
 /// Returns the Raft index of the newest applied entry in this view.
 pub fn applied_index(rows: &dyn StateRead) -> Result<u64> {
     Ok(meta(rows)?.applied_index)

@@ -29,6 +29,8 @@ pub const ALL: &[Mutant] = &[
         "consensus",
         "reads rely on the leader's lease instead of a read index round (ReadOnlyOption::LeaseBased)",
     ),
+    mutant("named-revision-unchecked", "loops", "a node serves a read that names a revision before it has applied that revision"),
+    mutant("delivery-names-old-revision", "loops", "an assignment names the revision of the submit, and not of its delivery"),
     // The hooks in `store` are in the in-memory stores, which pass the same conformance suite as the RocksDB stores.
     mutant("vote-not-durable", "store", "a hard state that comes without entries is not written, so the term and vote are lost"),
     mutant("ack-before-fsync", "consensus", "a round counts as durable as soon as its write is queued"),

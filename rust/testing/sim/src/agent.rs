@@ -20,6 +20,7 @@ use node::{Event, ProposalEnd};
 use self::attempt::Prefetched;
 use self::report::Outbox;
 use self::steps::{Execution, steps_labels};
+pub(crate) use self::stream::revision_of;
 use self::stream::{Connection, row_of};
 use crate::host::Waiter;
 use crate::invariant::Violation;

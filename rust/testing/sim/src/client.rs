@@ -14,6 +14,7 @@ use codec::row::{Cf, Status, TaskRow, key};
 use codec::{Outcome, Refusal, TaskId};
 use node::{Event, ProposalEnd};
 
+use crate::agent::revision_of;
 use crate::blobs;
 use crate::clock::WALL_US;
 use crate::host::Waiter;
@@ -21,6 +22,7 @@ use crate::intervention::intervention;
 use crate::invariant::Violation;
 use crate::invariant::journal;
 use crate::invariant::locks::Locks;
+use crate::invariant::reads::Reads;
 use crate::invariant::rows::Rows;
 use crate::queue::Time;
 use crate::rng::Rng;
@@ -262,7 +264,20 @@ impl World {
                 self.add_blobs(client);
             }
         }
+        self.check_named_read(client)?;
         self.attempt(client);
+        Ok(())
+    }
+
+    /// Checks what the client's node would do with a read that names the newest acknowledged revision. Such a read sends no
+    /// message, so it does not change the run.
+    fn check_named_read(&self, client: usize) -> Result<(), Violation> {
+        let node = self.clients[client].node;
+        let state = &self.hosts[node].disk.state;
+        let named = self.invariants.reads.floor();
+        if self.hosts[node].up() && loops::revisions::includes(state, named).is_ok_and(|includes| includes) {
+            Reads::named_read(node, revision_of(state), named).map_err(|v| v.at(self.now))?;
+        }
         Ok(())
     }
 

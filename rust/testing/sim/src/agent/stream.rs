@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use codec::TaskId;
 use codec::command::Bid;
-use codec::row::{self, AgentRow, Cf, StateRead, Status, TaskRow, index};
+use codec::row::{self, AgentRow, Cf, MetaRow, StateRead, Status, TaskRow, index};
 use loops::AgentNews;
 use loops::agent_stream::{AgentStream, Message};
 
@@ -30,6 +30,8 @@ pub(super) struct Connection {
     /// Messages that the node has written and the agent has not read. They become stale while the agent is paused.
     socket: VecDeque<Message>,
     bids: Vec<Bid>,
+    /// An assignment that named an older revision than that of the state from which it was read.
+    misnamed: Option<TaskId>,
 }
 
 impl World {
@@ -52,7 +54,7 @@ impl World {
         }
         let (stream, known) = (this.open_stream(), this.listed().into_iter().collect());
         let (socket, bids) = (VecDeque::new(), Vec::new());
-        let mut connection = Connection { node: this.node, process: host.number, stream, known, socket, bids };
+        let mut connection = Connection { node: this.node, process: host.number, stream, known, socket, bids, misnamed: None };
         if is_released(agent) {
             connection.stream.make_poll(usize::MAX);
         }
@@ -88,7 +90,12 @@ impl World {
         let was_empty = open.socket.is_empty();
         for message in read_to_end(&mut open.stream, state) {
             match &message {
-                Message::Assign { id, epoch, .. } => drop(open.known.insert((*id, *epoch))),
+                Message::Assign { id, epoch, revision, .. } => {
+                    open.known.insert((*id, *epoch));
+                    if revision.is_some_and(|named| named < revision_of(state)) {
+                        open.misnamed = Some(*id);
+                    }
+                }
                 Message::CallsChanged => open.bids = bids(&mut this.rng, &this.id, state),
                 Message::Steps { .. } => continue,
                 _ => {}
@@ -113,7 +120,7 @@ impl World {
         self.report_bids(agent, bids);
         for message in messages {
             match message {
-                Message::Assign { id, epoch, task, after } => self.assigned(agent, id, epoch, task, after),
+                Message::Assign { id, epoch, task, after, .. } => self.assigned(agent, id, epoch, task, after),
                 Message::Command { id, epoch, kind, .. } => drop(self.agents[agent].obey(id, epoch, kind)),
                 Message::Over(_) => return self.unregister(agent),
                 Message::Drain(_) | Message::CallsChanged | Message::Steps { .. } => {}
@@ -127,6 +134,10 @@ impl World {
     pub(super) fn check_stream(&self, agent: usize) -> Result<(), Violation> {
         let this = &self.agents[agent];
         let Some(open) = this.connection.as_ref().filter(|_| !is_released(agent)) else { return Ok(()) };
+        if let Some(id) = open.misnamed {
+            let text = format!("n{} sent task {id} with a revision at which its latest steps may be missing", open.node + 1);
+            return Err(self.violation("an assignment names the revision of its delivery", text));
+        }
         let host = &self.hosts[open.node];
         if !host.up() || host.number != open.process || open.socket.iter().any(|message| matches!(message, Message::Over(_))) {
             return Ok(());
@@ -161,6 +172,11 @@ fn read_to_end(stream: &mut AgentStream, state: &dyn StateRead) -> Vec<Message> 
         stream.step(state, &mut messages).expect("the state should be usable");
     }
     messages
+}
+
+pub(crate) fn revision_of(state: &dyn StateRead) -> u64 {
+    let value = state.get(Cf::Meta, b"").expect("the state should be usable");
+    value.and_then(|value| row::decode::<MetaRow>(&value).ok()).map_or(0, |meta| meta.revision)
 }
 
 fn agent_epoch(state: &dyn StateRead, agent_id: &str) -> u64 {

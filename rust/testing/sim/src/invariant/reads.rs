@@ -31,6 +31,15 @@ impl Reads {
         self.seen(revision);
         Ok(())
     }
+
+    /// Checks a read that named the revision `named`, and was served without a read index round from the state at `revision`.
+    pub fn named_read(at: usize, revision: u64, named: u64) -> Check {
+        if revision < named {
+            let text = format!("n{} served a read at revision {revision}, but the read asked for at least {named}", at + 1);
+            return broken("read sees the revision that it names", text);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
