@@ -135,6 +135,8 @@ class FakeProvider:
         """Whether the tool calls of each response get new ids, as at a real provider. By default, ids depend on the turn."""
         self.rate_tokens: int | None = None
         """The tokens left in the simulated rate limit. As at OpenAI, a request's maximum output counts against it."""
+        self.before_event: Callable[[bytes], None] | None = None
+        """If it is set, each event of a stream is sent as an HTTP chunk of its own, after this function has returned."""
         self._faults: deque[tuple[int | str, int]] = deque()
         self._lock = threading.Lock()
         self._server = _Server(("127.0.0.1", 0), _Handler)
@@ -258,18 +260,31 @@ class _Handler(BaseHTTPRequestHandler):
     ) -> None:
         self.send_response(status)
         self.send_header("Content-Type", kind)
-        self.send_header("Content-Length", str(sum(map(len, parts))))
+        if self.server.provider.before_event is None:
+            self.send_header("Content-Length", str(sum(map(len, parts))))
+        else:
+            self.send_header("Transfer-Encoding", "chunked")
+            parts = [b"%x\r\n%b\r\n" % (len(part), part) for part in (*parts, b"")]
         self.send_header("X-Request-Id", "req_fake")
         self.send_header("Request-Id", "req_fake")
         if retry_after_ms:
             self.send_header("Retry-After-Ms", str(retry_after_ms))
         self.end_headers()
-        self.wfile.write(b"".join(parts[: len(parts) // 2]))
+        self._write(parts[: len(parts) // 2])
         if is_cut_off:
             raise ConnectionResetError
         if delay_s:
             time.sleep(delay_s)
-        self.wfile.write(b"".join(parts[len(parts) // 2 :]))
+        self._write(parts[len(parts) // 2 :])
+
+    def _write(self, parts: list[bytes]) -> None:
+        before_event = self.server.provider.before_event
+        if before_event is None:
+            self.wfile.write(b"".join(parts))
+            return
+        for part in parts:
+            before_event(part)
+            self.wfile.write(part)
 
 
 def _encoded(events: Iterator[dict[str, Any] | str | bytes]) -> Iterator[bytes]:

@@ -26,6 +26,7 @@ from typing import Any
 import aiohttp
 import orjson
 
+from taskquorum.agent.runtime.callers import call_on
 from taskquorum.client.body_limits import is_too_large_for_proxy
 from taskquorum.client.direct_posts import DirectPosts
 from taskquorum.client.transport import Link, backoff_s, may_repeat
@@ -85,6 +86,11 @@ It cannot collide with a real step, because step names never contain NUL.
 _EVENT_FIELDS = ("events", "first_event", "oldest_event", "event_count")
 
 log = logging.getLogger("taskquorum.agent")
+
+
+def batch_s(stream_count: int) -> float:
+    """Returns the time for which text is collected while this many attempts emit some."""
+    return min(BATCH_MAX_S, max(BATCH_S, stream_count / WRITES_PER_S))
 
 
 def utf8(text: str) -> bytes:
@@ -175,7 +181,7 @@ class _Output(Emitted):
 
 
 class OutputSender:
-    """Sends the output of all attempts. `emit` and `append` are thread-safe; the rest must run on the agent's event loop."""
+    """Sends the output of all attempts. `emit`, `append` and `hurry` are thread-safe; the rest runs on the agent's loop."""
 
     def __init__(self, link: Link, agent_id: str, is_running: Callable[[Key], bool]) -> None:
         """`link` must not be shared, because a failed output request must not move the agent's assignments to another server."""
@@ -257,6 +263,16 @@ class OutputSender:
                 other.tail.trim(share)
         self._share = share
         return output
+
+    def hurry(self, key: Key) -> None:
+        """Sends an attempt's text without waiting for the next batch."""
+        with self._lock:
+            if key not in self._due:
+                return
+            is_awake = bool(self._urgent)
+            self._urgent[key] = self._due[key]
+        if not is_awake:
+            call_on(self._loop, self._wake)
 
     def has_output(self, key: Key) -> bool:
         return key in self._outputs
@@ -348,7 +364,7 @@ class OutputSender:
                 await (_wait(self._has_urgent, batch_at - now + 0.001) if is_early else _wait(self._has_due, probe_at - now))
                 continue
             if not is_early:
-                batch_at = now + (BATCH_S if self._due else min(BATCH_MAX_S, max(BATCH_S, len(batch) / WRITES_PER_S)))
+                batch_at = now + (BATCH_S if self._due else batch_s(len(batch)))
             server = self._link.server
             try:
                 await self._send(batch)

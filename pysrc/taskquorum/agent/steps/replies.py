@@ -8,8 +8,9 @@ from typing import Any
 
 from taskquorum.agent.context import Context
 from taskquorum.agent.replay.call import DurableCall
-from taskquorum.agent.replay.finishing import Finishing
+from taskquorum.agent.replay.finishing import Finishing, Flush
 from taskquorum.agent.replay.history import Entry, History
+from taskquorum.agent.runtime.callers import running_loop
 from taskquorum.agent.steps.session_reads import SessionReads
 from taskquorum.common.output import PROVIDER_WAIT
 
@@ -22,11 +23,28 @@ def keeping_partial_work(context: Context) -> Iterator[None]:
     exception, even inside `ctx.enforce_budget`.
     """
     replay = context._state.ensure_replay()
-    replay.finishing = Finishing(replay.ledger)
+    replay.finishing = Finishing(replay.ledger, replay.wake)
     try:
         yield
     finally:
         replay.finishing = None
+
+
+@contextlib.contextmanager
+def holding_text(context: Context, flush: Flush) -> Iterator[None]:
+    """Marks a block that holds a model's text back. Inside `keeping_partial_work`, a cancellation first awaits `flush`."""
+    replay = context._state.ensure_replay()
+    flushes = replay.finishing.flushes if replay.finishing is not None and running_loop() is replay.loop else []
+    flushes.append(flush)
+    try:
+        yield
+    finally:
+        flushes.remove(flush)
+
+
+def send_output(context: Context) -> None:
+    """Sends the text that the task has emitted at once, because it has already been collected."""
+    context._state.requests.send_output(context._state.key)
 
 
 @contextlib.contextmanager

@@ -91,6 +91,7 @@ class Dispatcher:
         self._loop = asyncio.get_running_loop()
         self._output = OutputSender(output_link, config.id, lambda key: key in self._attempts)
         self._requests = AgentRequests(self._link, config.id, self._output.emit)
+        self._requests.send_output = self._output.hurry
         self._requests.has_free_slot = lambda: len(self._attempts) < config.slots and self._retirement.has_room()
         self._outbox = Outbox(self._lease)
         self._bidding = Bidding(bidders, self._wake)

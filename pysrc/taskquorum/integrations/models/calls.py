@@ -50,6 +50,7 @@ class ModelOptions(TypedDict, total=False):
     quota: str | None
     prices: Mapping[str, Price] | None
     emit_tokens: bool
+    batch_text: bool | None
     output_tokens: int
     retry: Retry | int
     match: Callable[[ModelRequest], Any] | Default | None
@@ -64,6 +65,8 @@ class ModelCalls:
         quota: The name of the quota that each call waits for.
         prices: Your own prices by model name. They take precedence over those of genai-prices.
         emit_tokens: Whether to stream the generated text to the clients that are watching the task.
+        batch_text: Whether a busy agent handles streamed text in batches, which takes less CPU time. The deltas are then longer,
+            and come as often as the task's watchers get text. By default, only calls inside `chat_turn` are batched.
         output_tokens: The number of generated tokens to expect of a request that sets no limit. The quota counts them, the
             budget must have room for them, and a lost call is charged for them.
         retry: The maximum number of requests for a call that meets connection errors or server errors, or a `Retry` policy.
@@ -84,6 +87,7 @@ class ModelCalls:
         quota: str | None = None,
         prices: Mapping[str, Price] | None = None,
         emit_tokens: bool = True,
+        batch_text: bool | None = None,
         output_tokens: int = 2_048,
         retry: Retry | int = RETRY,
         match: Callable[[ModelRequest], Any] | Default | None = Default.AUTO,
@@ -94,6 +98,7 @@ class ModelCalls:
         self.quota = quota
         self.prices = dict(prices or {})
         self.emit_tokens = emit_tokens
+        self.batch_text = batch_text
         self.output_tokens = output_tokens
         self.match = match
         self.record_inputs = record_inputs
@@ -364,6 +369,7 @@ class _Work(ModelWork):
         if self._speech is not None and self._speech.fallbacks:
             self.falls_back = self._speech.fallbacks.pop(0)
         self._meter = Meter(ctx, request, calls.prices, calls.output_tokens, fallbacks)
+        self._meter.batches_text = current_draft.get() is not None if calls.batch_text is None else calls.batch_text
         self.estimate = self._meter.estimate
         self.gist = conversation_of(request)
         if request.operation == "embeddings":  # Batches of vectors would soon fill the journal.

@@ -24,7 +24,7 @@ from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, Sync
 from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call, note_added_usage
 from taskquorum.integrations.models.endpoints import Endpoint, Json
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
-from taskquorum.integrations.models.tapes import json_bytes
+from taskquorum.integrations.models.server_events import encoded
 from taskquorum.integrations.models.usage import read_usage
 
 C = TypeVar("C")
@@ -209,7 +209,7 @@ class _Call:
         live.emit(text)
         if self.endpoint.is_visible(event):
             headers = None if self._has_sent else headers_of(received)
-            live.send(Piece(_encoded(event), self.endpoint.is_finishing, headers, event if text else None))
+            live.send(Piece(encoded(event), self.endpoint.is_finishing, headers, event if text else None))
             self._has_sent = True
         return self.endpoint.is_finishing or not live.is_closed
 
@@ -232,7 +232,7 @@ class _Call:
         return ModelResult(response, usage, model if isinstance(model, str) else None, 0, request_id)
 
     def rebuilt(self, result: ModelResult) -> str:
-        return "".join(_encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))
+        return "".join(encoded(event) for event in self.endpoint.events(result.response) if self.endpoint.is_visible(event))
 
     def parse(self, source: ModelResult | AsyncBody | SyncBody) -> Any:
         """Returns the value that the library would have returned for this response. For an async client, it is awaitable."""
@@ -267,7 +267,7 @@ def _only_validation_errors() -> Iterator[None]:
 
 
 class _Decoder:
-    """Reads the output of `_encoded`. That always arrives as whole events, so it needs none of a general decoder's buffering."""
+    """Reads the output of `encoded`. That always arrives as whole events, so it needs none of a general decoder's buffering."""
 
     def __init__(self, event_class: Callable[..., Any], body: AsyncBody | SyncBody) -> None:
         self._event_class = event_class
@@ -293,11 +293,6 @@ class _Decoder:
     def _event(self, text: str) -> Any:
         name, _, data = text.rpartition("\n")
         return self._event_class(event=name.removeprefix("event: "), data=data.removeprefix("data: "))
-
-
-def _encoded(event: Json) -> str:
-    name = f"event: {event['type']}\n" if "type" in event else ""
-    return f"{name}data: {json_bytes(event).decode()}\n\n"
 
 
 def _without_blanks(value: Any) -> Any:

@@ -12,15 +12,18 @@ import contextvars
 import functools
 import importlib
 import json
-from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Final, Protocol
 
+from taskquorum import Context
 from taskquorum.agent.runtime.callers import running_loop
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
+from taskquorum.integrations.models.text_batches import TextBatches
+from taskquorum.integrations.models.text_deltas import Chunk
 from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
 Handling = Generator[tuple[Any, bool], Any, Any]
@@ -109,8 +112,11 @@ def with_body(request: Any, body: Json, suffix: str = "") -> Any:
     return type(request)("POST", url, headers=headers, content=json.dumps(body).encode(), extensions=request.extensions)
 
 
-def follow(response: Any, exchange: Exchange) -> None:
-    """Passes the body of a response to the exchange, as the client reads it."""
+def follow(response: Any, exchange: Exchange, batches_for: Context | None = None) -> None:
+    """Passes the body of a response to the exchange, as the client reads it.
+
+    With `batches_for`, a busy agent passes the text to an async client in batches, as part of that task's output.
+    """
     kind = response.headers.get("content-type", "")
     exchange.is_stream = "event-stream" in kind or (exchange.asks_for_stream and "json" not in kind)
     if response.is_closed:
@@ -122,6 +128,7 @@ def follow(response: Any, exchange: Exchange) -> None:
     close = response.close
     close_async = response.aclose
     is_reading = False
+    batches: TextBatches | None = None
 
     def end() -> None:
         for name in ("iter_bytes", "aiter_bytes", "close", "aclose"):  # They form a reference cycle with the response.
@@ -140,24 +147,46 @@ def follow(response: Any, exchange: Exchange) -> None:
         finally:
             end()
 
-    async def aiter_bytes(*arguments: Any, **options: Any) -> AsyncIterator[bytes]:
+    async def read_chunks(*arguments: Any, **options: Any) -> AsyncGenerator[Chunk, None]:
         nonlocal is_reading
-        loop = running_loop()
-        reads = fair_reads(loop) if loop is not None and exchange.is_stream else None
-        count = 0
         try:
             is_reading = True
             async with contextlib.aclosing(read_async(*arguments, **options)) as chunks:
-                async for chunk in chunks:
-                    exchange.feed(chunk)
-                    count += 1
-                    if reads is not None and count > FREE_PIECES and (admission := reads.admit()) is not None:
-                        await admission
+                async for data in chunks:
+                    chunk = Chunk(data, exchange.feed(data))
                     is_reading = False
                     yield chunk
                     is_reading = True
         finally:
             end()
+
+    async def aiter_bytes(*arguments: Any, **options: Any) -> AsyncIterator[bytes]:
+        nonlocal batches
+        loop = running_loop()
+        reads = fair_reads(loop) if loop is not None and exchange.is_stream else None
+        if reads is not None and batches_for is not None:
+            batches = TextBatches(batches_for, exchange.api, response)
+        count = 0
+        chunks = read_chunks(*arguments, **options)
+        try:
+            async for chunk in chunks:
+                count += 1
+                if reads is not None and count > FREE_PIECES and (admission := reads.admit()) is not None:
+                    await admission
+                yield chunk.data
+                if batches is not None and batches.begins_after(chunk):
+                    async with contextlib.aclosing(batches.read(chunks)) as batched:
+                        async for data in batched:
+                            yield data
+        finally:
+            if batches is not None:
+                await batches.close()
+            await chunks.aclose()
+
+    async def aclose() -> None:
+        if batches is not None:
+            await batches.close()
+        await closing(close_async)
 
     def closing(method: Callable[[], Any]) -> Any:
         if not is_reading:  # httpx itself closes the response before it yields the last decoded bytes.
@@ -165,4 +194,4 @@ def follow(response: Any, exchange: Exchange) -> None:
         return method()
 
     vars(response).update(iter_bytes=iter_bytes, aiter_bytes=aiter_bytes)
-    vars(response).update(close=functools.partial(closing, close), aclose=functools.partial(closing, close_async))
+    vars(response).update(close=functools.partial(closing, close), aclose=aclose)

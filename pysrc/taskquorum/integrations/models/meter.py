@@ -76,6 +76,8 @@ class Meter:
         self._reached: int | None = None
         self._is_under_rate = False
         self._least_under_rate = self._expected
+        self.batches_text = False
+        """Whether a busy agent may pass the text of a stream on in batches."""
         self.adds_usage = False
         """True if the adapter has added `stream_options.include_usage`. The field is removed if the provider rejects it."""
         self._is_in_transit = self._was_cut = self._has_asked = False
@@ -133,7 +135,7 @@ class Meter:
         self._latest = _Sent(exchange, request, given, limit)
         response, limit = yield from self._send(http_request, self._latest, is_signed)
         if response.is_success:
-            follow(response, exchange)
+            follow(response, exchange, self._ctx if self.batches_text else None)
             if (status := exchange.error_status) is not None:
                 response.status_code = status
             if status is None or exchange.reading() is not None:

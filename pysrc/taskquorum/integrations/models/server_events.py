@@ -1,4 +1,4 @@
-"""Parses the server-sent events of a provider's stream."""
+"""Parses and writes the server-sent events of a provider's stream."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 import orjson
 
 from taskquorum.integrations.models.endpoints import Json
+from taskquorum.integrations.models.tapes import json_bytes
 
 _START_OF_OBJECT: Final = re.compile(rb"\s*\{(?!\s*\})")
 
@@ -22,6 +23,11 @@ def parsed(text: bytes) -> Json:
             continue
         return value if isinstance(value, dict) else {}
     return {}
+
+
+def encoded(event: Json) -> str:
+    name = f"event: {event['type']}\n" if "type" in event else ""
+    return f"{name}data: {json_bytes(event).decode()}\n\n"
 
 
 class ServerEvents:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from taskquorum.integrations.models.apis.api import Api
+from taskquorum.integrations.models.apis.api import Api, TextDelta
+from taskquorum.integrations.models.endpoints import Json
 
 
 class Messages(Api):
@@ -14,6 +15,15 @@ class Messages(Api):
     counting_path = "/count_tokens"
     counted_fields = ("model", "messages", "system", "tools", "tool_choice", "thinking", "output_config")
     has_early_usage = True
+
+    def text_delta(self, event: Json) -> TextDelta | None:
+        match event:
+            case {"type": "content_block_delta", "delta": {"type": "text_delta", "text": str(text)}} if text:
+                return TextDelta(event, event.get("index"), text)
+        return None
+
+    def with_text(self, event: Json, text: str) -> Json:
+        return event | {"delta": event["delta"] | {"text": text}}
 
 
 APIS: Final = (Messages(),)

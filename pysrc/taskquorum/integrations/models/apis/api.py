@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from taskquorum.integrations.models.endpoints import Json, count
 
 FieldPath = tuple[str, ...]
+
+
+class TextDelta(NamedTuple):
+    """A stream event that only continues a text."""
+
+    event: Json
+    place: object
+    """Identifies the text, because a response can have several."""
+    text: str
 
 
 class Api:
@@ -76,6 +85,14 @@ class Api:
     def new_splitter(self) -> Callable[[bytes], list[Json]] | None:
         """For a binary stream, returns a function that takes its next bytes and returns the events that are now complete."""
         return None
+
+    def text_delta(self, event: Json) -> TextDelta | None:
+        """Returns None for an event that says anything besides text. The streams of an API that always does are not batched."""
+        return None
+
+    def with_text(self, event: Json, text: str) -> Json:
+        """Returns a copy of an event that `text_delta` has accepted, with another text."""
+        raise NotImplementedError
 
     def stop_reason(self, response: Json) -> str | None:
         """Returns why a response has ended, if the API does not use a field such as `finish_reason`."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from taskquorum.integrations.models.apis.api import Api, FieldPath
-from taskquorum.integrations.models.endpoints import Json, count
+from taskquorum.integrations.models.apis.api import Api, FieldPath, TextDelta
+from taskquorum.integrations.models.endpoints import Json, count, plain_text
 
 
 class _Choices(Api):
@@ -28,6 +28,13 @@ class Chat(_Choices):
         """OpenAI's reasoning models reject `max_tokens`, and many other servers ignore `max_completion_tokens`."""
         is_openai_model = re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model")))
         return list(self.limit_fields if is_openai_model else reversed(self.limit_fields))
+
+    def text_delta(self, event: Json) -> TextDelta | None:
+        text = plain_text(event)
+        return TextDelta(event, event.get("id"), text) if text else None
+
+    def with_text(self, event: Json, text: str) -> Json:
+        return event | {"choices": [event["choices"][0] | {"delta": {"content": text}}]}
 
 
 class Completions(_Choices):
@@ -53,6 +60,15 @@ class Responses(Api):
         "previous_response_id",
         "truncation",
     )
+
+    def text_delta(self, event: Json) -> TextDelta | None:
+        text = event.get("delta")
+        if event.get("type") != "response.output_text.delta" or event.get("logprobs") or not text or type(text) is not str:
+            return None
+        return TextDelta(event, (event.get("item_id"), event.get("output_index"), event.get("content_index")), text)
+
+    def with_text(self, event: Json, text: str) -> Json:
+        return event | {"delta": text}
 
 
 class Compaction(Api):
