@@ -525,6 +525,8 @@ bench-durable: build .venv/.peers build/restate
 .PHONY: bench-chat
 bench-chat: build javascript .venv/.peers
 	$(WITH_NODE) $(BIN)/python -m bench.chat
+	$(BIN)/python -m bench.chat --systems bare,chat_turn,unbatched --tls
+	$(BIN)/python -m bench.chat --systems chat_turn --users 60
 	$(BIN)/python -m bench.chat.updates
 
 build/restate:

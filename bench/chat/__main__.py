@@ -1,7 +1,7 @@
-"""Streams the same replies through several systems in turn, and prints the CPU time of a reply and the time to its first token.
+"""Streams the same replies through several systems in turn, and prints the CPU time of a reply and the delays of its tokens.
 
     python -m bench.chat
-    python -m bench.chat --systems bare,wrapped --users 100 --rounds 1
+    python -m bench.chat --systems bare,chat_turn --users 60 --rounds 1 --tls
 
 This process is the web server. The command enters a network namespace that has only loopback.
 """
@@ -10,14 +10,17 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 import signal
 import socket
 import statistics
 import sys
+import tempfile
 import time
 from importlib import import_module
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from bench.chat import workload
 from bench.chat.workload import System
@@ -33,32 +36,62 @@ SYSTEMS: Final = {
     "bare": "bare",
     "wrapped": "on_taskquorum",
     "chat_turn": "on_taskquorum",
+    "unbatched": "on_taskquorum",
+    "bare_ai_sdk": "bare_ai_sdk",
     "typescript": "on_taskquorum",
     "dbos": "on_dbos",
     "dbos_batched": "on_dbos",
 }
 RATIOS: Final = (
-    Ratio(("wrapped", "cpu_ms"), ("bare", "cpu_ms"), "≤", 1.9),
-    Ratio(("wrapped", "agent_ms"), ("bare", "cpu_ms"), "≤", 1.4),
+    Ratio(("chat_turn", "cpu_ms"), ("bare", "cpu_ms"), "≤", 1.6),
+    Ratio(("chat_turn", "agent_ms"), ("bare", "cpu_ms"), "≤", 1.0),
+    Ratio(("chat_turn", "updates"), ("unbatched", "updates"), "≥", 1),
+    Ratio(("chat_turn", "agent_ms"), ("unbatched", "agent_ms")),
+    Ratio(("wrapped", "cpu_ms"), ("bare", "cpu_ms")),
     Ratio(("wrapped", "cpu_ms"), ("dbos", "cpu_ms"), "≤", 1),
-    Ratio(("wrapped", "cpu_ms"), ("dbos_batched", "cpu_ms")),
-    Ratio(("chat_turn", "cpu_ms"), ("bare", "cpu_ms")),
-    Ratio(("typescript", "cpu_ms"), ("bare", "cpu_ms")),
+    Ratio(("chat_turn", "cpu_ms"), ("dbos_batched", "cpu_ms")),
+    Ratio(("typescript", "cpu_ms"), ("bare_ai_sdk", "agent_ms")),
+    Ratio(("typescript", "agent_ms"), ("bare_ai_sdk", "agent_ms")),
 )
 RUN_S_MAX: Final = 300
 
 
-async def first_token_ms(system: System, user: int) -> float:
+class Reply(NamedTuple):
+    first_ms: float
+    """The time from the message to the first token."""
+    delays_ms: list[int]
+    """For each token, the time from the provider to the web server."""
+    updates: int
+
+
+async def read_reply(system: System, user: int) -> Reply:
     """Reads a whole reply, and checks that no token is missing."""
     began = time.monotonic()
     first = 0.0
-    seen = ""
+    delays_ms: list[int] = []
+    shown_count = 0
+    updates = 0
     async for piece in system.reply(user):
-        if piece and not first:
-            first = time.monotonic()
-        seen = "" if piece is None else seen + piece
-    assert len(seen.split()) == workload.TOKENS, seen[:200]
-    return 1000 * (first - began)
+        shown = [] if piece is None else workload.delays_ms(piece)
+        # A chat turn finally replaces the streamed text with the stored reply. Those tokens count only if they are new.
+        new = shown[len(delays_ms) - shown_count :]
+        shown_count = 0 if piece is None else shown_count + len(shown)
+        if new:
+            first = first or time.monotonic()
+            delays_ms += new
+            updates += 1
+    assert shown_count == workload.TOKENS, shown_count
+    return Reply(1000 * (first - began), delays_ms, updates)
+
+
+def timing(replies: list[Reply]) -> Figures:
+    return {
+        "first_p50_ms": statistics.median(reply.first_ms for reply in replies),
+        "first_max_ms": max(reply.first_ms for reply in replies),
+        "token_delay_p50_ms": statistics.median(delay for reply in replies for delay in reply.delays_ms),
+        "last_delay_p50_ms": statistics.median(reply.delays_ms[-1] for reply in replies),
+        "updates": statistics.median(reply.updates for reply in replies),
+    }
 
 
 def cpu_ms(system: System) -> Figures:
@@ -67,16 +100,16 @@ def cpu_ms(system: System) -> Figures:
 
 
 async def measure(name: str, users: int, turns: int) -> Figures:
-    async def converse(user: int) -> list[float]:
+    async def converse(user: int) -> list[Reply]:
         await asyncio.sleep(workload.TOKENS * workload.PAUSE_S * user / users)
-        return [await first_token_ms(system, user) for _ in range(turns)]
+        return [await read_reply(system, user) for _ in range(turns)]
 
     async with asyncio.timeout(RUN_S_MAX), import_module(f"{__package__}.{SYSTEMS[name]}").started(name, users) as system:
-        await first_token_ms(system, 0)
+        await read_reply(system, 0)
         before = cpu_ms(system)
-        firsts = [first for own in await asyncio.gather(*map(converse, range(users))) for first in own]
-        used = {figure: (after - before[figure]) / len(firsts) for figure, after in cpu_ms(system).items()}
-    return {"cpu_ms": sum(used.values()), **used, "first_p50_ms": statistics.median(firsts), "first_max_ms": max(firsts)}
+        replies = [reply for own in await asyncio.gather(*map(converse, range(users))) for reply in own]
+        used = {figure: (after - before[figure]) / len(replies) for figure, after in cpu_ms(system).items()}
+    return {"cpu_ms": sum(used.values()), **used, **timing(replies)}
 
 
 def is_provider_ready() -> bool:
@@ -90,6 +123,7 @@ def main() -> None:
     parser.add_argument("--users", type=int, default=30)
     parser.add_argument("--turns", type=int, default=2, help="replies for each user (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--tls", action="store_true", help="reach the provider over TLS")
     given = parser.parse_args()
     systems = given.systems.split(",")
     if unknown := set(systems) - SYSTEMS.keys():
@@ -98,9 +132,11 @@ def main() -> None:
         command = isolated([sys.executable, "-m", str(__package__), *sys.argv[1:]])
         os.execvp(command[0], command)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    os.environ.update(workload.ENVIRONMENT, no_proxy="*")
     rounds: list[dict[str, Figures]] = [{} for _ in range(given.rounds)]
-    with Process([sys.executable, "-m", workload.__name__]):
+    with contextlib.ExitStack() as stack:
+        certificates = Path(stack.enter_context(tempfile.TemporaryDirectory())) if given.tls else None
+        os.environ.update(workload.environment(certificates))
+        stack.enter_context(Process([sys.executable, "-m", workload.__name__]))
         until(is_provider_ready, "the provider listens", 60)
         for index, found in enumerate(rounds):
             for name in summary.in_turn(systems, index):

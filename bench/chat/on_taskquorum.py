@@ -24,7 +24,7 @@ TYPESCRIPT_AGENT: Final = Path(__file__).parents[2] / "typescript" / "scripts" /
 
 @contextlib.asynccontextmanager
 async def started(name: str, users: int) -> AsyncIterator[System]:
-    command = ["node", str(TYPESCRIPT_AGENT)] if name == "typescript" else [sys.executable, "-m", __name__]
+    command = ["node", str(TYPESCRIPT_AGENT)] if name == "typescript" else [sys.executable, "-m", __name__, name]
 
     async def submit(user: int) -> str:
         options: Any = {"session": f"user-{user}", "budget": f"plan/{user}"}
@@ -54,8 +54,8 @@ async def started(name: str, users: int) -> AsyncIterator[System]:
                 yield System(reply, {"agent": [agent.pid], "servers": nodes})
 
 
-def main() -> None:
-    client = durable(AsyncOpenAI())
+def main(name: str) -> None:
+    client = durable(AsyncOpenAI(), batch_text=False) if name == "unbatched" else durable(AsyncOpenAI())
 
     async def wrapped(ctx: Context, content: str) -> str:
         question = {"role": "user", "content": content}
@@ -68,10 +68,9 @@ def main() -> None:
         return await chat_turn(ctx, data, lambda turn: turn.respond(request(client, turn.messages)), turns=EARLIER_TURNS)
 
     agent = Agent(slots=2000, strict_replay=True)
-    agent.add("wrapped", wrapped)
-    agent.add("chat_turn", whole_turn)
+    agent.add(name, wrapped if name == "wrapped" else whole_turn)
     agent.run()
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1])
