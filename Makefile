@@ -529,6 +529,11 @@ bench-chat: build javascript .venv/.peers
 	$(BIN)/python -m bench.chat --systems chat_turn --users 60
 	$(BIN)/python -m bench.chat.updates
 
+##: bench-distance	Count the round trips between nodes that operations take, beside etcd (needs a C compiler and Linux namespaces)
+.PHONY: bench-distance
+bench-distance: build kubernetes
+	$(BIN)/python -m bench.distance --etcd $(CACHE)/kubernetes/bin/etcd
+
 build/restate:
 	@mkdir -p $@.new
 	cd $@.new && tar -xzf $$(npm pack --silent @restatedev/restate-server-linux-$(if $(filter aarch64,$(shell uname -m)),arm64,x64)@1.7.12) --strip-components=1 && rm *.tgz

@@ -1,0 +1,1 @@
+"""Counts the round trips between nodes that operations take."""
