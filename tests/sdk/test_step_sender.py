@@ -49,6 +49,25 @@ async def test_records_share_a_request_and_a_rejected_or_large_one_goes_back_to_
         assert await record(1, BATCH_BYTES) == ([None], paths)
 
 
+async def test_records_do_not_wait_for_the_responses_to_earlier_ones():
+    arrivals = asyncio.Queue()
+
+    async def never_respond(request):
+        arrivals.put_nowait(request.path)
+        await asyncio.Future()
+
+    app = web.Application()
+    app.router.add_post("/{path:.*}", never_respond)
+    async with TestServer(app) as server:
+        link = Link(str(server.make_url("")))
+        sender = StepSender(link, "a")
+        for task_id in "abcde":
+            sender.add(SimpleNamespace(task_id=task_id, take_records=lambda: b"{}", on_response=print))
+            assert await asyncio.wait_for(arrivals.get(), 5) == f"/api/v1/tasks/{task_id}/steps"
+        sender.close()
+        await link.close()
+
+
 def chunked(request, items):
     (response := web.json_response({"items": items})).enable_chunked_encoding()
     return response

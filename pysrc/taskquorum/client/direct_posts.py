@@ -18,7 +18,7 @@ from taskquorum.client.transport import ATTEMPT_S, CONNECT_S, Link
 from taskquorum.common.protocol import REPEATABLE_HEADER
 from taskquorum.common.urls import url_of
 
-IDLE_MAX: Final = 8
+IDLE_MAX: Final = 32
 IDLE_S: Final = 15.0
 """An older idle connection is not used again, because a firewall may have dropped it silently."""
 HEAD_BYTES_MAX: Final = 64 << 10

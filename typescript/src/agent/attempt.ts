@@ -50,6 +50,7 @@ export class Attempt {
   #output: Output | undefined;
   #updates: Updates | undefined;
   #started: Promise<void> | undefined;
+  #hasReportedEnd = false;
   #isWoken = false;
   #wake: (() => void) | undefined;
 
@@ -163,10 +164,17 @@ export class Attempt {
    */
   reportStart(): Promise<void> {
     this.#started ??= this.channel.report(this.held).catch((error: unknown) => {
+      if (this.#hasReportedEnd) return; // The outcome may have overtaken this report, and has its own response.
       if (error instanceof ProblemError && error.problem.task_status === "cancelling") this.cancel();
       else this.stop(error);
     });
     return this.#started;
+  }
+
+  /** Reports the attempt's result or failure. */
+  reportEnd(report: Parameters<Channel["report"]>[0], size: number): Promise<void> {
+    this.#hasReportedEnd = true;
+    return this.channel.report(report, size);
   }
 
   /** Waits until the start is confirmed and the lease is valid, so that no other agent can be running the same step. */

@@ -6,6 +6,8 @@ import { sleep } from "../link.ts";
 const PAUSE_MS = 500;
 const ITEMS_MAX = 500;
 const CHARACTERS_MAX = 256 << 10;
+const OVERLAP_MS = 10;
+const IN_FLIGHT_MAX = 32;
 
 export function isTemporary(status: number): boolean {
   return status === 429 || status >= 500;
@@ -33,11 +35,17 @@ export async function persist<T>(request: () => Promise<T>, signal: AbortSignal)
   }
 }
 
-/** Sends one request at a time. Items that are added while a request is in flight are batched into the next one. */
+/**
+ * Items that are added while a request is in flight are batched into the next one. On a distant or slow cluster, that one starts
+ * after `OVERLAP_MS` without waiting for the response, so an item that must follow another has to await it.
+ */
 export class Batches<Item, Outcome> {
   readonly #send: (items: Item[]) => Promise<Outcome[]>;
   #waiting: ({ item: Item; size: number } & PromiseWithResolvers<Outcome>)[] = [];
-  #isSending = false;
+  #inFlight = 0;
+  #beganAtMs = 0;
+  #isDue = false;
+  #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(send: (items: Item[]) => Promise<Outcome[]>) {
     this.#send = send;
@@ -47,27 +55,41 @@ export class Batches<Item, Outcome> {
   add(item: Item, size = 0): Promise<Outcome> {
     const waiter = { item, size, ...Promise.withResolvers<Outcome>() };
     this.#waiting.push(waiter);
-    if (!this.#isSending) void this.#sendAll();
+    this.#schedule();
     return waiter.promise;
   }
 
-  async #sendAll(): Promise<void> {
-    this.#isSending = true;
-    do {
-      await new Promise(setImmediate);
-      let size = 0;
-      const end = this.#waiting.findIndex((one, at) => {
-        size += one.size;
-        return at > 0 && (at === ITEMS_MAX || size > CHARACTERS_MAX);
-      });
-      const batch = this.#waiting.splice(0, end < 0 ? Infinity : end);
-      try {
-        const outcomes = await this.#send(batch.map(({ item }) => item));
-        for (const [at, { resolve }] of batch.entries()) resolve(outcomes[at] as Outcome);
-      } catch (error) {
-        for (const { reject } of batch) reject(error);
-      }
-    } while (this.#waiting.length > 0);
-    this.#isSending = false;
+  #schedule(): void {
+    if (this.#isDue || this.#waiting.length === 0 || this.#inFlight >= IN_FLIGHT_MAX) return;
+    if (this.#inFlight === 0) this.#sendSoon();
+    else this.#timer ??= setTimeout(() => this.#sendSoon(), Math.max(0, this.#beganAtMs + OVERLAP_MS - performance.now()));
+  }
+
+  #sendSoon(): void {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    this.#isDue = true;
+    setImmediate(() => void this.#sendBatch());
+  }
+
+  async #sendBatch(): Promise<void> {
+    let size = 0;
+    const end = this.#waiting.findIndex((one, at) => {
+      size += one.size;
+      return at > 0 && (at === ITEMS_MAX || size > CHARACTERS_MAX);
+    });
+    const batch = this.#waiting.splice(0, end < 0 ? Infinity : end);
+    this.#isDue = false;
+    this.#inFlight += 1;
+    this.#beganAtMs = performance.now();
+    this.#schedule();
+    try {
+      const outcomes = await this.#send(batch.map(({ item }) => item));
+      for (const [at, { resolve }] of batch.entries()) resolve(outcomes[at] as Outcome);
+    } catch (error) {
+      for (const { reject } of batch) reject(error);
+    }
+    this.#inFlight -= 1;
+    this.#schedule();
   }
 }

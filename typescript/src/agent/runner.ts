@@ -132,7 +132,7 @@ export class Runner {
       const isChanged = invocation.changes.isChanged && assignment.session !== undefined;
       const session = isChanged ? await invocation.changes.toWire((json, bytesMax) => attempt.fit(json, bytesMax)) : undefined;
       const { quality } = invocation.run;
-      await attempt.channel.report(
+      await attempt.reportEnd(
         { ...held, status: "completed", result, cost, session, quality },
         result.text.length + (session ? 64 << 10 : 0),
       );
@@ -229,5 +229,5 @@ async function fail(attempt: Attempt, thrown: unknown, isFinal = false): Promise
   attempt.spans?.fail(message);
   if (traceback !== undefined) attempt.updates.log(traceback, "error");
   await attempt.updates.close();
-  await attempt.channel.report({ ...attempt.held, status: "failed", error, cost: attempt.cost }, 4_000);
+  await attempt.reportEnd({ ...attempt.held, status: "failed", error, cost: attempt.cost }, 4_000);
 }

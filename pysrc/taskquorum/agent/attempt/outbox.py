@@ -4,7 +4,8 @@ An attempt reports its start, its progress while it runs, and its outcome.
 
 Invariants:
 
-* At most one request per attempt is in flight, so its items arrive in order.
+* At most one request per attempt is in flight, so its items arrive in order. Only a result need not wait for the report of
+  the start, which it implies.
 * An item is kept and resent unchanged until it is settled. It is settled when a server has responded to it or the agent no longer
   holds the attempt.
 * A result is sent only while its attempt is HELD, and never before the results of its predecessors (the attempts that freed its
@@ -70,7 +71,8 @@ class OutboxItem:
         """
         self.size = 0
         self.delivered: Callable[[], None] | None = None
-        self.in_flight = False
+        self.in_flight: Batch | None = None
+        """The request that the attempt's next items must wait for."""
         self.send_alone = False
 
     def follow_start(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[None] | None:
@@ -99,6 +101,10 @@ class Batch:
 
     def __bool__(self) -> bool:
         return bool(self.entries or self.bids)
+
+    def waiting(self) -> list[OutboxItem]:
+        """Returns the attempts whose next items wait for this request."""
+        return [entry for entry in self.entries if entry.in_flight is self]
 
 
 @dataclass(slots=True)
@@ -134,7 +140,7 @@ class Outbox:
 
     def mark_ready(self, entry: OutboxItem) -> None:
         """Marks the attempt as having something to send."""
-        if not entry.in_flight and self._entries.get(entry.key) is entry:
+        if entry.in_flight is None and self._entries.get(entry.key) is entry:
             self._ready[entry] = None
 
     def end(self, entry: OutboxItem, wire: dict[str, Any], size: int) -> None:
@@ -142,6 +148,9 @@ class Outbox:
         entry.result = wire
         entry.size = size
         self._ended[entry.key[0]] = entry
+        is_only_start_in_flight = entry.begun and entry.report is None and not entry.progress.is_open
+        if is_only_start_in_flight:
+            entry.in_flight = None
         self.mark_ready(entry)
 
     @property
@@ -229,7 +238,7 @@ class Outbox:
         return any(other not in batch.results for other in entry.predecessors)
 
     def _add(self, batch: Batch, entry: OutboxItem) -> None:
-        entry.in_flight = True
+        entry.in_flight = batch
         batch.entries.append(entry)
         if entry.begun and entry.result is None:
             batch.begun.append(entry)
@@ -246,8 +255,8 @@ class Outbox:
         """
         before = self._ready
         self._ready = {}
-        for entry in batch.entries:
-            entry.in_flight = False
+        for entry in batch.waiting():
+            entry.in_flight = None
             entry.send_alone = separately or entry.send_alone
             self.mark_ready(entry)
         self._ready |= before
@@ -261,7 +270,8 @@ class Outbox:
 
     def complete(self, batch: Batch) -> None:
         """Marks a batch as no longer in flight, so that retried items and items added in the meantime can be sent."""
-        for entry in batch.entries:
-            entry.in_flight = entry.send_alone = False
+        for entry in batch.waiting():
+            entry.in_flight = None
+            entry.send_alone = False
             if entry.begun or entry.report is not None or entry.result is not None or entry.progress.is_open:
                 self.mark_ready(entry)

@@ -7,19 +7,19 @@ Resending is safe, because the cluster recognizes a duplicate by its `sequence` 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
 from taskquorum.agent.replay.host import RecordSource
+from taskquorum.agent.runtime.overlap import next_request_at
 from taskquorum.client.direct_posts import DirectPosts
 from taskquorum.client.transport import Link
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
 from taskquorum.common.urls import segment
 
-IN_FLIGHT_MAX: Final = 2
-"""Records wait for a batch only while this many requests are in flight."""
 BATCH_BYTES: Final = 128 << 10
 """No more records are added to a batch of this size, and a larger record does not pass through here."""
 REST_S: Final = 2.0
@@ -36,6 +36,8 @@ class StepSender:
         self._path = f"/agents/{segment(agent_id)}/steps"
         self._queue: deque[RecordSource] = deque()
         self._in_flight = 0
+        self._began_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
         self._resting_until = 0.0
 
     def add(self, source: RecordSource) -> None:
@@ -54,7 +56,10 @@ class StepSender:
     def _send(self) -> None:
         queue = self._queue
         bytes_max = 0 if self._loop.time() < self._resting_until or not self._posts.is_possible else BATCH_BYTES
-        while queue and (self._in_flight < IN_FLIGHT_MAX or not bytes_max):
+        while queue:
+            if bytes_max and (allowed_at := next_request_at(self._in_flight, self._began_at)) > self._loop.time():
+                self._send_at(allowed_at)
+                return
             bodies: list[bytes] = []
             sources = []
             size = 0
@@ -77,7 +82,16 @@ class StepSender:
             else:
                 return
             self._in_flight += 1
+            self._began_at = self._loop.time()
             self._posts.post(path, body, partial(self._on_response, sources))
+
+    def _send_at(self, time: float) -> None:
+        if self._timer is None and time < math.inf:
+            self._timer = self._loop.call_at(time, self._on_timer, context=self._context)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._send()
 
     def _on_response(self, sources: list[RecordSource], response: Any) -> None:
         self._in_flight -= 1

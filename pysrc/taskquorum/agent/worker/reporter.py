@@ -1,14 +1,15 @@
 """Sends the contents of the outbox to the cluster and handles the response to each item.
 
-A single result is sent immediately. Results that arrive while a request is in flight are batched into the next request. At most
-`IN_FLIGHT_MAX` requests are in flight, and they start at least `SPACING_S` apart. An agent that runs thousands of short tasks per
-second therefore needs few requests. An agent that reports one attempt at a time has nothing to batch, so it does not wait.
+A single result is sent immediately. Results that arrive while requests are in flight are batched into the next request (see
+`overlap.py`), and requests start at least `SPACING_S` apart. An agent that runs thousands of short tasks per second therefore
+needs few requests. An agent that reports one attempt at a time has nothing to batch, so it does not wait.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
@@ -26,6 +27,7 @@ from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.runner.outcome import failure
+from taskquorum.agent.runtime.overlap import next_request_at
 from taskquorum.agent.worker.channel import ends_registration
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.transport import backoff_s, may_repeat
@@ -35,7 +37,6 @@ from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.errors import ProblemError, ServerUnreachableError, StorageFullError, problem_error
 
-IN_FLIGHT_MAX = 2
 SPACING_S = 0.002
 PROGRESS_INTERVAL_S = 0.2
 """Seconds for which progress and log lines are collected before they are sent. Checkpoints and results are sent immediately."""
@@ -127,8 +128,13 @@ class Reporter:
 
     def _send(self) -> None:
         self._timer = None
-        if self.channel is None or len(self._in_flight) >= IN_FLIGHT_MAX:
+        allowed_at = next_request_at(len(self._in_flight), self._began_at)
+        if self.channel is None or allowed_at == math.inf:
             return  # The reporter is woken again when a request finishes.
+        if allowed_at > self._loop.time():
+            self._timer = self._loop.call_at(allowed_at, self._send)
+            self._can_wait = False
+            return
         batch, lost = self._outbox.take(lease_clock())
         for entry in lost:
             self._on_lost(entry, "its lease expired")
@@ -276,7 +282,7 @@ class Reporter:
         problem = _problem(answer)
         if self._is_deferred(problem):
             return
-        if problem is not None:
+        if problem is not None and entry.result is None:  # A result may have overtaken the start, and has its own response.
             self._lose(entry, problem)
         entry.settle_start()
 
