@@ -20,7 +20,7 @@ STREAMS_MIN: Final = 16
 GROUP_MAX: Final = 16
 """Maximum number of streams that hand over their text together. They share one request to the cluster."""
 PAUSE_S: Final = 0.01
-EARLY_S: Final = 0.025
+EARLY_S: Final = 0.015
 """Batches are this much shorter than those of other output, to make up for the pauses and for the time that reading takes."""
 IDLE_ITERATIONS: Final = 3
 """The number of iterations of the event loop in which bytes get from a socket to their reader."""
