@@ -36,8 +36,9 @@ export async function persist<T>(request: () => Promise<T>, signal: AbortSignal)
 }
 
 /**
- * Items that are added while a request is in flight are batched into the next one. On a distant or slow cluster, that one starts
- * after `OVERLAP_MS` without waiting for the response, so an item that must follow another has to await it.
+ * Items that are added while a request is in flight are batched into the next one. On a distant cluster, that one starts after
+ * `OVERLAP_MS` without waiting for the response, so an item that must follow another has to await it. A cluster that has ever
+ * responded within that time is slow only because it is busy, and is better served by large batches.
  */
 export class Batches<Item, Outcome> {
   readonly #send: (items: Item[]) => Promise<Outcome[]>;
@@ -45,6 +46,7 @@ export class Batches<Item, Outcome> {
   #inFlight = 0;
   #beganAtMs = 0;
   #isDue = false;
+  #isNear = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor(send: (items: Item[]) => Promise<Outcome[]>) {
@@ -61,8 +63,11 @@ export class Batches<Item, Outcome> {
 
   #schedule(): void {
     if (this.#isDue || this.#waiting.length === 0 || this.#inFlight >= IN_FLIGHT_MAX) return;
-    if (this.#inFlight === 0) this.#sendSoon();
-    else this.#timer ??= setTimeout(() => this.#sendSoon(), Math.max(0, this.#beganAtMs + OVERLAP_MS - performance.now()));
+    if (this.#inFlight === 0) {
+      this.#sendSoon();
+    } else if (!this.#isNear) {
+      this.#timer ??= setTimeout(() => this.#sendSoon(), Math.max(0, this.#beganAtMs + OVERLAP_MS - performance.now()));
+    }
   }
 
   #sendSoon(): void {
@@ -81,10 +86,12 @@ export class Batches<Item, Outcome> {
     const batch = this.#waiting.splice(0, end < 0 ? Infinity : end);
     this.#isDue = false;
     this.#inFlight += 1;
-    this.#beganAtMs = performance.now();
+    const beganAtMs = performance.now();
+    this.#beganAtMs = beganAtMs;
     this.#schedule();
     try {
       const outcomes = await this.#send(batch.map(({ item }) => item));
+      this.#isNear ||= performance.now() - beganAtMs < OVERLAP_MS;
       for (const [at, { resolve }] of batch.entries()) resolve(outcomes[at] as Outcome);
     } catch (error) {
       for (const { reject } of batch) reject(error);

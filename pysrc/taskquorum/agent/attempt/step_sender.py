@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from taskquorum.agent.replay.host import RecordSource
-from taskquorum.agent.runtime.overlap import next_request_at
+from taskquorum.agent.runtime.overlap import Overlap
 from taskquorum.client.direct_posts import DirectPosts
 from taskquorum.client.transport import Link
 from taskquorum.common.protocol import BATCH_ITEMS_MAX
@@ -36,6 +36,7 @@ class StepSender:
         self._path = f"/agents/{segment(agent_id)}/steps"
         self._queue: deque[RecordSource] = deque()
         self._in_flight = 0
+        self._overlap = Overlap()
         self._began_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._resting_until = 0.0
@@ -57,7 +58,8 @@ class StepSender:
         queue = self._queue
         bytes_max = 0 if self._loop.time() < self._resting_until or not self._posts.is_possible else BATCH_BYTES
         while queue:
-            if bytes_max and (allowed_at := next_request_at(self._in_flight, self._began_at)) > self._loop.time():
+            allowed_at = self._overlap.next_request_at(self._in_flight, self._began_at)
+            if bytes_max and allowed_at > self._loop.time():
                 self._send_at(allowed_at)
                 return
             bodies: list[bytes] = []
@@ -83,7 +85,7 @@ class StepSender:
                 return
             self._in_flight += 1
             self._began_at = self._loop.time()
-            self._posts.post(path, body, partial(self._on_response, sources))
+            self._posts.post(path, body, partial(self._on_response, sources, self._began_at))
 
     def _send_at(self, time: float) -> None:
         if self._timer is None and time < math.inf:
@@ -93,12 +95,14 @@ class StepSender:
         self._timer = None
         self._send()
 
-    def _on_response(self, sources: list[RecordSource], response: Any) -> None:
+    def _on_response(self, sources: list[RecordSource], began_at: float, response: Any) -> None:
         self._in_flight -= 1
         items = None if not isinstance(response, dict) else [response] if len(sources) == 1 else response.get("items")
         if not isinstance(items, list) or len(items) != len(sources):
             self._resting_until = max(self._resting_until, self._loop.time() + REST_S)
             items = [None] * len(sources)
+        elif all(items):
+            self._overlap.note_response(self._loop.time() - began_at)
         for at, source in enumerate(sources):
             source.on_response(items[at])
         if self._queue:

@@ -27,7 +27,7 @@ from taskquorum.agent.bidding import Bidding
 from taskquorum.agent.config import Counts
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.runner.outcome import failure
-from taskquorum.agent.runtime.overlap import next_request_at
+from taskquorum.agent.runtime.overlap import Overlap
 from taskquorum.agent.worker.channel import ends_registration
 from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.transport import backoff_s, may_repeat
@@ -96,6 +96,7 @@ class Reporter:
         self._on_unregistered = on_unregistered
         self._loop = asyncio.get_running_loop()
         self._in_flight: dict[asyncio.Task[bool], Batch] = {}
+        self._overlap = Overlap()
         self._began_at = 0.0
         self._is_batching = False
         """True if the latest request carried more than one attempt."""
@@ -128,7 +129,7 @@ class Reporter:
 
     def _send(self) -> None:
         self._timer = None
-        allowed_at = next_request_at(len(self._in_flight), self._began_at)
+        allowed_at = self._overlap.next_request_at(len(self._in_flight), self._began_at)
         if self.channel is None or allowed_at == math.inf:
             return  # The reporter is woken again when a request finishes.
         if allowed_at > self._loop.time():
@@ -179,8 +180,11 @@ class Reporter:
         """Sends a batch and handles the response. Returns False if the batch must be resent unchanged."""
         is_settled = False
         self._deferred = False
+        began_at = self._loop.time()
         try:
             self._settle(batch, await self._report_fitted(channel, batch))
+            if batch.results and not self._deferred:
+                self._overlap.note_response(self._loop.time() - began_at)
             is_settled = True
         except ProblemError as problem:
             is_settled = self._refused(batch, problem)
