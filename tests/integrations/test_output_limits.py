@@ -14,7 +14,6 @@ import openai
 import pytest
 
 from taskquorum import Agent, Client, Task, TaskFailed
-from taskquorum.agent.steps import model_costs
 from taskquorum.integrations.models import record_model_calls, refusals, requests
 from taskquorum.integrations.models.apis.google import GENERATE_CONTENT
 from taskquorum.integrations.models.refusals import Objection
@@ -304,18 +303,18 @@ def test_a_request_that_cannot_be_recorded_causes_a_warning(provider, library, e
 def test_a_task_of_an_earlier_release_keeps_its_steps(provider, monkeypatch):
     async def job(ctx, data):
         texts = [await ask("interactions", provider.url), await ask("chat", provider.url)]
-        monkeypatch.setattr(model_costs, "records_newer_apis", current)
+        monkeypatch.setattr(requests, "records_newer_apis", current)
         await ctx.sleep(60)
         await ctx.sleep(60)
         return texts
 
     def as_before(ctx):
-        journal = model_costs.replay_of(ctx).journal
+        journal = ctx._state.ensure_replay().journal
         journal.history.notes["newer_apis"] = None
         return False
 
-    current = model_costs.records_newer_apis
-    monkeypatch.setattr(model_costs, "records_newer_apis", as_before)
+    current = requests.records_newer_apis
+    monkeypatch.setattr(requests, "records_newer_apis", as_before)
     assert TaskEnvironment(strict_replay=True).run(job) == [TEXT] * 2
     assert [one.api for one in provider.requests] == ["interactions", "chat", "interactions", "interactions"]
 

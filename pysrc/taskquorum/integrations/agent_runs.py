@@ -7,8 +7,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from taskquorum import Cancelled, Context, LeaseLost, StepFailed, TaskFailed, current
-from taskquorum.agent.step_inputs.request_digests import bookkeeping
-from taskquorum.agent.steps.model_costs import replay_of
+from taskquorum.agent.for_adapters import bookkeeping
 
 
 def begin_run(ctx: Context, agent_name: str, *inputs: Any, is_unique: bool = False) -> Awaitable[str]:
@@ -33,11 +32,6 @@ def stops_run(error: BaseException) -> bool:
     """Returns whether a tool's error, such as a cancellation, must stop the run instead of being reported to the model."""
     is_failed_child = isinstance(error, StepFailed) and error.child_id is not None
     return isinstance(error, TaskFailed | Cancelled | LeaseLost) and not is_failed_child
-
-
-def digest_of(ctx: Context, value: Any) -> str:
-    """Returns a digest that shows whether a value has changed within this attempt."""
-    return replay_of(ctx).state.branches.digests.with_state(value)
 
 
 # A replay's error names the parameter whose value differs.

@@ -13,8 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
-from taskquorum.agent.step_inputs.digests import short_digest
-from taskquorum.agent.step_inputs.object_parts import CONTAINERS, is_scalar, parts_of
+from taskquorum.agent.for_adapters import CONTAINERS, is_scalar, parts_of, short_digest
 
 FUNCTIONS_MAX: Final = 200
 """Maximum number of functions whose variables are inspected. The search starts at the given function, and continues with the

@@ -10,8 +10,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from taskquorum import Context
-from taskquorum.agent.replay.watching import ASSIGNMENTS, CONTEXT_VARIABLE
-from taskquorum.agent.steps.model_costs import replay_of, warn
+from taskquorum.agent.for_adapters import ASSIGNMENTS, CONTEXT_VARIABLE, is_local, task_function, warn
 from taskquorum.integrations.program_variables import marks_of, variables_of
 
 CHANGES_MAX: Final = 16
@@ -39,7 +38,7 @@ class ToolStep:
         self._name = name
         self._runs_inline = runs_inline
         self._has_run = False
-        found = variables_of(function, replay_of(ctx).state.branches.function)
+        found = variables_of(function, task_function(ctx))
         self._in_modules = found.in_modules
         self._in_context: dict[str, ContextVar[Any]] = {}
         for variable in found.in_context:
@@ -85,7 +84,7 @@ class ToolStep:
         finally:
             for name in self._assigned.keys() & self._in_context.keys():
                 self._in_context[name].set(self._assigned[name])
-            if not self._has_run and not replay_of(self._ctx).is_local:
+            if not self._has_run and not is_local(self._ctx):
                 self._warn_of_lost_changes()
 
     def _marks(self, name: str) -> dict[str, str]:

@@ -9,14 +9,13 @@ import functools
 import os
 import sys
 import traceback
-from collections.abc import Callable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Final, Literal
 
 from taskquorum.agent.agent import Agent
-from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended
@@ -35,6 +34,7 @@ from taskquorum.common.json_values import decode, encode
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.testing.environment import TaskEnvironment
 from taskquorum.testing.exceptions import ReplayMismatch
+from taskquorum.testing.interference import Interference
 from taskquorum.testing.loops import PatientLoop
 from taskquorum.testing.memory_attempt import as_json
 from taskquorum.testing.step_retry import restore_last_error
@@ -159,9 +159,9 @@ class _Run:
         task.memory.cancel_requested = self._status in ("cancelled", "cancelling") or "cancel_requested" in self._history.task
         task.memory.defers_deadline = lambda _: True
         attempt = task.begin_attempt(loop, caches_history=False)
-        engine = CheckedReplay(attempt.state, self._history.journal["cluster_us"])
-        engine.ledger.cancel_before = _end_of_stopped_turn(self._history)
-        attempt.read = functools.partial(self._read, attempt.read)  # type: ignore[method-assign]
+        checked = CheckedReplay(attempt.state, self._history.journal["cluster_us"])
+        checked.engine.ledger.cancel_before = _end_of_stopped_turn(self._history)
+        task.interference = _MissingKeys(self._history, self._missing)
         remove_guard = exit_guard.guard(loop)
         result = None
         error = None
@@ -177,12 +177,7 @@ class _Run:
         finally:
             attempt.end()
             remove_guard()
-        return self._report(engine, result, error)
-
-    def _read(self, read: Callable[[AttemptState, str], Future[Any]], state: AttemptState, key: str) -> Future[Any]:
-        if key not in self._history.keys:
-            self._missing.append(f"the value of the key {key!r}")
-        return read(state, key)
+        return self._report(checked, result, error)
 
     def _watched(self) -> TaskFunction:
         """Wraps the function to keep the traceback with which it ends, and to carry a debugger into its thread."""
@@ -213,26 +208,27 @@ class _Run:
         self._has_planned = isinstance(returned, Dag)
         return returned
 
-    def _report(self, engine: CheckedReplay, result: Any, error: BaseException | None) -> ReplayReport:
-        is_suspended = isinstance(engine.ledger.ending, Suspended)
-        found = engine.first_difference()
+    def _report(self, checked: CheckedReplay, result: Any, error: BaseException | None) -> ReplayReport:
+        is_suspended = isinstance(checked.engine.ledger.ending, Suspended)
+        found = checked.first_difference()
         ending: Ending = "completed" if error is None else "failed"
         if is_suspended:
-            ending = "stopped" if engine.held or found or engine.is_setup_missing else "waiting"
+            ending = "stopped" if checked.held or found or checked.is_setup_missing else "waiting"
             error = None
         stack = _ending_in_users_code(self._stack)
         frames = users_frames(traceback.extract_tb(stack))
         place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else None
-        difference = self._difference(engine, found, ending, result, error, place)
+        difference = self._difference(checked, found, ending, result, error, place)
         missing = [*self._missing, *(f"the blob {sha256}" for sha256 in self._environment.blobs.missed)]
-        replayed = sum(call not in engine.held for call in engine.ledger.matcher.claims.values())
+        matcher = checked.engine.ledger.matcher
+        replayed = sum(call not in checked.held for call in matcher.claims.values())
         verdict: Verdict = "same" if difference is None else "different"
-        if engine.is_setup_missing:
+        if checked.is_setup_missing:
             verdict = "incomplete"
             difference = None
             summary = (
-                f"The replay stopped at {engine.held[0].title}, which has no record. save_checkpoint(forget_steps=True) may have "
-                "deleted it, in which case an agent runs it again."
+                f"The replay stopped at {checked.held[0].title}, which has no record. save_checkpoint(forget_steps=True) may "
+                "have deleted it, in which case an agent runs it again."
             )
         elif missing and (difference is not None or ending == "failed"):
             verdict = "incomplete"
@@ -242,18 +238,18 @@ class _Run:
             where = "" if difference.number is None else f" at step {difference.number}"
             summary = f"The code differs from the history{where}: {difference.message}"
         else:
-            summary = f"The code matches all {replayed} records that were replayed. {self._continuation(engine, ending, error)}"
+            summary = f"The code matches all {replayed} records that were replayed. {self._continuation(checked, ending, error)}"
         if verdict == "same" and error is not None and (recorded := self._other_message(error)):
-            engine.note(f"the error has the recorded type, but the recorded message was {recorded[:_SHOWN_MAX]!r}.")
-        if skipped := sum(map(engine.ledger.matcher.is_before_checkpoint, engine.ledger.matcher.unclaimed.values())):
-            engine.note(f"the function resumed from the task's checkpoint, and so skipped {skipped} earlier records.")
-        notes = (*engine.notes, *(f"the history does not contain {one}." for one in missing[:3] if verdict == "same"))
+            checked.note(f"the error has the recorded type, but the recorded message was {recorded[:_SHOWN_MAX]!r}.")
+        if skipped := sum(map(matcher.is_before_checkpoint, matcher.unclaimed.values())):
+            checked.note(f"the function resumed from the task's checkpoint, and so skipped {skipped} earlier records.")
+        notes = (*checked.notes, *(f"the history does not contain {one}." for one in missing[:3] if verdict == "same"))
         task_id = self._history.task["id"]
         return ReplayReport(task_id, verdict, ending, summary, replayed, difference, notes, result, error, stack)
 
     def _difference(
         self,
-        engine: CheckedReplay,
+        checked: CheckedReplay,
         found: Found | None,
         ending: Ending,
         result: Any,
@@ -268,7 +264,7 @@ class _Run:
             return Difference("error_changed", f"the function raises {_shown(error)}{before}.", step, number, place)
         if found is not None:
             return Difference(found.code, found.message, *self._recorded(found), found.line or place)
-        new = [call for call in engine.held if call.id is None]
+        new = [call for call in checked.held if call.id is None]
         if has_completed and new:
             message = f"the function calls {new[0].title}, which the recorded run did not call."
             return Difference("new_step", message, new[0].name, None, place)
@@ -302,15 +298,27 @@ class _Run:
         is_same = message[:_SHOWN_MAX] == raised.get("message", "")[:_SHOWN_MAX]
         return None if is_same or raised.get("code") == "cancelled" else message
 
-    def _continuation(self, engine: CheckedReplay, ending: Ending, error: BaseException | None) -> str:
+    def _continuation(self, checked: CheckedReplay, ending: Ending, error: BaseException | None) -> str:
         if error is not None:
             return f"It ends as the recorded run did, with {_shown(error)}."
-        gone = "It does not raise the error with which the task failed. " if self._status == "failed" and not engine.held else ""
+        gone = "It does not raise the error with which the task failed. " if self._status == "failed" and not checked.held else ""
         if ending == "completed":
             return f"{gone}It returns {'the recorded' if self._status == 'completed' else 'a'} result."
         if ending == "waiting":
             return f"{gone}It waits where the task is waiting."
-        return f"An agent would now run {engine.held[0].title}." if engine.held else "An agent would continue from there."
+        return f"An agent would now run {checked.held[0].title}." if checked.held else "An agent would continue from there."
+
+
+class _MissingKeys(Interference):
+    """Adds the keys that the function reads, and that the history lacks, to a list."""
+
+    def __init__(self, history: TaskHistory, missing: list[str]) -> None:
+        self._history = history
+        self._missing = missing
+
+    def before_read(self, key: str) -> None:
+        if key not in self._history.keys:
+            self._missing.append(f"the value of the key {key!r}")
 
 
 def _end_of_stopped_turn(history: TaskHistory) -> StepId | None:

@@ -1,4 +1,4 @@
-"""Hooks with which a test crashes or cancels its task at a chosen journal write."""
+"""Hooks with which a test crashes or cancels its task at a chosen journal write, or watches its other requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskquorum.testing.step_store import WAITING, EntryId
 
 
 class Interference:
-    """Hooks that are called for every change to a task's journal. This base class does not interfere with the task."""
+    """Hooks that are called for a task's requests. This base class does not interfere with the task."""
 
     def before_write(self, attempt: TestedAttempt, body: dict[str, Any]) -> bool:
         """Called before a journal write. Returns whether the hook has modified the request."""
@@ -21,6 +21,13 @@ class Interference:
 
     def after_write(self, attempt: TestedAttempt, body: Mapping[str, Any]) -> None:
         pass
+
+    def before_read(self, key: str) -> None:
+        """Called before the task reads a key of the shared state."""
+
+    def cost_to_reserve(self, cost: dict[str, int], is_in_step: bool) -> dict[str, int]:
+        """Returns the amounts that a call of `ctx.spend` takes from the budget."""
+        return cost
 
     def end_child(self, task: TestedTask, entry: EntryId, outcome: Mapping[str, Any]) -> None:
         task.memory.store.end_call(entry, outcome)

@@ -308,6 +308,7 @@ class MemoryAttempt:
             self.environment.custom_events.append((event["kind"], event["value"]))
 
     def read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
+        self.task.interference.before_read(key)
         keys = self.environment.keys
         return _done((as_json(keys[key], "key"), 1) if key in keys else (None, 0))
 
@@ -326,6 +327,7 @@ class MemoryAttempt:
         )
 
     def spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
+        cost = self.task.interference.cost_to_reserve(cost, state.step is not None)
         with self._lock:
             if (exhausted := self._exhausted(cost)) is None:
                 self._reserved.update(cost)

@@ -383,7 +383,7 @@ class AttemptState:
     def add_cost(self, amounts: Mapping[str, int], *, is_observed: bool = False) -> None:
         """Adds a cost that the function has reported, or that the SDK has observed in a provider's response."""
         step = self.step
-        if step is None and not is_observed and self.replay is not None and self.replay.is_rerun:
+        if step is None and not is_observed and self.replay is not None and self.replay.mode.is_rerun:
             return  # The function reports the cost of steps that were reused for free.
         is_counted = step is None and not is_observed and self._is_cost_counted()
         if self.costs.add(step, amounts, is_observed=is_observed, is_counted=is_counted):

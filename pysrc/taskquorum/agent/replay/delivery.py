@@ -77,6 +77,10 @@ class Delivery:
         self._queued = set()
         self._previews = {}
 
+    def has_skipped(self, entry: Entry) -> bool:
+        """Returns whether later outcomes were delivered before the function made this record's call."""
+        return entry in self._skipped
+
     def expect(self, entry: Entry) -> None:
         """Queues the call and the cancellation that an earlier attempt recorded for the entry."""
         if entry.cancelled_after is not None:

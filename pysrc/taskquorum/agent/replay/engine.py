@@ -15,7 +15,8 @@
 5. To end an attempt, the engine raises an exception in every pending call, and starts nothing new. The attempt ends as decided
    even if the function catches that exception.
 
-The journals of earlier releases need exceptions to these rules, which are in the folder `legacy`.
+The engine's `Mode` decides how new work starts: for real, not at all in a check, or from another run's records (modes.py).
+The journals of earlier releases need exceptions to these rules, which legacy/__init__.py lists.
 """
 
 from __future__ import annotations
@@ -52,11 +53,11 @@ from taskquorum.agent.replay.finishing import Finishing
 from taskquorum.agent.replay.history import Entry, History
 from taskquorum.agent.replay.host import Holding, Host
 from taskquorum.agent.replay.input_changes import InputChanges
-from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Ledger, Life, Phase
 from taskquorum.agent.replay.legacy import order
 from taskquorum.agent.replay.legacy.answers import LegacyAnswers
 from taskquorum.agent.replay.matching import Match, Matcher
+from taskquorum.agent.replay.modes import Live, Mode
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.recording import Recording
 from taskquorum.agent.replay.records import Notes
@@ -76,29 +77,24 @@ _SEQUENCE: Final = attrgetter("sequence")
 class Replay:
     """Coordinates the durable calls of one run of a task function."""
 
-    is_local = False
-    """True if the replay only checks a journal. It has no next attempt, and cannot read the cluster's keys."""
-    is_rerun = False
-    """True if outcomes come from another run's records, whose tool calls may have had other ids."""
     written_by: str | None = None
     """The agent version that had recorded the last step when this run began."""
     has_old_model_calls = False
     """True once the function has received a model response that a release with fewer kinds of tool steps has recorded."""
     loaded_bytes = 0
     """The size of the results that the function has received from blobs."""
-    notes_lines = False
-    """Whether each call notes the line that has made it."""
     finishing: Finishing | None = None
     """Set while the function runs a block whose unfinished work it will store, such as a chat turn's reply."""
 
-    def __init__(self, state: Host, hold: Holding, costs: Costs, checkpoints: Checkpoints) -> None:
+    def __init__(self, state: Host, hold: Holding, costs: Costs, checkpoints: Checkpoints, mode: Mode | None = None) -> None:
         self.state = state
+        self.mode = mode or Live(self)
         self.loop = state.requests.loop
         self._hold = hold
         self._costs = costs
         self.checkpoints = checkpoints
-        self.journal = self._open_journal()
-        self.warnings = self._open_warnings()
+        self.journal = self.mode.open_journal(state.requests, hold, self._on_entries, self.restart)
+        self.warnings = self.mode.warning_sink() or self._open_warnings()
         self.journal.on_error = self._on_journal_error
         self.ledger = Ledger(self.loop, self.journal, has_steps=bool(state.assignment.get("has_steps")))
         self.call_dropped_after_error = ""
@@ -121,9 +117,6 @@ class Replay:
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
         checkpoints.ledger = self.ledger
-
-    def _open_journal(self) -> Journal:
-        return Journal(self.state.requests, self._hold, self._on_entries, self.restart)
 
     def _open_warnings(self) -> WarningSink:
         def attach(code: str, message: str) -> None:
@@ -295,7 +288,7 @@ class Replay:
         ledger = self.ledger
         state = self.state
         is_plain_step = call.is_ordered and call.work is not None and call.outer is None
-        is_live = ledger.phase is Phase.LIVE and ledger.life is Life.ACTIVE and not (state.is_kept or self.is_local)
+        is_live = ledger.phase is Phase.LIVE and ledger.life is Life.ACTIVE and not (state.is_kept or self.mode.is_local)
         has_rival = len(ledger.pending) != 1 or state.branches.spawned or state.is_cancel_pending
         must_wait = self._holds or self._barriers or self.delivery.queue or self.cancellations.unwinding
         return is_plain_step and is_live and not has_rival and not must_wait
@@ -372,6 +365,7 @@ class Replay:
 
     def _claim(self, call: DurableCall, match: Match) -> None:
         entry = match.entry
+        self.mode.on_claim(call, match)
         self.ledger.matcher.claim(call, entry)
         self.delivery.on_claimed(call, entry)
         if call.kind == "effect":
@@ -386,6 +380,7 @@ class Replay:
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
         self._follow(call, entry)
+        self.mode.on_claimed()
 
     def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function
@@ -459,6 +454,8 @@ class Replay:
 
     def deliver(self, call: DurableCall, entry: Entry) -> bool:
         """Delivers the entry's outcome to the call. Returns whether this wakes the caller."""
+        if not self.mode.may_deliver(call, entry):
+            return True
         ledger = self.ledger
         notes = call.extra_notes if call.task else entry.notes
         if not call.task:
@@ -580,6 +577,11 @@ class Replay:
 
         Returns 0 if the task function was woken, the seconds until this should be called again, or None if no timer is needed.
         """
+        pause_s = self._advance_function()
+        is_idle = pause_s is None and not self._holds and not self.journal.is_busy and self.ledger.ending is None
+        return self.mode.on_idle() if is_idle else pause_s
+
+    def _advance_function(self) -> float | None:
         now = self.loop.time()
         if self._holds:
             return None
@@ -641,7 +643,8 @@ class Replay:
         self.state.note_caught_up()
 
     def check_reached(self, first: DurableCall | None, *, with_threads: bool) -> None:
-        self.divergence.check_reached(first, with_threads=with_threads)
+        if self.mode.reports_unreached:
+            self.divergence.check_reached(first, with_threads=with_threads)
 
     def create(self, call: DurableCall) -> None:
         doubt = self.ledger.matcher.create(call)
@@ -651,28 +654,31 @@ class Replay:
 
     def _start(self, call: DurableCall) -> None:
         self._startable.pop(call, None)
+        self.mode.start(call)
+
+    def prepare(self, call: DurableCall) -> bool:
+        """Gives a call its id and the doubts about its effects, and marks it as started. Returns False if it must not run."""
         if call.id is None:
             self.create(call)
             if call.kind == "effect" and self.doubts.on_created(call, avoids_warning=self.state.fails_on_warnings):
                 self._warn_of_repetition(call)
             elif call.kind == "child" and (self.doubts.hidden.repeated_by(call) or call.may_repeat_effect):
                 self._note_repeated_child(call)
-        if self.ledger.ending is None and call.stage is not Stage.OVER:
-            if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
-                call.doubt = call.extra_notes["doubt"] = doubt
-            elif call.kind == "child" and (in_doubt := self.doubts.for_child()):
-                call.request = {**call.request, "effects_in_doubt": in_doubt}
-            call.start()
-            self._run(call)
+        if self.ledger.ending is not None or call.stage is Stage.OVER:
+            return False
+        if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
+            call.doubt = call.extra_notes["doubt"] = doubt
+        elif call.kind == "child" and (in_doubt := self.doubts.for_child()):
+            call.request = {**call.request, "effects_in_doubt": in_doubt}
+        call.start()
+        return True
 
-    def _run(self, call: DurableCall) -> None:
+    def run(self, call: DurableCall) -> None:
+        """Does the work of a prepared call for real. Only the mode may call this."""
         if call.work is None:
             self.waits.start(call)
         else:
             self.execution.start(call)
-
-    def check_may_run(self, what: str, allowed_as: str | None = None) -> None:
-        """Adapters call this before work that no step guards. A rerun stops here, unless it allows that name. Thread-safe."""
 
     def _note_repeated_child(self, call: DurableCall) -> None:
         # This child may repeat an earlier child's effects. `may_repeat` makes it ask `verify` or a person before it runs one of
@@ -706,7 +712,8 @@ class Replay:
         self.end(self.waits.suspension(conditions))
 
     def refuse(self, code: str, message: str) -> None:
-        self.end(TaskFailed(code, message, retryable=False))
+        if not self.mode.takes_refusal(code, message):
+            self.end(TaskFailed(code, message, retryable=False))
 
     def end(self, cause: BaseException) -> None:
         """Stops the attempt with this cause. Running steps are allowed to finish and are recorded first, unless the attempt is

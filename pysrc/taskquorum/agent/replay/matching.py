@@ -244,6 +244,14 @@ class Matcher:
         own, recorded = (set(traits.get("defaults", "").split()) for traits in (call.traits, before))
         return "" if own <= recorded or recorded <= own else "a default value in one of its inputs is different now"
 
+    def with_other_inputs(self, call: DurableCall) -> Entry | None:
+        """Returns the record at the place of an unmatched call, unless something besides the inputs explains the mismatch."""
+        for entry in self._free(call, "turn", call.group, call.branch, call.turn):
+            is_outdated = entry.is_reopened or self._has_other_data(entry) or self._is_stale(entry)
+            if not is_outdated and not self.is_before_checkpoint(entry) and "optional" not in entry.notes:
+                return entry
+        return None
+
     def is_edited_by_deploy(self, call: DurableCall, entry: Entry) -> bool:
         """Returns whether another version recorded a model call, and no call with other settings had the same conversation."""
         is_unique = len(self._by_gist[entry.group, entry.notes["gist"]]) == 1

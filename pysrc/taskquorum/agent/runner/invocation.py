@@ -134,7 +134,7 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
         cause = (
             error if replay.ledger.ending is None else replay.ledger.ending if is_budget_exhausted(replay.ledger.ending) else None
         )
-        if cause is not None and not replay.is_local and not is_interrupted and not state.is_cancelled:
+        if cause is not None and not replay.mode.is_local and not is_interrupted and not state.is_cancelled:
             _reopen(state, replay, cause)
             await replay.journal.flush()
     except asyncio.CancelledError:

@@ -9,15 +9,17 @@ import asyncio
 import contextvars
 import copy
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import Suspended, TaskFailed
-from taskquorum.agent.replay.journal import Batch, Journal
-from taskquorum.agent.replay.records import TaskNotes
+from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.host import Holding, Requests
+from taskquorum.agent.replay.journal import Journal
+from taskquorum.agent.replay.read_only_journal import ReadOnlyJournal
 from taskquorum.agent.runner.checked_replay import CheckedReplay, Found
 from taskquorum.agent.runner.invocation import invoke
 from taskquorum.agent.runner.outcome import ended_by
@@ -55,32 +57,20 @@ async def invoke_and_check(context: Context, function: Callable[..., Any], data:
     return result
 
 
-class _ReadOnlyJournal(Journal):
-    """Reads the real journal, and drops all writes."""
-
-    on_forget: Callable[[], None]
-
-    async def _send_batch(self, batch: Batch) -> None:
-        for write in batch.writes:
-            if not write.done.done():
-                write.done.set_result(None)
-
-    async def forget(self, checkpoint: bytes, notes: TaskNotes) -> None:
-        self.on_forget()
-
-
 class _ReadOnlyReplay(CheckedReplay):
     is_cut_short = False
 
-    def _open_journal(self) -> Journal:
-        journal = _ReadOnlyJournal(self.state.requests, self._hold, self._on_entries, self.restart)
+    def open_journal(
+        self, requests: Requests, hold: Holding, on_change: Callable[[Sequence[Entry]], None], restart: Callable[[], None]
+    ) -> Journal:
+        journal = ReadOnlyJournal(requests, hold, on_change, restart)
         journal.on_forget = self.cut_short
         return journal
 
     def cut_short(self, *arguments: Any) -> NoReturn:
         """Ends the check at a call that cannot be imitated."""
         self.is_cut_short = True
-        call_on(self.loop, self.end, Suspended({"await": {}}))
+        call_on(self.engine.loop, self.engine.end, Suspended({"await": {}}))
         raise Suspended({"await": {}})
 
 
@@ -104,8 +94,8 @@ class _Check:
         self._context = Context(
             assignment, inputs, state.hold.lease, self._drop_report, cast("AgentRequests", self), strict_replay=True
         )
-        self._engine = _ReadOnlyReplay(self._context._state, now_us=0)
-        self.expand = self._engine.cut_short
+        self._checked = _ReadOnlyReplay(self._context._state, now_us=0)
+        self.expand = self._checked.cut_short
 
     async def run(self, function: Callable[..., Any], data: Any, expected: Any, limit_s: float) -> list[Found]:
         replaying = spawn(self.loop, self._difference(function, data, expected), contextvars.copy_context())
@@ -118,11 +108,11 @@ class _Check:
             replaying.result() if replaying.done() else Found(CODE, f"the function did not finish in {limit_s:.0f} s. {_REMEDY}")
         )
         if found is None:
-            return self._engine.cautions
-        return [*self._engine.cautions, found._replace(code=CODE, message=f"a test replay found a difference: {found.message}")]
+            return self._checked.cautions
+        return [*self._checked.cautions, found._replace(code=CODE, message=f"a test replay found a difference: {found.message}")]
 
     async def _difference(self, function: Callable[..., Any], data: Any, expected: Any) -> Found | None:
-        engine = self._engine
+        checked = self._checked
         result = None
         error = None
         before = _digest(expected)
@@ -130,17 +120,17 @@ class _Check:
             result = await invoke(self._context, function, data)
         except BaseException as raised:  # noqa: BLE001 — the real run has succeeded, so any error is only a difference.
             error = raised
-        if engine.is_cut_short or engine.found is not None:
-            return engine.found
+        if checked.is_cut_short or checked.found is not None:
+            return checked.found
         if error is not None and not isinstance(error, Suspended):
             line = users_line(traceback.extract_tb(error.__traceback__))
             return Found(CODE, f"the function raises {ended_by(error).reason[:200].rstrip('.')}. {_REMEDY}", line=line)
-        if (found := engine.first_difference()) is not None:
+        if (found := checked.first_difference()) is not None:
             return found._replace(message=f"{found.message} {_REMEDY}")
         if error is None and _digest(result) != before:
             return Found(CODE, f"the function returns {result!r:.200} instead of {expected!r:.200}. {_REMEDY}")
-        new = next((call for call in engine.held if call.id is None), None)
-        if error is None or new is None or engine.is_setup_missing:
+        new = next((call for call in checked.held if call.id is None), None)
+        if error is None or new is None or checked.is_setup_missing:
             return None
         return Found(CODE, f"the function calls {new.title}, which the run itself did not call. {_REMEDY}", line=new.line)
 
@@ -162,7 +152,7 @@ class _Check:
 
     def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:
         """Ends the check, because code outside steps must not run in the block without holding the lock."""
-        self._engine.cut_short()
+        self._checked.cut_short()
 
 
 def _digest(result: Any) -> str | None:

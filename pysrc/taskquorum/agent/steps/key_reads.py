@@ -130,7 +130,7 @@ def _read_anew(state: AttemptState, key: str, place: str, row: dict[str, Any]) -
 def _accepted_revision(state: AttemptState, key: str) -> int | None:
     """Returns the old revision that a replay must read, if the key has changed and the task's policy accepts that."""
     replay = state.replay
-    if replay is None or replay.is_local:
+    if replay is None or replay.mode.is_local:
         return None
     tracked = replay.history.tracked_reads.get(key)
     return tracked["revision"] if tracked and tracked["is_accepted"] and replay.is_replaying else None
@@ -174,7 +174,7 @@ async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entr
     history = replay.history
     writer = entry.notes.get("writer")
     written = history.entries.get(StepId.from_wire(writer)) if writer else None
-    if entry.id.n == n and not replay.is_local and (written is None or not written.has_outcome):
+    if entry.id.n == n and not replay.mode.is_local and (written is None or not written.has_outcome):
         found = await asyncio.wrap_future(state.requests.read(state, key))
         if found[1] not in (entry.notes["revision"], history.written_revisions.get(key)):
             await _discard(state, key, place, entry, found[1])

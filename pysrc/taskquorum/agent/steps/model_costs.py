@@ -1,4 +1,4 @@
-"""Gives the model integrations the access to costs and to the replay that `Context` does not offer."""
+"""Charges model requests, and says whether a step covers their cost."""
 
 from __future__ import annotations
 
@@ -6,12 +6,7 @@ from collections.abc import Mapping
 from hashlib import blake2b
 
 from taskquorum.agent.context import Context
-from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.runtime.callers import call_on
-
-
-def replay_of(context: Context) -> Replay:
-    return context._state.ensure_replay()
 
 
 def warn(context: Context, code: str, message: str) -> None:
@@ -66,7 +61,7 @@ def records_newer_apis(context: Context) -> bool:
     request and finds no saved decision, the task began under an older release that did not record these requests, so the result
     is False.
     """
-    replay = replay_of(context)
+    replay = context._state.ensure_replay()
     if (is_recorded := replay.history.notes.get("newer_apis")) is None:
         is_recorded = not replay.is_replaying
         call_on(replay.loop, lambda: replay.journal.note(newer_apis=is_recorded))

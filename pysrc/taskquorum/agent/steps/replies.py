@@ -1,4 +1,4 @@
-"""Gives a chat turn the access to its attempt that `Context` does not offer."""
+"""Lets a chat turn follow its attempt, and keep its unfinished work when it is stopped."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def waiting_for_provider(context: Context, step: DurableCall) -> contextlib.Abst
     return context._state.emitter.waiting(step, "retry", PROVIDER_WAIT)
 
 
-def position(context: Context) -> int:
+def outcome_count(context: Context) -> int:
     """Returns the number of outcomes that the function has received."""
     return context._state.ensure_replay().ledger.delivered
 
@@ -75,7 +75,7 @@ def has_step(context: Context, name: str, key: str) -> bool:
 
 
 def has_acted_outside(context: Context, start: int, call_ids: Collection[str]) -> bool:
-    """Returns whether an effect, a child or a question has begun since a `position`, except under a key with a call's id."""
+    """Returns whether an effect, a child or a question has begun after `start` outcomes, except under a key with a call's id."""
     history = context._state.ensure_replay().history
     actions = (entry for entry in history.entries.values() if entry.kind in ("effect", "child", "question"))
     owners = (_outermost(history, action) for action in actions)

@@ -13,11 +13,11 @@ from typing import Any
 from anthropic.lib.tools import _beta_runner
 
 from taskquorum import current, current_or_none, step
+from taskquorum.agent.for_adapters import before_unrecorded_tool, noted
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models.calls import continues_old_run
 from taskquorum.integrations.models.clients import is_durable
-from taskquorum.integrations.reruns import before_unrecorded_tool, noted
 from taskquorum.integrations.tool_steps import ToolStep
 
 

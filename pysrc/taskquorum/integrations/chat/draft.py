@@ -6,27 +6,22 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable, Collection
-from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from taskquorum import Context
-from taskquorum.agent.steps import replies
+from taskquorum.agent.for_adapters import has_completed_effect
 from taskquorum.common.surrogates import well_formed, whole_characters
 from taskquorum.integrations.chat.memory import DECLINED, MAY_HAVE_HAPPENED, REASONING, NewPart
 from taskquorum.integrations.chat.records import FOR_PAGE, Json
 from taskquorum.integrations.chat.sources import Sources
-
-TextKind = Literal["text", "reasoning"]
+from taskquorum.integrations.models.speech import TextKind
 
 LIVE_CHARACTERS_MAX: Final = 7_000
 """A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB."""
 PROMPT_CHARACTERS_MAX: Final = 900
 RESULT_CHARACTERS_MAX: Final = 7_000
 """After an early end, a longer result is cut in the model's memory. The provider might otherwise refuse every later turn."""
-
-current_draft: ContextVar[Draft | None] = ContextVar("taskquorum_draft", default=None)
-"""The reply of the chat turn in which the caller runs. While it is set, model calls emit no text of their own."""
 
 
 @dataclass(eq=False)
@@ -168,7 +163,7 @@ class Draft:
 
     def has_had_effect(self, call: ToolCall, step_name: str) -> bool:
         """Returns whether an earlier try of a call has completed an effect. The key of its steps must be the call's id."""
-        return call.tries > 0 and replies.has_completed_effect(self._ctx, step_name, call.id, call.tries)
+        return call.tries > 0 and has_completed_effect(self._ctx, step_name, call.id, call.tries)
 
     @contextlib.asynccontextmanager
     async def running(self, call: ToolCall, deferrals: tuple[type[Exception], ...] = ()) -> AsyncIterator[None]:

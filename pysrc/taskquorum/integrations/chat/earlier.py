@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from taskquorum import Context
-from taskquorum.agent.steps.replies import session_reads
-from taskquorum.agent.steps.session_reads import SessionReads
+from taskquorum.agent.for_adapters import SessionReads, session_reads
 from taskquorum.common.protocol import TURN_ITEMS_MAX
 from taskquorum.common.session_items import SessionItems
 from taskquorum.errors import ForbiddenError, NotFoundError

@@ -8,15 +8,15 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from taskquorum import Context
-from taskquorum.agent.step_inputs.request_digests import noted
+from taskquorum.agent.for_adapters import noted
 from taskquorum.common.json_values import text_of
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.chat import memory
 from taskquorum.integrations.chat.draft import Draft, ToolCall, as_json
 from taskquorum.integrations.chat.memory import Call, Format, NewPart
 from taskquorum.integrations.chat.records import Json
-from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.chat.turn import Respond, invalid_option
+from taskquorum.integrations.models.speech import speaking
 
 Reply = Callable[["Turn"], Awaitable[object]]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, Literal
 
-from taskquorum.agent.step_errors import provider_errors
+from taskquorum.agent.for_adapters import provider_errors
 
 Cause = Literal["too_long", "form", "unknown"]
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskquorum import Context
-from taskquorum.agent.step_inputs.request_digests import bookkeeping, noted
-from taskquorum.agent.steps import replies
+from taskquorum.agent.for_adapters import bookkeeping, has_step, noted
 from taskquorum.integrations.chat.records import Json
 
 _STEP: Final = "chat.sources"
@@ -37,7 +36,7 @@ class Sources:
         """Records the new sources in a step. A turn without any makes no such step."""
         if self._ctx.step_position is not None:
             return
-        if not self._unsaved and not replies.has_step(self._ctx, _STEP, key):
+        if not self._unsaved and not has_step(self._ctx, _STEP, key):
             return
         unsaved = list(self._unsaved)
 

@@ -8,22 +8,33 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
 from taskquorum import Context, LeaseLost, TaskFailed
-from taskquorum.agent.exceptions import is_budget_exhausted
-from taskquorum.agent.runtime.tracebacks import traceback_of
-from taskquorum.agent.step_errors import provider_errors
-from taskquorum.agent.step_errors.error_keys import masked_text
-from taskquorum.agent.step_inputs.request_digests import bookkeeping, noted
-from taskquorum.agent.steps import replies
-from taskquorum.agent.steps.model_costs import warn
+from taskquorum.agent.for_adapters import (
+    bookkeeping,
+    has_acted_outside,
+    has_changed_items,
+    is_attempt_ending,
+    is_budget_exhausted,
+    is_stopped,
+    keeping_partial_work,
+    masked_text,
+    noted,
+    outcome_count,
+    provider_errors,
+    traceback_of,
+    unreported_effects,
+    warn,
+    watching_ui,
+)
 from taskquorum.common.json_values import text_of
 from taskquorum.common.session_items import item_count
 from taskquorum.integrations.chat import memory, records, reductions, refusals
-from taskquorum.integrations.chat.draft import Draft, current_draft
+from taskquorum.integrations.chat.draft import Draft
 from taskquorum.integrations.chat.earlier import Earlier, read_earlier
 from taskquorum.integrations.chat.files import Files
 from taskquorum.integrations.chat.history import History
 from taskquorum.integrations.chat.memory import Format, NewPart, Reduction
 from taskquorum.integrations.chat.records import Ended, Json
+from taskquorum.integrations.models.speech import current_draft
 from taskquorum.integrations.tool_steps import tool_names
 
 Respond = Callable[[Draft, list[Any], list[Any]], Awaitable[NewPart]]
@@ -66,7 +77,7 @@ async def run_turn(
         ended, remembered = await turn.run(respond)
     except asyncio.CancelledError:
         # The task function may catch its own timeout and complete the turn.
-        if not replies.is_attempt_ending(ctx):
+        if not is_attempt_ending(ctx):
             store("failed", turn.partial_memory("failed"))
         raise
     # The stop has been handled. Pydantic AI would otherwise take it for a cancellation of a later run, such as for a title.
@@ -85,7 +96,7 @@ def _check(ctx: Context, data: Any) -> None:
         raise TaskFailed("no_session", f"the task is not a turn of a session. {advice}", retryable=False)
     if not records.is_chat_data(data):
         raise TaskFailed("invalid_data", f"chat_turn needs a user's message, got {data!r:.100}. {advice}", retryable=False)
-    if replies.has_changed_items(ctx):
+    if has_changed_items(ctx):
         reason = "the task has changed the session's items before chat_turn"
         raise invalid_option(f"{reason}. Call chat_turn once, and make other changes after it.")
 
@@ -107,9 +118,9 @@ async def _read_despite_stop(ctx: Context, form: Format, turns: int, step: int, 
 
 def _ends_reply(ctx: Context, error: BaseException) -> bool:
     """Returns False for a wait, a timeout, a shutdown or a diverged replay, after which another attempt continues the turn."""
-    if replies.is_attempt_ending(ctx) or isinstance(error, LeaseLost):
+    if is_attempt_ending(ctx) or isinstance(error, LeaseLost):
         return False
-    return isinstance(error, Exception) or replies.is_stopped(ctx)
+    return isinstance(error, Exception) or is_stopped(ctx)
 
 
 class _Turn:
@@ -120,7 +131,7 @@ class _Turn:
         self._prompt = prompt
         self._files = Files(ctx)
         self._history = History(earlier, prompt, form, self._files)
-        self._start = replies.position(ctx)
+        self._start = outcome_count(ctx)
         self._shown_count = 0
         """The number of parts that the reply had when the framework was last started."""
 
@@ -147,11 +158,11 @@ class _Turn:
         return self._history.reduction if ended is None or self._has_progressed() else None
 
     async def _respond(self, respond: Respond) -> Json:
-        if replies.is_stopped(self._ctx):
+        if is_stopped(self._ctx):
             raise asyncio.CancelledError
         current_draft.set(self._draft)
         try:
-            with replies.keeping_partial_work(self._ctx), replies.watching_ui(self._ctx, self._draft.sources.take):
+            with keeping_partial_work(self._ctx), watching_ui(self._ctx, self._draft.sources.take):
                 if not self._history.reduction:
                     await self._history.load()
                 items = self._history.items()
@@ -202,7 +213,7 @@ class _Turn:
         if cause is None or not self._draft.awaits_response or self._draft.streamed():
             return None
         # The program's own code runs again with the reduced history, so it must not have done anything that cannot be repeated.
-        if replies.has_acted_outside(self._ctx, self._start, self._draft.calls) or replies.has_changed_items(self._ctx):
+        if has_acted_outside(self._ctx, self._start, self._draft.calls) or has_changed_items(self._ctx):
             return None
         return self._history.next_reduction(cause, has_progressed=self._has_progressed())
 
@@ -227,7 +238,7 @@ class _Turn:
         return ended
 
     def _reason(self, error: BaseException) -> Ended:
-        if replies.is_stopped(self._ctx):
+        if is_stopped(self._ctx):
             return "stopped"
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[-1]
@@ -242,7 +253,7 @@ class _Turn:
         return "refused" if may_be_rejected and not provider_errors.is_transient(error) else "failed"
 
     def _remark(self) -> str:
-        effects = dict.fromkeys(replies.unreported_effects(self._ctx))
+        effects = dict.fromkeys(unreported_effects(self._ctx))
         return "".join(f" The action {name} has happened." for name in effects)
 
     def partial_memory(self, ended: Ended) -> Json | None:

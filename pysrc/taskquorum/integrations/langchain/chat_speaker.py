@@ -21,13 +21,13 @@ from langgraph.errors import GraphInterrupt
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.memory import RefusedError
-from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.chat.turn import invalid_option
 from taskquorum.integrations.langchain import chat_memory
 from taskquorum.integrations.langchain.chat_middleware import Middleware
 from taskquorum.integrations.langgraph.chat_models import reasoning_of
 from taskquorum.integrations.langgraph.tools import ToolResult
 from taskquorum.integrations.models import is_inside_model_call
+from taskquorum.integrations.models.speech import speaking
 
 _INTERRUPT_REFUSED = "chat_turn resumes only the interrupts of its agent's HumanInTheLoopMiddleware. Use ctx.ask instead."
 _NOT_REPEATED = "The tool has failed after its action had happened. Do not repeat it."

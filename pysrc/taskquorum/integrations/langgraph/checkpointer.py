@@ -22,8 +22,8 @@ from langgraph.checkpoint.base import (
 from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from taskquorum import SyncContext, current
+from taskquorum.agent.for_adapters import bookkeeping
 from taskquorum.integrations.langgraph.store import LOG, Address, Change, Saved, Store
-from taskquorum.integrations.reruns import bookkeeping
 
 
 class Run(NamedTuple):

@@ -17,7 +17,7 @@ from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
 
 from taskquorum import Context, TaskFailed, current, current_or_none
-from taskquorum.integrations.agent_runs import digest_of
+from taskquorum.agent.for_adapters import before_graph, digest_of
 from taskquorum.integrations.langgraph.checkpointer import (
     Run,
     TaskCheckpointer,
@@ -30,7 +30,6 @@ from taskquorum.integrations.langgraph.checkpointer import (
 from taskquorum.integrations.langgraph.places import Places, observer
 from taskquorum.integrations.langgraph.questions import ask_all, ask_all_sync
 from taskquorum.integrations.langgraph.scratchpads import save_answers, separate_steps
-from taskquorum.integrations.reruns import before_graph
 
 G = TypeVar("G", bound=Pregel[Any, Any, Any, Any])
 

@@ -11,8 +11,8 @@ from langgraph.types import Interrupt
 from pydantic_core import to_jsonable_python
 
 from taskquorum import Context
+from taskquorum.agent.for_adapters import noted
 from taskquorum.integrations.langgraph.scratchpads import interrupt_in_step
-from taskquorum.integrations.reruns import noted
 
 _PLAIN_KEYWORDS: Final = frozenset(
     {"type", "required", "minLength", "maxLength", "minItems", "maxItems", "minimum", "maximum", "title", "description"}

@@ -18,12 +18,12 @@ from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 from langgraph.types import Command
 
 from taskquorum import Context, current, current_or_none
+from taskquorum.agent.for_adapters import before_unrecorded_tool, is_rerun
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.langgraph.checkpointer import running
 from taskquorum.integrations.langgraph.direct_writes import noting_writes, send_writes
 from taskquorum.integrations.langgraph.scratchpads import own_interrupts
 from taskquorum.integrations.models.requests import recorders
-from taskquorum.integrations.reruns import before_unrecorded_tool, is_rerun
 from taskquorum.integrations.tool_steps import ToolStep, tool_names
 
 ToolResult = ToolMessage | Command[Any]

@@ -12,8 +12,7 @@ from itertools import islice, takewhile
 from typing import Final, Protocol
 from weakref import WeakSet, WeakValueDictionary
 
-from taskquorum.agent.attempt.output import batch_s
-from taskquorum.agent.runtime.callers import spawn
+from taskquorum.agent.for_adapters import batch_s, spawn
 
 STREAMS_MIN: Final = 16
 """With fewer open streams, every token is handled when it arrives."""

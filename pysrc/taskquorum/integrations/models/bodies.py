@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple, cast
 
-from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.agent.for_adapters import KeyMask
 from taskquorum.integrations.models.apis import binary_type_of
 from taskquorum.integrations.models.records import ModelResult
 from taskquorum.integrations.models.streams import ModelStream, SyncModelStream

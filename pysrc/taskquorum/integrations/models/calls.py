@@ -12,25 +12,35 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from typing import Any, Final, TypedDict, TypeVar
 
 from taskquorum import Cancelled, Context, Retry, TaskFailed, current, step
-from taskquorum.agent.replay.branches import running_step
-from taskquorum.agent.replay.call import Default, ModelWork, Preview
-from taskquorum.agent.runtime.callers import run_in_thread
-from taskquorum.agent.step_errors import provider_errors
-from taskquorum.agent.step_inputs.request_digests import Noted
-from taskquorum.agent.steps import replies
-from taskquorum.agent.steps.model_costs import replay_of
+from taskquorum.agent.for_adapters import (
+    Default,
+    ModelWork,
+    Noted,
+    Preview,
+    caution,
+    check_may_run,
+    has_old_model_calls,
+    is_rerun,
+    may_wait_for_provider,
+    note_old_model_call,
+    note_provider_responded,
+    outcome_count,
+    provider_errors,
+    run_in_thread,
+    running_step,
+    waiting_for_provider,
+)
 from taskquorum.common.imported import imported
 from taskquorum.common.json_values import decode
 from taskquorum.common.patches import has_http_hooks
 from taskquorum.common.surrogates import whole_characters, with_well_formed_texts
-from taskquorum.integrations.chat.draft import current_draft
-from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import provider_tools
 from taskquorum.integrations.models.conversations import conversation_of
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import LISTED_CURRENCY, Price, cost_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.requests import current_meter, install_hooks, own_prices
+from taskquorum.integrations.models.speech import current_draft, current_speech
 from taskquorum.integrations.models.streams import Channel, ModelStream, SyncModelStream
 from taskquorum.integrations.models.tapes import Codec, json_bytes
 from taskquorum.integrations.tool_steps import tool_names
@@ -289,13 +299,13 @@ class LiveCall:
         elif self._channel is not None:
             if self._held:
                 self._release()
-            self._channel.send(item, replay_of(self._ctx).ledger.delivered)
+            self._channel.send(item, outcome_count(self._ctx))
 
     def _release(self) -> None:
         items, self._held = self._held, []
         for item in items:
             if self._channel is not None:
-                self._channel.send(item, replay_of(self._ctx).ledger.delivered)
+                self._channel.send(item, outcome_count(self._ctx))
 
 
 def is_inside_model_call() -> bool:
@@ -331,7 +341,7 @@ def continues_old_run() -> bool:
 
     Such a task keeps running them outside steps, because its journal would not fit otherwise.
     """
-    return replay_of(current()).has_old_model_calls
+    return has_old_model_calls(current())
 
 
 def without_retries(client: C) -> C:
@@ -389,13 +399,13 @@ class _Work(ModelWork):
 
     def decoded(self, record: Mapping[str, Any]) -> ModelResult:
         if "format" not in record:
-            replay_of(self._ctx).has_old_model_calls = True
+            note_old_model_call(self._ctx)
         if self._channel is not None and self._channel.load(record):
             self._channel.release()
         if self._channel is not None and record.get("closed"):
             reason = f"an earlier attempt closed the stream of {record['model']!r} early, so the response may be incomplete"
             advice = "Retry the task from that step. If the body of a loop can fail, read the whole stream first."
-            self._channel.on_overrun = lambda: replay_of(self._ctx).warnings.caution("stream_incomplete", f"{reason}. {advice}")
+            self._channel.on_overrun = lambda: caution(self._ctx, "stream_incomplete", f"{reason}. {advice}")
         if self._speech is not None:
             self._speech.response = record["response"]
         usage = None if record["usage"] is None else Usage(**record["usage"])
@@ -414,9 +424,8 @@ class _Work(ModelWork):
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
         request = self._request
-        replay = replay_of(self._ctx)
-        if replay.is_rerun and (request.has_provider_tools or provider_tools.lets_provider_act(request.content)):
-            replay.check_may_run(provider_tools.REASON)
+        if is_rerun(self._ctx) and (request.has_provider_tools or provider_tools.lets_provider_act(request.content)):
+            check_may_run(self._ctx, provider_tools.REASON)
         self._note(request.model)
         if self._channel is not None and self._channel.has_sent:
             self._ctx.add_cost(tokens=0, money=0)
@@ -478,8 +487,7 @@ class _Work(ModelWork):
         may_wait = self.is_repeatable() and self._calls.quota is None
         if pause_ms is None or not may_wait or refused >= provider_errors.RATE_LIMITED_MAX:
             raise error
-        step = running_step.get()
-        if step is not None and not replay_of(self._ctx).execution.short_waits.take(step, error, pause_ms):
+        if not may_wait_for_provider(self._ctx, error, pause_ms):
             raise error
         self._ctx.note_retry(waited_ms=pause_ms)
         return pause_ms / 1000
@@ -494,8 +502,7 @@ class _Work(ModelWork):
             raise
 
     def _settle(self, result: ModelResult, started: float) -> dict[str, Any]:
-        if (step := running_step.get()) is not None:
-            replay_of(self._ctx).execution.short_waits.on_success(step)
+        note_provider_responded(self._ctx)
         request = result.request or self._request
         model = result.model or request.model
         failure = self._live.failure
@@ -550,7 +557,7 @@ class _AsyncWork(_Work):
         step = running_step.get()
         if step is None or current_draft.get() is None:
             return contextlib.nullcontext()
-        return replies.waiting_for_provider(self._ctx, step)
+        return waiting_for_provider(self._ctx, step)
 
 
 class _BlockingWork(_Work):

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from taskquorum import Context
-from taskquorum.agent.steps import model_costs
+from taskquorum.agent.for_adapters import warn
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest
@@ -27,7 +27,5 @@ def cost_of_reading(
             unknown.append(f"tokens of {priced.model}")
     if unknown:
         reason = f"the model {request.model!r} has reported usage without a known price: {', '.join(unknown[:5])}"
-        model_costs.warn(
-            ctx, "usage_unknown", f"{reason}. It was not charged. Upgrade genai-prices, or charge it with ctx.add_cost."
-        )
+        warn(ctx, "usage_unknown", f"{reason}. It was not charged. Upgrade genai-prices, or charge it with ctx.add_cost.")
     return dict(total)

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Final, TypeVar, cast
 import httpx2
 
 from taskquorum import current_or_none
-from taskquorum.agent.step_errors.error_keys import KeyMask
+from taskquorum.agent.for_adapters import KeyMask
 from taskquorum.integrations.models.apis import api_of, openai
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, headers_of, streamed_response
 from taskquorum.integrations.models.calls import LiveCall, ModelCalls, is_inside_model_call, note_added_usage

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from typing import Any, Final, Protocol
 
 from taskquorum import Context
-from taskquorum.agent.runtime.callers import running_loop
+from taskquorum.agent.for_adapters import running_loop
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json

@@ -12,8 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from taskquorum import BudgetExhausted, Context
-from taskquorum.agent.replay.call import ElasticEstimate
-from taskquorum.agent.steps import model_costs
+from taskquorum.agent.for_adapters import ElasticEstimate, note_job, warn
 from taskquorum.common.patches import has_http_hooks
 from taskquorum.integrations.models import estimates, refusals
 from taskquorum.integrations.models.charges import cost_of_reading
@@ -323,19 +322,17 @@ class Meter:
         if cost or self._refusal is not None:
             ctx.add_cost(**(cost or dict.fromkeys(self.estimate, 0)))
         if sent and usage is None and sent[-1].exchange.is_job:
-            model_costs.note_job(ctx, str(sent[-1].exchange.response.get("id")), cost)
+            note_job(ctx, str(sent[-1].exchange.response.get("id")), cost)
             if self._units:
                 warn_unbounded(ctx, f"a background response of {self._request.model!r} runs without a reservation")
         reserved = self.estimate.reserved
         is_lost = self._is_in_transit or (has_failed_unseen and self._told_limit is None)
         if reserved is not None and is_lost and not is_free and not self._has_own_limit:
             reason = f"a call of {self._request.model!r} was lost or cancelled, and is charged only its estimate"
-            model_costs.warn(
-                ctx, "cost_not_bounded", f"{reason}. The provider may bill more. Give the request a limit on output."
-            )
+            warn(ctx, "cost_not_bounded", f"{reason}. The provider may bill more. Give the request a limit on output.")
         if reserved is not None and usage is None and not self._has_own_limit and any(one.exchange.stop_reasons for one in sent):
             reason = f"the provider of {self._request.model!r} has reported no usage, so the call is charged only an estimate"
-            model_costs.warn(ctx, "cost_not_bounded", f"{reason}. It may bill more. Give the request a limit on output.")
+            warn(ctx, "cost_not_bounded", f"{reason}. It may bill more. Give the request a limit on output.")
         if reserved is not None and any(cost[unit] > reserved.get(unit, 0) for unit in self._units):
             warn_unbounded(ctx, f"a call of {self._request.model!r} has cost more than it had reserved")
         cut_at = self.cut_at
@@ -370,4 +367,4 @@ class Meter:
 
 def warn_unbounded(ctx: Context, reason: str) -> None:
     advice = "Its true cost is charged afterwards, so it can overdraw the budget. See docs/guides/model-calls.md."
-    model_costs.warn(ctx, "cost_not_bounded", f"{reason}. {advice}")
+    warn(ctx, "cost_not_bounded", f"{reason}. {advice}")

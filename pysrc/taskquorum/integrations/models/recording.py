@@ -11,10 +11,7 @@ from datetime import timedelta
 from typing import Any, Unpack
 
 from taskquorum import Context, TaskFailed, current_or_none
-from taskquorum.agent.runtime.callers import call_on
-from taskquorum.agent.step_errors.error_keys import KeyMask
-from taskquorum.agent.step_errors.provider_errors import STEP_ERROR
-from taskquorum.agent.steps.model_costs import expect_report, replay_of
+from taskquorum.agent.for_adapters import STEP_ERROR, KeyMask, end_attempt, expect_report
 from taskquorum.common.patches import Patch, require_http_hooks
 from taskquorum.integrations.models import estimates, requests
 from taskquorum.integrations.models.bodies import PIECES, AsyncBody, Piece, SyncBody, encoding_of, headers_of, streamed_response
@@ -149,9 +146,7 @@ class _Recording:
             with self._ctx.enforce_budget():
                 yield
         except (TaskFailed, BlockingCallError) as error:
-            replay = replay_of(self._ctx)
-            call_on(replay.loop, replay.end, error)
-            raise replay.ledger.interruption() from error
+            raise end_attempt(self._ctx, error) from error
 
     def _response(self, library: Any, source: ModelResult | ProviderError) -> Any:
         status, body = (

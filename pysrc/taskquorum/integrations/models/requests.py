@@ -13,7 +13,17 @@ from typing import Any, Final
 import aiohttp
 
 from taskquorum import Context, current_or_none
-from taskquorum.agent.steps import model_costs
+from taskquorum.agent.for_adapters import (
+    charge_job,
+    charge_observed,
+    check_may_run,
+    has_reserved_all_units,
+    is_accounted_for,
+    is_managed_by_step,
+    is_rerun,
+    records_newer_apis,
+    warn,
+)
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models import provider_tools
 from taskquorum.integrations.models.apis import api_of, google, is_model_path, openai
@@ -26,7 +36,6 @@ from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest
 from taskquorum.integrations.models.server_events import parsed
 from taskquorum.integrations.models.usage import Reading
-from taskquorum.integrations.reruns import is_rerun
 
 current_meter: Final[contextvars.ContextVar[Meter | None]] = contextvars.ContextVar("taskquorum_model_call", default=None)
 own_prices: Final[dict[str, Price]] = {}
@@ -66,8 +75,8 @@ def _warn_if_model(ctx: Context, path: str) -> None:
     advice = "Put it in a step with an estimate, and report its cost with ctx.add_cost."
     if (api := api_of(path)) is not None and api.needs_recording and not recorders:
         advice = "Call record_model_calls() when the agent starts."
-    if not model_costs.is_accounted_for(ctx):
-        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. {advice}")
+    if not is_accounted_for(ctx):
+        warn(ctx, "model_call_not_recorded", f"{reason}. {advice}")
 
 
 def handler_for(request: Any) -> Handling | Recorder | None:
@@ -81,8 +90,8 @@ def handler_for(request: Any) -> Handling | Recorder | None:
             if meter is not None and exchange.body:
                 _check_in_rerun(ctx, exchange)
                 return meter.handle(request, exchange)
-            is_recorded = recorders and exchange.model and not model_costs.is_managed_by_step(ctx)
-            if is_recorded and (api.was_always_recorded or model_costs.records_newer_apis(ctx)):
+            is_recorded = recorders and exchange.model and not is_managed_by_step(ctx)
+            if is_recorded and (api.was_always_recorded or records_newer_apis(ctx)):
                 return recorders[-1](ctx, request, exchange)
             if exchange.model:
                 _check_in_rerun(ctx, exchange)
@@ -99,11 +108,10 @@ def handler_for(request: Any) -> Handling | Recorder | None:
 def _check_in_rerun(ctx: Context, exchange: Exchange) -> None:
     if not is_rerun(ctx):
         return
-    replay = model_costs.replay_of(ctx)
     if provider_tools.lets_provider_act(exchange.body):
-        replay.check_may_run(provider_tools.REASON)
-    if current_meter.get() is None and not model_costs.has_reserved_all_units(ctx):
-        replay.check_may_run("a model request that neither a durable client nor a step's estimate keeps within the limit")
+        check_may_run(ctx, provider_tools.REASON)
+    if current_meter.get() is None and not has_reserved_all_units(ctx):
+        check_may_run(ctx, "a model request that neither a durable client nor a step's estimate keeps within the limit")
 
 
 def _observe(ctx: Context, request: Any, exchange: Exchange) -> Handling:
@@ -126,7 +134,7 @@ def _charge(ctx: Context, exchange: Exchange) -> None:
     request = ModelRequest(exchange.model or str(exchange.response.get("model")), None, exchange.provider, base_url=exchange.url)
     cost = cost_of_reading(ctx, reading, request, exchange, own_prices)
     if is_poll:
-        model_costs.charge_job(ctx, str(exchange.response.get("id")), cost)
-    elif not model_costs.charge_observed(ctx, cost):
+        charge_job(ctx, str(exchange.response.get("id")), cost)
+    elif not charge_observed(ctx, cost):
         reason = f"a request to {request.model!r} was sent outside every step, so a replay sends it and pays for it again"
-        model_costs.warn(ctx, "model_call_not_recorded", f"{reason}. Call record_model_calls() when the agent starts.")
+        warn(ctx, "model_call_not_recorded", f"{reason}. Call record_model_calls() when the agent starts.")

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, Self
 
-from taskquorum.agent.runtime.callers import StreamFuture
+from taskquorum.agent.for_adapters import StreamFuture
 from taskquorum.integrations.models.records import ModelResult
 from taskquorum.integrations.models.tapes import Codec, Tape, recorded_items
 

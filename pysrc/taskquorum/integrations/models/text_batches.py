@@ -18,8 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Final
 
 from taskquorum import Context
-from taskquorum.agent.runtime.callers import spawn
-from taskquorum.agent.steps import replies
+from taskquorum.agent.for_adapters import holding_text, send_output, spawn
 from taskquorum.integrations.models.apis.api import Api, TextDelta
 from taskquorum.integrations.models.batch_clock import batch_clock, collect
 from taskquorum.integrations.models.text_deltas import Chunk, deltas_in, joined
@@ -71,7 +70,7 @@ class TextBatches:
         self._is_handled.set()
         self._clock.add(self)
         try:
-            with replies.holding_text(self._ctx, self._flush):
+            with holding_text(self._ctx, self._flush):
                 while self._held or not reader.done():
                     if not reader.done():
                         await self._is_due.wait()
@@ -80,7 +79,7 @@ class TextBatches:
                         self._is_handled.clear()
                         yield self._take()
                         if not reader.done():
-                            replies.send_output(self._ctx)
+                            send_output(self._ctx)
                     if not self._is_due.is_set():
                         self._is_handled.set()
         finally:

@@ -32,8 +32,8 @@ from openai.types.responses import Response
 from taskquorum import Context
 from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.memory import NewPart
-from taskquorum.integrations.chat.speech import speaking
 from taskquorum.integrations.models import ModelCalls
+from taskquorum.integrations.models.speech import speaking
 from taskquorum.integrations.openai.formats import show_item
 from taskquorum.integrations.openai_agents.run import DurableRun
 from taskquorum.integrations.openai_agents.tools import Invoke, wrapped_tool

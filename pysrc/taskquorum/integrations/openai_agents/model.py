@@ -30,9 +30,9 @@ from openai.types.responses import Response
 
 from taskquorum import current
 from taskquorum.common.patches import has_http_hooks
-from taskquorum.integrations.chat.speech import current_speech
 from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.calls import note_added_usage
+from taskquorum.integrations.models.speech import current_speech
 from taskquorum.integrations.openai.formats import check_not_filtered
 from taskquorum.integrations.openai.responses import Responses
 from taskquorum.integrations.openai_agents.reader import EVENTS, Reader

@@ -28,9 +28,9 @@ from agents import (
 from agents.run import RunOptions
 
 from taskquorum import Context
+from taskquorum.agent.for_adapters import appended_count, is_stopped
 from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls
-from taskquorum.integrations.models.history import appended_count, is_stopped
 from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
 from taskquorum.integrations.openai_agents.sessions import RecordedSession

@@ -14,7 +14,7 @@ from typing import Any, Final
 from agents import Session
 
 from taskquorum import Context
-from taskquorum.integrations.reruns import noted
+from taskquorum.agent.for_adapters import noted
 
 _WRITES: Final = ("add_items", "pop_item", "clear_session", "run_compaction")
 _COMPACTION_FIELDS: Final = frozenset({"_response_id", "_deferred_response_id", "_last_unstored_response_id"})

@@ -8,7 +8,7 @@ from typing import Any
 from agents import SessionSettings, TResponseInputItem
 
 from taskquorum import current
-from taskquorum.integrations.models.history import read_history
+from taskquorum.agent.for_adapters import read_history
 
 
 class TaskSession:

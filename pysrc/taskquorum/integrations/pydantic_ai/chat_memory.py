@@ -26,9 +26,9 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.models import ModelRequestContext
 
+from taskquorum.agent.for_adapters import is_final
 from taskquorum.integrations.chat.memory import Call, File, Format
 from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result
-from taskquorum.integrations.models.history import is_final
 
 _NOT_STORED: Final = ("instructions", "run_id", "request_timestamp", "duration")
 _EARLIER: Final = "earlier-"

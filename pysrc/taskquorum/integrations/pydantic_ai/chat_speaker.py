@@ -39,8 +39,9 @@ from pydantic_ai.models import ModelRequestContext
 from pydantic_ai.tools import ToolDefinition
 
 from taskquorum import current
-from taskquorum.integrations.chat.draft import Draft, TextKind, ToolCall
+from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.memory import NewPart
+from taskquorum.integrations.models.speech import TextKind
 
 _current_speaker: ContextVar[Speaker | None] = ContextVar("taskquorum_speaker", default=None)
 

@@ -26,14 +26,14 @@ from pydantic_ai.models import Model
 from pydantic_ai.output import OutputContext
 
 from taskquorum import Suspended, TaskFailed, current, current_or_none
+from taskquorum.agent.for_adapters import before_unrecorded_tool
 from taskquorum.integrations.agent_runs import begin_run, is_approved
-from taskquorum.integrations.chat.draft import current_draft
 from taskquorum.integrations.models import ModelCalls, ModelOptions
 from taskquorum.integrations.models.calls import continues_old_run, note_streamed
+from taskquorum.integrations.models.speech import current_draft
 from taskquorum.integrations.pydantic_ai.chat_speaker import Speaker, delta_of, speaker_of
 from taskquorum.integrations.pydantic_ai.operations import StepBackend
 from taskquorum.integrations.pydantic_ai.run_state import call_output_function, output_function_named
-from taskquorum.integrations.reruns import before_unrecorded_tool
 
 
 def _not_json(error: Exception) -> BaseException:

@@ -14,7 +14,7 @@ from pydantic_ai.exceptions import ToolRetryError
 from pydantic_ai.usage import RunUsage
 
 from taskquorum import current
-from taskquorum.integrations.reruns import before_unrecorded_tool, noted
+from taskquorum.agent.for_adapters import before_unrecorded_tool, noted
 from taskquorum.integrations.tool_steps import ToolStep
 
 

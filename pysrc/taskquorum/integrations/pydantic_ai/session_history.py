@@ -34,7 +34,7 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model, ModelRequestContext
 
 from taskquorum import Cancelled, current_or_none
-from taskquorum.integrations.models.history import read_history, warn
+from taskquorum.agent.for_adapters import read_history, warn
 from taskquorum.integrations.pydantic_ai.chat_memory import is_prompt, is_refusal
 from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
 

@@ -21,7 +21,7 @@ from taskquorum.common.patches import require_http_hooks
 from taskquorum.common.task_history import TaskHistory
 from taskquorum.errors import NotFoundError
 from taskquorum.testing.loops import run_on_shared_loop
-from taskquorum.testing.reruns.engine import Permissions
+from taskquorum.testing.reruns.mode import Permissions
 from taskquorum.testing.reruns.report import RerunReport, TaskRerun
 from taskquorum.testing.reruns.task import Setting, TaskRun, left_of
 

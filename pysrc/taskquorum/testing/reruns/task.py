@@ -8,10 +8,8 @@ import contextvars
 import dataclasses
 from collections import Counter
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from typing import Any, Final
 
-from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.config import TaskFunction
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry
@@ -28,8 +26,8 @@ from taskquorum.testing.environment import TaskEnvironment
 from taskquorum.testing.graph_run import Ended
 from taskquorum.testing.interference import Interference
 from taskquorum.testing.memory_attempt import as_json
-from taskquorum.testing.reruns.engine import Finding, Permissions, RerunEngine
 from taskquorum.testing.reruns.graph import GraphRerun
+from taskquorum.testing.reruns.mode import Finding, Permissions, Rerun
 from taskquorum.testing.reruns.records import Records
 from taskquorum.testing.reruns.report import TaskRerun, excerpt, reply_text, total
 from taskquorum.testing.roles import TestedAttempt
@@ -53,10 +51,24 @@ def left_of(limits: Mapping[str, int], spent: Mapping[str, int]) -> dict[str, in
     return {unit: max(0, limit - spent.get(unit, 0)) for unit, limit in limits.items()}
 
 
-class _SentCalls(Interference):
-    """Counts the model calls that have ended, or that were cut off after they had cost something."""
+class _Requests(Interference):
+    """Watches the requests of a task that is rerun."""
 
-    count = 0
+    def __init__(self, history: TaskHistory, mode: Rerun) -> None:
+        self.model_call_count = 0
+        """The number of model calls that have ended, or that were cut off after they had cost something."""
+        self._history = history
+        self._mode = mode
+
+    def before_read(self, key: str) -> None:
+        if key not in self._history.keys:
+            engine = self._mode.engine
+            call_on(engine.loop, self._mode.halt, Finding("not_checked", "the history lacks the value of a key", key))
+            raise engine.ledger.interruption()
+
+    def cost_to_reserve(self, cost: dict[str, int], is_in_step: bool) -> dict[str, int]:
+        """Outside a step, `ctx.spend` is about the task's own budget and steps that are probably reused."""
+        return cost if is_in_step else {}
 
     def after_write(self, attempt: TestedAttempt, body: Mapping[str, Any]) -> None:
         for record in body.get("steps", ()):
@@ -64,7 +76,7 @@ class _SentCalls(Interference):
             was_refused = code == "unknown_model_price" or code.endswith("BudgetExhausted")
             has_ended = record["status"] in ("completed", "failed") and not was_refused
             if "model" in record.get("notes", {}) and (has_ended or any(record.get("cost", {}).values())):
-                self.count += 1
+                self.model_call_count += 1
 
 
 class TaskRun:
@@ -79,11 +91,10 @@ class TaskRun:
         self._children: list[TaskRerun] = []
         self._members: dict[str, Ended] = {}
         self._environment = _environment_for(history, limits, setting.currency)
-        self._sent = _SentCalls()
-        self._environment._task.interference = self._sent
         self._attempt = self._environment._task.begin_attempt(asyncio.get_running_loop(), caches_history=False)
-        self._engine = RerunEngine(self._attempt.state, self._records, setting.permissions, self._run_child)
-        vars(self._attempt).update(read=self._read, spend=self._spend)
+        self._mode = Rerun(self._attempt.state, self._records, setting.permissions, self._run_child)
+        self._requests = _Requests(history, self._mode)
+        self._environment._task.interference = self._requests
 
     async def run(self) -> TaskRerun:
         task = self._history.task
@@ -97,9 +108,9 @@ class TaskRun:
             found,
             **self._finding(found)._asdict(),
             old_cost=total([*recorded, *(child.old_cost for child in self._children)]),
-            new_cost=total([self._engine.reused_cost, self._own_spending(), *(child.new_cost for child in self._children)]),
+            new_cost=total([self._mode.reused_cost, self._own_spending(), *(child.new_cost for child in self._children)]),
             spent=self._spending(),
-            model_calls=self._sent.count + sum(child.model_calls for child in self._children),
+            model_calls=self._requests.model_call_count + sum(child.model_calls for child in self._children),
         )
 
     def _obstacle(self) -> str | None:
@@ -142,7 +153,7 @@ class TaskRun:
         except BaseException as raised:
             if isinstance(raised, asyncio.CancelledError) and (own := asyncio.current_task()) and own.cancelling():
                 raise
-            if self._engine.stop is None and (error := ended_by(raised).wire.get("error")):
+            if self._mode.stop is None and (error := ended_by(raised).wire.get("error")):
                 found = dataclasses.replace(found, new_error=_brief(error), has_finished=True)
         finally:
             attempt.end()
@@ -153,7 +164,7 @@ class TaskRun:
     def _finding(self, found: TaskRerun) -> Finding:
         if missed := self._environment.blobs.missed:
             return Finding("not_checked", "the history lacks a blob", missed[0])
-        if (obstacle := self._engine.refusal or self._engine.stop) is not None:
+        if (obstacle := self._mode.refusal or self._mode.stop) is not None:
             return obstacle
         if not found.has_finished:
             return Finding("not_checked", "the task would be suspended")
@@ -163,9 +174,9 @@ class TaskRun:
         # A new failure explains why the later effects are missing. A new wording does not, and nearly every reply has one.
         difference = _difference(found)
         failure = difference if found.new_error is not None else None
-        differences = (omission for omission in self._engine.omissions if omission.verdict == "different")
+        differences = (omission for omission in self._mode.omissions if omission.verdict == "different")
         changes = [omission for omission in differences if not omission.reason.endswith(_RESULT_CHANGED)]
-        findings = [*self._engine.doubts_found, failure, *changes, difference, *self._engine.omissions]
+        findings = [*self._mode.doubts_found, failure, *changes, difference, *self._mode.omissions]
         return next(filter(None, findings), Finding("same", ""))
 
     def _note_omissions(self) -> None:
@@ -176,9 +187,9 @@ class TaskRun:
                 continue
             if entry.kind == "question" and has_graph:
                 reason = "the graph has skipped a question. If a tool asks it, name the tool in --redo"
-                self._engine.omissions.append(Finding("not_checked", reason, entry.id.name))
+                self._mode.omissions.append(Finding("not_checked", reason, entry.id.name))
             else:
-                self._engine.omissions.append(Finding("different", f"a recorded {entry.kind} no longer happens", entry.id.name))
+                self._mode.omissions.append(Finding("different", f"a recorded {entry.kind} no longer happens", entry.id.name))
 
     # ---- what the function asks for -------------------------------------------------------------
 
@@ -197,7 +208,7 @@ class TaskRun:
         return await asyncio.to_thread(self._setting.history_of, task_id) if task_id else None
 
     def _note_missing_function(self, task_type: str) -> None:
-        self._engine.doubts_found.append(Finding("not_checked", f"there is no function for the child {task_type!r}"))
+        self._mode.doubts_found.append(Finding("not_checked", f"there is no function for the child {task_type!r}"))
 
     async def _run_member(
         self, name: str, task: Mapping[str, Any], inputs: Mapping[str, Any], history: TaskHistory | None
@@ -224,20 +235,10 @@ class TaskRun:
         self._children.append(child)
         self._environment.max_cost = left_of(self._environment.max_cost, child.spent)
         if child.verdict == "different":
-            self._engine.omissions.append(Finding("different", f"in the child {name!r}, {child.reason}", child.detail))
+            self._mode.omissions.append(Finding("different", f"in the child {name!r}, {child.reason}", child.detail))
         elif child.verdict in ("stopped", "not_checked"):
-            self._engine.doubts_found.append(Finding(child.verdict, f"in the child {name!r}, {child.reason}", child.detail))
+            self._mode.doubts_found.append(Finding(child.verdict, f"in the child {name!r}, {child.reason}", child.detail))
         return child
-
-    def _read(self, state: AttemptState, key: str) -> Future[tuple[Any, int]]:
-        if key not in self._history.keys:
-            call_on(self._attempt.loop, self._engine.halt, Finding("not_checked", "the history lacks the value of a key", key))
-            raise self._engine.ledger.interruption()
-        return type(self._attempt).read(self._attempt, state, key)
-
-    def _spend(self, state: AttemptState, cost: dict[str, int]) -> Future[None]:
-        """Outside a step, `ctx.spend` is about the task's own budget and steps that are probably reused."""
-        return type(self._attempt).spend(self._attempt, state, {} if state.step is None else cost)
 
     def _own_spending(self) -> Counter[str]:
         return Counter(self._environment.cost) + self._environment._task.charged_estimates

@@ -1,8 +1,8 @@
-"""A variant of the replay engine that starts with an empty journal, and takes outcomes from the records of an earlier run.
+"""The mode of the replay engine that starts with an empty journal, and takes outcomes from the records of an earlier run.
 
 Rules:
 
-* Only `_run` lets a step's function be called, and never that of an effect.
+* Only `start` lets a step's function be called, and never that of an effect.
 * Recorded outcomes are delivered one at a time and in their recorded order, so that races have the same winners.
 * A call that the recorded run had cancelled gets no outcome, because the function is expected to cancel it again.
 * No time passes. A sleep without a record ends when nothing else can happen.
@@ -11,6 +11,7 @@ Rules:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 import time
 from collections import Counter
@@ -25,6 +26,7 @@ from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import DurableCall, ModelWork, Stage
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.modes import Mode
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_errors import provider_errors
@@ -60,11 +62,12 @@ RunChild = Callable[[DurableCall, Entry], Awaitable[TaskRerun | None]]
 """Reruns a child from its own history. Returns None if the record of its call is to be used instead."""
 
 
-class RerunEngine(Replay):
-    is_local = is_rerun = True
+class Rerun(Mode):
+    is_local = True
+    is_rerun = True
 
     def __init__(self, state: AttemptState, records: Records, permissions: Permissions, run_child: RunChild) -> None:
-        super().__init__(state, state.hold, state.costs, state.checkpoints)
+        self.engine = Replay(state, state.hold, state.costs, state.checkpoints, self)
         self.stop: Finding | None = None
         self.refusal: Finding | None = None
         """A provider's refusal in a chat turn, until the turn has got a response with a reduced history."""
@@ -83,15 +86,15 @@ class RerunEngine(Replay):
         self._changed_children: list[DurableCall] = []
         self._unanswered: list[DurableCall] = []
         self._child_ids: dict[DurableCall, str | None] = {}
-        self._is_in_child = False
-        state.replay = self
+        self._child_hold = contextlib.ExitStack()
+        state.replay = self.engine
 
     # ---- findings -------------------------------------------------------------------------------
 
     def halt(self, finding: Finding) -> None:
-        if self.ledger.ending is None:
+        if self.engine.ledger.ending is None:
             self.stop = finding
-            self.end(Suspended({"await": {}}))
+            self.engine.end(Suspended({"await": {}}))
 
     def check_may_run(self, what: str, allowed_as: str | None = None) -> None:
         if allowed_as in self._permissions.allow:
@@ -101,10 +104,10 @@ class RerunEngine(Replay):
         )
         if (step := running_step.get()) is not None and is_model_call(step):
             step.has_started = False  # It is then not charged its estimate.
-        call_on(self.loop, self.halt, Finding("not_checked", f"the task needs {what}, {advice}"))
-        raise self.ledger.interruption()
+        call_on(self.engine.loop, self.halt, Finding("not_checked", f"the task needs {what}, {advice}"))
+        raise self.engine.ledger.interruption()
 
-    def _open_warnings(self) -> WarningSink:
+    def warning_sink(self) -> WarningSink:
         return self
 
     def doubt(self, code: str, message: str) -> None:
@@ -126,10 +129,12 @@ class RerunEngine(Replay):
 
     # ---- new calls ------------------------------------------------------------------------------
 
-    def _run(self, call: DurableCall) -> None:
+    def start(self, call: DurableCall) -> None:
+        if not self.engine.prepare(call):
+            return
         if names := _names_of(call) & self._permissions.redo:
             self._permissions.redone.update(names)
-            self.execution.start(call)
+            self.engine.run(call)
         elif self._records.lacks_digest(call):
             advice = ". Name it in --redo to run it" if call.kind == "step" else ""
             self.halt(Finding("not_checked", f"the record of {_title(call)} has no digest of its request{advice}"))
@@ -140,10 +145,10 @@ class RerunEngine(Replay):
         elif call.kind == "child":
             self._changed_children.append(call)  # It waits until the unchanged children have taken their records.
         elif self._may_run(call):
-            self.execution.start(call)
+            self.engine.run(call)
         else:
             self._halt_at(call)
-        self.wake()
+        self.engine.wake()
 
     def _may_run(self, call: DurableCall) -> bool:
         if call.kind != "step" or call.work is None:
@@ -185,12 +190,7 @@ class RerunEngine(Replay):
 
     # ---- outcomes -------------------------------------------------------------------------------
 
-    def _advance(self) -> float | None:
-        if self._is_in_child:  # The child has what is left of the limit, so nothing else may start.
-            return None
-        pause_s = super()._advance()
-        if pause_s is not None or self._holds or self.journal.is_busy or self.ledger.ending is not None:
-            return pause_s
+    def on_idle(self) -> float | None:
         while self._changed_children:
             child = self._changed_children.pop(0)
             if (entry := self._records.take_namesake(child)) is None:
@@ -199,14 +199,15 @@ class RerunEngine(Replay):
             self._reuse(child, entry)
         while self._due and self._due[0][2].stage is Stage.OVER:
             heapq.heappop(self._due)
-        if self.ledger.is_working and (not self._due or self._due[0][2].kind in ("sleep", "child")):
+        if self.engine.ledger.is_working and (not self._due or self._due[0][2].kind in ("sleep", "child")):
             return None
         if not self._due:
             return self._end_a_wait()
         _, _, call, entry = heapq.heappop(self._due)
         if call.kind == "child":
-            self._is_in_child = True
-            self.execution.spawn(self._finish_child(call, entry)).add_done_callback(self._on_child_done)
+            # The child has what is left of the limit, so nothing else may start.
+            self._child_hold.enter_context(self.engine.holding_outcomes())
+            self.engine.execution.spawn(self._finish_child(call, entry)).add_done_callback(self._on_child_done)
         else:
             self._copy_details(call, entry)
             self._write_outcome(call, entry.result, entry.error)
@@ -216,15 +217,15 @@ class RerunEngine(Replay):
         while self._sleeps and self._sleeps[0][2].stage is Stage.OVER:
             heapq.heappop(self._sleeps)
         self._unanswered = [call for call in self._unanswered if call.stage is not Stage.OVER]
-        if all(call.is_time_limit for call in self.ledger.pending) or not (self._sleeps or self._unanswered):
+        if all(call.is_time_limit for call in self.engine.ledger.pending) or not (self._sleeps or self._unanswered):
             return None
-        left_s = self.ledger.moved_at + PATIENCE_S - self.loop.time()
-        timeout = self.pace.only_timeout()
+        left_s = self.engine.ledger.moved_at + PATIENCE_S - self.engine.loop.time()
+        timeout = self.engine.pace.only_timeout()
         sleep_s = self._sleeps[0][0] - self._slept_s if self._sleeps else float("inf")
-        if timeout is not None and timeout.when - self.loop.time() < sleep_s:
-            self.pace.expire_timeout(timeout)
+        if timeout is not None and timeout.when - self.engine.loop.time() < sleep_s:
+            self.engine.pace.expire_timeout(timeout)
             return 0
-        if timeout is None and left_s > 0 and self.pace.may_move_by_itself():
+        if timeout is None and left_s > 0 and self.engine.pace.may_move_by_itself():
             return left_s
         if not self._sleeps:
             self._halt_at(self._unanswered[0])
@@ -247,45 +248,44 @@ class RerunEngine(Replay):
             self.halt(Finding(child.verdict, f"in {_title(call)}, {child.reason}", child.detail))
 
     def _on_child_done(self, done: asyncio.Task[None]) -> None:
-        self._is_in_child = False
         if not done.cancelled() and (error := done.exception()) is not None:
             self.halt(Finding("not_checked", "a child could not be rerun", text_of(error)))
-        self.wake()
+        self._child_hold.close()
 
     def _copy_details(self, call: DurableCall, entry: Entry) -> None:
         details = self._records.history.details
         if (key := entry.notes.get("error_key", "")) in details:
             call.extra_notes["error_key"] = key
-            self.history.add_details(key, details[key])
+            self.engine.history.add_details(key, details[key])
         if "patch" in entry.notes:
             key = entry.notes["patch"][0]
-            call.extra_notes["patch"] = [key, self.ledger.delivered]
+            call.extra_notes["patch"] = [key, self.engine.ledger.delivered]
             if key in details:
-                self.history.add_details(key, _without_other_steps(details[key]))
+                self.engine.history.add_details(key, _without_other_steps(details[key]))
 
     def _write_outcome(self, call: DurableCall, result: bytes, error: Mapping[str, Any] | None) -> None:
         if error is None:
-            written = self.journal.write(self.ledger.record_of(call, "completed"), result)
+            written = self.engine.journal.write(self.engine.ledger.record_of(call, "completed"), result)
         else:
-            written = self.journal.write({**self.ledger.record_of(call, "failed"), "error": error})
+            written = self.engine.journal.write({**self.engine.ledger.record_of(call, "failed"), "error": error})
         written.add_done_callback(self._on_written)
 
     def _on_written(self, done: asyncio.Future[None]) -> None:
         if (error := done.exception()) is not None:
             self.halt(Finding("not_checked", "a record could not be used", text_of(error)))
 
-    def deliver(self, call: DurableCall, entry: Entry) -> bool:
+    def may_deliver(self, call: DurableCall, entry: Entry) -> bool:
         entry.child_id = self._child_ids.pop(call, None)
         finding = _finding_for(call, entry)
-        is_in_chat_turn = self.finishing is not None
+        is_in_chat_turn = self.engine.finishing is not None
         if finding is not None and is_in_chat_turn and call.raised is not None and provider_errors.is_final(call.raised):
             self.refusal = finding
         elif finding is not None:
             self.halt(finding)
-            return True
+            return False
         elif "model" in entry.notes and entry.error is None:
             self.refusal = None
-        return super().deliver(call, entry)
+        return True
 
 
 def _finding_for(call: DurableCall, entry: Entry) -> Finding | None:

@@ -6,9 +6,22 @@ import contextlib
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal, Protocol
 
-from taskquorum.integrations.chat.draft import Draft, TextKind
+TextKind = Literal["text", "reasoning"]
+
+
+class Draft(Protocol):
+    """A model call's view of the reply that a chat turn is building. chat/draft.py documents the members."""
+
+    stop_charges_estimate: bool
+
+    def begin_stream(self) -> None: ...
+    def stream(self, kind: TextKind, delta: str) -> None: ...
+
+
+current_draft: ContextVar[Draft | None] = ContextVar("taskquorum_draft", default=None)
+"""The reply of the chat turn in which the caller runs. While it is set, model calls emit no text of their own."""
 
 
 @dataclass
