@@ -57,6 +57,7 @@ __all__ = [
     "Refusal",
     "StateReader",
     "TaskStatus",
+    "TooBroad",
     "VirtualNode",
     "__version__",
     "check_config",
@@ -216,6 +217,9 @@ class Busy(Exception):
 
 class LongRead(Exception):
     """This thread's reads have exceeded the limit set with `limit_reads`."""
+
+class TooBroad(Exception):
+    """A query matches more rows than one read may handle. The message says how to narrow it."""
 
 class PanicException(Exception):
     """Rust code panicked because of a bug or lack of memory. It derives from `Exception` so that handlers return a 500."""
@@ -576,7 +580,7 @@ class Node(StateReader):
     # ---- Completions (call these on the event loop's thread) ----
     def notify_fd(self) -> int:
         """Returns an eventfd that is readable while `drain` has notices to return."""
-    def drain(self, limit: int) -> list[tuple[object, ...]]:
+    def drain(self, limit: int) -> list[tuple[Any, ...]]:
         """Removes and returns up to `limit` notices. Each is a tuple whose first item is a `Notice`:
 
         * PROPOSED: (0, token, end, revision, outcomes). A proposal has finished, and `end` is a `ProposalEnd`. Each command has

@@ -52,8 +52,6 @@ LOG = logging.getLogger("taskquorum.server")
 CONSOLE = logging.getLogger("taskquorum.say")
 """Logger for messages to the operator who started the process. They are written regardless of the log level."""
 
-IDLE_CONNECTION_S: Final = 75
-"""Default timeout for idle connections. It is longer than the 60 seconds that load balancers typically use."""
 HANDSHAKE_S: Final = 10.0
 """Timeout for the TLS handshake. The other connection limits only apply after the handshake."""
 SWEEP_S: Final = 0.5
@@ -131,7 +129,7 @@ def _fit_file_limit(config: Config, files_max: int) -> tuple[Config, Limits, Str
     streams = client_limits.fit_streams(config.streams_max, config.tenant_streams_max, connections, descriptors)
     per_address = config.node.get("connections_per_address_max", client_limits.default_per_address(connections, streams.node))
     _warn_about_streams(config, streams, per_address)
-    idle_s = config.node.get("idle_connection_s", IDLE_CONNECTION_S)
+    idle_s = config.node.get("idle_connection_s", client_limits.IDLE_CONNECTION_S)
     fitted = replace(config, node={"open_files_max": tables, **config.node})
     return fitted, Limits(connections_max=connections, connections_per_address_max=per_address, idle_s=idle_s), streams
 

@@ -15,7 +15,12 @@ from taskquorum.errors import ConfigError
 from taskquorum_server import _native
 from taskquorum_server.alerts.rules import Limits, limits_from
 from taskquorum_server.auth.sign_in_settings import SignInSettings
-from taskquorum_server.process.client_limits import ADDRESS_REQUEST_CONNECTIONS, REQUEST_CONNECTIONS, STREAMS_MAX
+from taskquorum_server.process.client_limits import (
+    ADDRESS_REQUEST_CONNECTIONS,
+    IDLE_CONNECTION_S,
+    REQUEST_CONNECTIONS,
+    STREAMS_MAX,
+)
 from taskquorum_server.settings import setting_ranges
 from taskquorum_server.settings.config import LOG_FORMATS, NODES_MAX, SETTINGS, VARIABLES, load_config
 from tools.docs import REFERENCE, ROOT
@@ -270,7 +275,8 @@ def _node_defaults() -> dict[str, int]:
     known |= {f"node.consensus.{name}": value for name, value in consensus.items()}
     known |= {f"rocks.{name}": value for name, value in rocks.items()}
     defaults = _rust_values(_block("runtime", "impl Default for Config {"), known)
-    # Rust only validates these two settings. The HTTP server applies them, with defaults of its own.
+    # Rust only validates these settings. The HTTP server applies them, and has their defaults.
+    defaults["idle_connection_s"] = IDLE_CONNECTION_S
     defaults["connections_max"] = STREAMS_MAX + REQUEST_CONNECTIONS
     defaults["connections_per_address_max"] = STREAMS_MAX + ADDRESS_REQUEST_CONNECTIONS
     return defaults | {"self_fence_ms": defaults["lease_ms"] * 3 // 4}

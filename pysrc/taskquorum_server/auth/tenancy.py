@@ -20,14 +20,14 @@ from msgspec import Raw
 from taskquorum.common.ids import is_uuid, uuid_bytes
 from taskquorum.common.protocol import TENANT_LABEL
 from taskquorum.errors import ConflictError, ForbiddenError, InvalidError, NotFoundError, ProblemError
-from taskquorum_server._native import AgentStatus
+from taskquorum_server._native import AgentStatus, StateReader
+from taskquorum_server._native import Node as NativeNode
 from taskquorum_server.auth import work_limits
 from taskquorum_server.auth.access import Principal
 from taskquorum_server.auth.work_limits import AgentFacts
 from taskquorum_server.http import rejection_text
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Node
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import paced
 
 AGENTS_CACHED_MAX: Final = 20_000
@@ -85,7 +85,7 @@ _decode_agent: Final = msgspec.json.Decoder(AgentFacts).decode
 class Tenancy:
     """Looks up the tenants of tasks and agents in this node's state. Use it only from the event loop's thread."""
 
-    def __init__(self, native: Native) -> None:
+    def __init__(self, native: StateReader) -> None:
         self._native = native
         self._agents: dict[str, AgentFacts] = {}
 
@@ -195,7 +195,7 @@ class Requester(Protocol):
     """The caller of a request (`http.caller.Caller`), as far as authorization needs it."""
 
     node: Node
-    state: Native
+    state: NativeNode
     tenancy: Tenancy
     principal: Principal
     scopes: tuple[str, ...]

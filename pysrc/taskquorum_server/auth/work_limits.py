@@ -17,9 +17,9 @@ from msgspec import Struct
 
 from taskquorum.common.ids import is_uuid, uuid_bytes
 from taskquorum.errors import BusyError, ConflictError, ForbiddenError, NotFoundError, ProblemError
+from taskquorum_server._native import StateReader
 from taskquorum_server.auth.access import Principal
 from taskquorum_server.node.commands import RegisterAgent
-from taskquorum_server.node.protocol import Native
 
 FLEET_LABEL: Final = "taskquorum.fleet"
 INPUT_HEADER: Final = "taskquorum-input-of"
@@ -93,7 +93,7 @@ def agent_problem(principal: Principal, agent_id: str, agent: AgentFacts) -> Pro
     return NotFoundError(detail, code="unknown_agent", field="id")
 
 
-def task_problem(native: Native, principal: Principal, task_id: str, *, or_descendant: bool) -> ProblemError | None:
+def task_problem(native: StateReader, principal: Principal, task_id: str, *, or_descendant: bool) -> ProblemError | None:
     """Returns the error if a token that is limited to task types may not use the task. Returns None for an unknown task.
 
     `or_descendant` also allows descendants of a task of an allowed type, because a task may create and await children of any
@@ -115,7 +115,7 @@ def task_problem(native: Native, principal: Principal, task_id: str, *, or_desce
     return _wrong_type(principal, f"this task has the type {task_type!r}. Use a token that allows this type", "id")
 
 
-def is_input(native: Native, principal: Principal, task_id: str, dependent_id: str) -> bool:
+def is_input(native: StateReader, principal: Principal, task_id: str, dependent_id: str) -> bool:
     """Returns whether the task is a dependency of `dependent_id`, and that dependent task has one of the token's types."""
     dependent = _task(native, dependent_id) if is_uuid(dependent_id) else None
     if dependent is None or dependent.task_type not in principal.task_types or principal.tenant not in (None, dependent.tenant):
@@ -123,7 +123,7 @@ def is_input(native: Native, principal: Principal, task_id: str, dependent_id: s
     return task_id.lower() in (dependent.dependencies or ())
 
 
-def check_session(native: Native, principal: Principal, tenant: str, name: str) -> None:
+def check_session(native: StateReader, principal: Principal, tenant: str, name: str) -> None:
     text = native.session(tenant, name, False)[1]
     turn = text and msgspec.json.decode(text)["current_turn"]
     if not turn or task_problem(native, principal, turn, or_descendant=False) is not None:
@@ -135,7 +135,7 @@ def broadcast_problem(principal: Principal) -> ProblemError:
     return _wrong_type(principal, "this signal would reach tasks of all types. Send it to a single task instead", "name")
 
 
-def _task(native: Native, task_id: str) -> _TaskFacts | None:
+def _task(native: StateReader, task_id: str) -> _TaskFacts | None:
     text = native.task(uuid_bytes(task_id), False, False)[1]
     return None if text is None else _decode_task(text)
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from taskquorum_server._native import StateReader
 from taskquorum_server.backlog.parents import Lineage, status_and_epoch
-from taskquorum_server.node.protocol import Native
 
 _ACTIVE: Final = ("ready", "assigned", "running", "waiting")
 """A parent with any other status has finished, or waits for something that may take days."""
@@ -31,7 +31,7 @@ class _Admitted(NamedTuple):
 class OldestFirst:
     """Remembers the unfinished parents that were allowed to exceed the reserve."""
 
-    def __init__(self, state: Native, clock: Callable[[], float]) -> None:
+    def __init__(self, state: StateReader, clock: Callable[[], float]) -> None:
         self._state = state
         self._clock = clock
         self._admitted: dict[str, _Admitted] = {}

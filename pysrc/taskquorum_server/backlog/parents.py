@@ -6,7 +6,7 @@ import msgspec
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import STATUSES
-from taskquorum_server.node.protocol import Native
+from taskquorum_server._native import StateReader
 
 Lineage = tuple[tuple[str, str], ...]
 """The creation time and id of each of a task's ancestors, starting with the job, and then those of the task itself."""
@@ -28,12 +28,12 @@ class Parent(msgspec.Struct):
 _decode = msgspec.json.Decoder(Parent).decode
 
 
-def read_parent(state: Native, task_id: str) -> Parent | None:
+def read_parent(state: StateReader, task_id: str) -> Parent | None:
     _, text = state.task(uuid_bytes(task_id), False, False)
     return None if text is None else _decode(text)
 
 
-def lineage_of(state: Native, parent: Parent) -> Lineage:
+def lineage_of(state: StateReader, parent: Parent) -> Lineage:
     lineage: list[tuple[str, str]] = []
     task: Parent | None = parent
     while task is not None:
@@ -42,7 +42,7 @@ def lineage_of(state: Native, parent: Parent) -> Lineage:
     return tuple(reversed(lineage))
 
 
-def status_and_epoch(state: Native, task_id: str) -> tuple[str, int]:
+def status_and_epoch(state: StateReader, task_id: str) -> tuple[str, int]:
     """Returns a task's status, which is "" for an unknown task, and its epoch."""
     _, status, epoch = state.task_status(uuid_bytes(task_id))
     return STATUSES[status] if status >= 0 else "", epoch

@@ -26,8 +26,8 @@ from taskquorum_server.process.turns import paced
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
+    from taskquorum_server._native import StateReader
     from taskquorum_server.http.caller import Caller
-    from taskquorum_server.node.protocol import Native
 
 LABEL: Final = "traceparent"
 STATE_LABEL: Final = "tracestate"
@@ -120,7 +120,7 @@ class Tracing:
             add_label(command, carrier[LABEL], carrier.get(STATE_LABEL, ""))
         propose(commands, applied, failed)
 
-    def trace_assignments(self, assignments: bytes, native: Native) -> bytes:
+    def trace_assignments(self, assignments: bytes, native: StateReader) -> bytes:
         """Adds each task's `traceparent` to a JSON array of assignments, and exports an `assign` span for each traced task."""
         tasks: _Tasks = msgspec.json.decode(assignments, type=list[dict[str, msgspec.Raw]])
         for task in tasks:

@@ -19,9 +19,9 @@ from prometheus_client.registry import Collector
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum_server._http import Request, Server
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.usage.exposition import exposition
 from taskquorum_server.metrics.metric_help import HELP
-from taskquorum_server.node.protocol import Native
 
 PREFIX: Final = "taskquorum_"
 BOUNDS_US: Final = (
@@ -119,7 +119,7 @@ def percentiles(count: int, buckets: Sequence[tuple[int | None, int]], largest: 
 class Metrics(Collector):
     """The Prometheus collector of one node. `server` is set when the HTTP server has been created."""
 
-    def __init__(self, native: Native) -> None:
+    def __init__(self, native: StateReader) -> None:
         self.server: Server | None = None
         self.policy: Callable[[], Mapping[str, Any]] = dict
         """Returns the counters of the policy thread, which are empty until the policy is loaded."""

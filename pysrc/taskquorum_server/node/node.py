@@ -22,10 +22,10 @@ import msgspec
 
 from taskquorum.errors import BusyError, OutcomeUnknownError, ProblemError, UnavailableError
 from taskquorum_server._native import Busy, Notice, ProposalEnd
+from taskquorum_server._native import Node as NativeNode
 from taskquorum_server._native import Outcome as Outcome
 from taskquorum_server.node.commands import Command, LazyCommands, encode_all
 from taskquorum_server.node.leader_liveness import Elections, LeaderLiveness
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process import turns
 
 LOG = logging.getLogger("taskquorum.node")
@@ -103,7 +103,7 @@ class Node:
     `clock` returns the monotonic seconds used for leader timeouts. It defaults to the loop's clock.
     """
 
-    def __init__(self, native: Native, loop: AbstractEventLoop, clock: Callable[[], float] | None = None) -> None:
+    def __init__(self, native: NativeNode, loop: AbstractEventLoop, clock: Callable[[], float] | None = None) -> None:
         self.native = native
         self.node_id = native.node_id
         self.leader: str | None = None
@@ -592,7 +592,7 @@ def _no_leader() -> ProblemError:
     return UnavailableError("this node cannot reach a leader, so nothing was done. Retry, or use another node.", code="no_leader")
 
 
-def refusal(native: Native) -> ProblemError:
+def refusal(native: NativeNode) -> ProblemError:
     """Returns the error for a node that rejects requests because its state may be damaged, or because no majority of nodes agrees
     on the state.
     """

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+IDLE_CONNECTION_S: Final = 75
+"""Default timeout for idle connections. It is longer than the 60 seconds that load balancers typically use."""
 STREAMS_MAX: Final = 20_000
 TENANT_STREAMS_MAX: Final = 10_000
 REQUEST_CONNECTIONS: Final = 10_000

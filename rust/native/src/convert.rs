@@ -14,6 +14,7 @@ use crate::outcome::Outcome;
 
 create_exception!(_native, NativeError, PyException, "The node failed to open, start or keep running.");
 create_exception!(_native, Busy, PyException, "A bounded queue is full, so the request was not accepted. It can be retried.");
+create_exception!(_native, TooBroad, PyException, "A query matches more rows than one read may handle.");
 
 /// Runs `work` with the GIL released. This is the only function that releases the GIL.
 pub fn released<T: Send>(py: Python<'_>, work: impl FnOnce() -> T + Send) -> T {
@@ -37,6 +38,7 @@ pub fn busy(error: impl std::fmt::Display) -> PyErr {
 pub fn query_error(error: QueryError) -> PyErr {
     match error {
         QueryError::Query(detail) => PyValueError::new_err(detail),
+        QueryError::TooBroad(detail) => TooBroad::new_err(detail),
         other => failed(other),
     }
 }

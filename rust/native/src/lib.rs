@@ -74,6 +74,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add("NativeError", module.py().get_type::<convert::NativeError>())?;
     module.add("Busy", module.py().get_type::<convert::Busy>())?;
+    module.add("TooBroad", module.py().get_type::<convert::TooBroad>())?;
     module.add("LongRead", module.py().get_type::<reads::LongRead>())?;
     module.add_function(wrap_pyfunction!(reads::limit_reads, module)?)?;
     module.add_function(wrap_pyfunction!(reads::searched_until, module)?)?;

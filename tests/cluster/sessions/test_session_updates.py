@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from taskquorum import AsyncClient, BudgetExhausted, Client, ConflictError, InvalidError, NotFoundError, ProblemError, Task
 from taskquorum.cli.commands import application_for
+from tests.support.cluster import Cluster
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -282,3 +283,13 @@ def test_the_command_line_writes_lists_waits_and_deletes(site, name):
     waiting_turn(site, name)
     run_command(site, "session", "delete", name, "--force")
     assert list(site.client.sessions(prefix=name)) == []
+
+
+@pytest.mark.slow
+def test_too_many_sessions_to_sort_are_refused_and_a_longer_prefix_helps():
+    with Cluster(1) as cluster, Client(cluster.nodes[0].url) as client:
+        client.submit_many([Task("without-agent", session=f"user-{number}/chat") for number in range(10_001)])
+        with pytest.raises(InvalidError, match="longer prefix") as refused:
+            list(client.sessions(prefix="user-", order="used"))
+        assert refused.value.code == "too_many_sessions"
+        assert len(list(client.sessions(prefix="user-7/", order="used"))) == 1

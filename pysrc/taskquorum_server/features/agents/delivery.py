@@ -9,11 +9,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from taskquorum.common.ids import uuid_text
+from taskquorum_server._native import AgentStream
 from taskquorum_server.features.agents.schema import Held
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Failed, Node, guarded
-from taskquorum_server.node.protocol import NativeAgentStream, Withheld
 
 ROWS_ON_LOOP_MAX: Final = 500
 """A read that may look at more tasks than this runs on a thread."""
@@ -26,10 +26,11 @@ class Polled(NamedTuple):
     assignments: bytes
     commands: bytes
     calls: bytes
-    withheld: Withheld | None
+    withheld: tuple[list[bytes], list[tuple[bytes, int]]] | None
+    """The assignments that were not sent: the ids of other tenants' tasks, and the ids and epochs of cancelled tasks."""
 
 
-def open_stream(call: Call, agent_id: str, agent_epoch: int, held: Sequence[Held]) -> NativeAgentStream:
+def open_stream(call: Call, agent_id: str, agent_epoch: int, held: Sequence[Held]) -> AgentStream:
     """Opens a stream for an agent that already has the attempts in `held`.
 
     Await the read index before reading assignments from it. A node that is behind would deliver an abandoned attempt without its

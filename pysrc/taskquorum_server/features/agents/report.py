@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import ProblemError
-from taskquorum_server._native import TaskStatus
+from taskquorum_server._native import StateReader, TaskStatus
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents import report_body
 from taskquorum_server.features.agents.commands import bid_of, complete_command, progress_command, result_command
@@ -32,7 +32,6 @@ from taskquorum_server.http import problems
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Failed, Outcome
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import paced, paced_runs
 
 T = TypeVar("T")
@@ -54,7 +53,7 @@ class ItemAnswer(Struct, omit_defaults=True, gc=False):
 class Commands:
     """The commands of one report in the order in which they must be applied, with the index of each item's command."""
 
-    def __init__(self, native: Native, agent_id: str, report: Report) -> None:
+    def __init__(self, native: StateReader, agent_id: str, report: Report) -> None:
         self.proposed: list[cmd.Command] = []
         self.begun: dict[int, Position] = {}
         self.progress: dict[int, Position] = {}

@@ -11,14 +11,13 @@ from typing import Any
 import msgspec
 
 from taskquorum.errors import ProblemError, UnavailableError
-from taskquorum_server._native import NativeError
+from taskquorum_server._native import Backup, NativeError
 from taskquorum_server.features.blobs.schema import BlobCopy, BlobShown
 from taskquorum_server.features.blobs.service import NodeBlobs
 from taskquorum_server.features.blobs.store import BlobStore
 from taskquorum_server.http.byte_stream import answer_later, send_bytes
 from taskquorum_server.http.call import Call
 from taskquorum_server.node.node import guarded
-from taskquorum_server.node.protocol import NativeBackup
 
 LOG = logging.getLogger("taskquorum.api")
 
@@ -80,7 +79,7 @@ async def _unreadable(blobs: NodeBlobs, manifest: list[dict[str, Any]]) -> set[i
     return positions
 
 
-async def _chunks(blobs: NodeBlobs, native: NativeBackup, manifest: list[dict[str, Any]]) -> AsyncGenerator[bytes, None]:
+async def _chunks(blobs: NodeBlobs, native: Backup, manifest: list[dict[str, Any]]) -> AsyncGenerator[bytes, None]:
     try:
         while chunk := await asyncio.to_thread(native.read):
             yield chunk

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import msgspec
 
+from taskquorum_server._native import StateReader
 from taskquorum_server.alerts.monitor import AlertMonitor
 from taskquorum_server.features.blobs.service import NodeBlobs
-from taskquorum_server.node.protocol import Native
 
 
 class ClusterStatus:
     """Adds the firing alerts, the access mode (`Config.access`) and the blob totals to the native node's status."""
 
-    def __init__(self, state: Native, alerts: AlertMonitor, access_mode: str, blobs: NodeBlobs) -> None:
+    def __init__(self, state: StateReader, alerts: AlertMonitor, access_mode: str, blobs: NodeBlobs) -> None:
         self._state = state
         self._alerts = alerts
         self._access_mode = access_mode

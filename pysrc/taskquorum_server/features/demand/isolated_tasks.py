@@ -17,8 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum_server._native import NativeError
-from taskquorum_server.node.protocol import Native
+from taskquorum_server._native import NativeError, StateReader
 
 LOG = logging.getLogger("taskquorum.api")
 
@@ -42,7 +41,7 @@ class IsolatedTask(NamedTuple):
 class IsolatedTasks:
     """Keeps the list of isolated tasks current. Use it only from the event loop's thread."""
 
-    def __init__(self, native: Native) -> None:
+    def __init__(self, native: StateReader) -> None:
         self._native = native
         self._searched = 0
         """The newest revision whose events have been read."""

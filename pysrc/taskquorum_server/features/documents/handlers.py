@@ -17,6 +17,7 @@ from msgspec import UNSET
 from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.common.protocol import DOUBTS_VERSION, FLEET_VERSION
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents import schema, templates
 from taskquorum_server.features.documents.schema import (
     Pause,
@@ -35,14 +36,13 @@ from taskquorum_server.http.call import Call
 from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import paced
 
 Check = Callable[[Any, str], int]
 """Callback that validates a request body for a tenant and raises ProblemError if it is invalid. For a schedule it returns the
 next due time (wall clock, µs). For other documents it returns 0.
 """
-CheckReferences = Callable[[Native, NodeContext, Any, str], None]
+CheckReferences = Callable[[StateReader, NodeContext, Any, str], None]
 """Callback that raises ProblemError if a request body refers to an object that the tenant does not have. It is called after this
 node has caught up with the leader, and may complete the body from the stored state.
 """
@@ -131,7 +131,7 @@ def _protects_claims(settings: Settings) -> bool:
     return conflicts is not UNSET and bool(conflicts.protected_keys or conflicts.protected_task_types)
 
 
-def _keep_currency(state: Native, planning: NodeContext, body: Settings, tenant: str) -> None:
+def _keep_currency(state: StateReader, planning: NodeContext, body: Settings, tenant: str) -> None:
     """Keeps the currency unless the body names one or is empty. Clients that do not know the field leave it out."""
     if body.currency is UNSET and body != Settings() and planning.currency() != DEFAULT_CURRENCY:
         body.currency = planning.currency()
@@ -172,7 +172,7 @@ def _check_schedule(body: Schedule, tenant: str) -> int:
     return next_us
 
 
-def _check_schedule_references(state: Native, planning: NodeContext, body: Schedule, tenant: str) -> None:
+def _check_schedule_references(state: StateReader, planning: NodeContext, body: Schedule, tenant: str) -> None:
     """Checks that the schedule's template, budgets and quotas exist. Otherwise every run of the schedule would fail to submit."""
     submit = _check_submit(calendars.task_body(body, tenant, None), "/task", planning)
     named: dict[tuple[str, str], None] = {}

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from taskquorum_server.node.protocol import Native
+from taskquorum_server._native import StateReader
 
 PARENTS_SEARCHED_MAX: Final = 32
 """Maximum number of tasks in a tree whose children are searched for questions."""
@@ -23,7 +23,7 @@ class _Task(msgspec.Struct):
     steps: dict[str, Any] | None = None
 
 
-def askers_below(native: Native, tenant: str, root_id: str, enough: int) -> list[_Task]:
+def askers_below(native: StateReader, tenant: str, root_id: str, enough: int) -> list[_Task]:
     """Searches level by level, until it has found `enough` tasks."""
 
     def listed(status: str, limit: int, **filters: str) -> list[_Task]:

@@ -10,13 +10,12 @@ from msgspec import Raw, Struct
 
 from taskquorum.common.ids import uuid_text
 from taskquorum.errors import InvalidError
-from taskquorum_server._native import PAGE_ITEMS_MAX
+from taskquorum_server._native import PAGE_ITEMS_MAX, StateReader
 from taskquorum_server.features.budgets.schema import BudgetShown
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import lists, reads
 from taskquorum_server.http.call import Call
-from taskquorum_server.node.protocol import Native
 
 PAGE_BYTES_MAX: Final = 1 << 20
 """A page ends early once its questions have this size."""
@@ -112,7 +111,7 @@ def _positions(cursor: str | None) -> tuple[_Position, str | None]:
     return (int(parts[1]), bytes.fromhex(parts[2]), int(parts[3])), budget
 
 
-def _questions(state: Native, tenant: str, start: _Position, limit: int) -> tuple[list[dict[str, Any]], _Position | None]:
+def _questions(state: StateReader, tenant: str, start: _Position, limit: int) -> tuple[list[dict[str, Any]], _Position | None]:
     """Returns a page of questions, and the position at which the next page starts."""
     items: list[dict[str, Any]] = []
     size = 0
@@ -135,7 +134,7 @@ def _questions(state: Native, tenant: str, start: _Position, limit: int) -> tupl
     return items, None
 
 
-def _budget_requests(state: Native, tenant: str, start: str) -> tuple[list[Raw], str | None]:
+def _budget_requests(state: StateReader, tenant: str, start: str) -> tuple[list[Raw], str | None]:
     """Returns a page of the budgets that have an open request, and the id at which the next page starts."""
     names = state.asking_budgets(tenant, start, BUDGET_REQUESTS_MAX + 1)
     following = names.pop() if len(names) > BUDGET_REQUESTS_MAX else None

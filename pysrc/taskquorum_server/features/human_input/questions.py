@@ -8,13 +8,12 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum_server._native import ANSWER_BYTES_MAX
+from taskquorum_server._native import ANSWER_BYTES_MAX, StateReader
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
 from taskquorum_server.http import json_schema
 from taskquorum_server.http.bodies import check_text, decode, strip_bom
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.node.units import wall_us
 
 _any: Final = msgspec.json.Decoder(Raw)
@@ -39,7 +38,7 @@ class _FirstQuestion(msgspec.Struct):
     waits_for: Raw = Raw()
 
 
-def open_questions(state: Native, task_id: bytes) -> OpenQuestions | None:
+def open_questions(state: StateReader, task_id: bytes) -> OpenQuestions | None:
     """Reads a task's open questions for a person. Returns None if the task is unknown."""
     _, text = state.task(task_id, False, False)
     if text is None:
@@ -48,7 +47,7 @@ def open_questions(state: Native, task_id: bytes) -> OpenQuestions | None:
     return OpenQuestions(task.epoch, task.status, [question for question in task.questions if not question.signal])
 
 
-def has_open_question(state: Native, task_id: bytes) -> bool:
+def has_open_question(state: StateReader, task_id: bytes) -> bool:
     """Returns whether a task has an open question for a person. It reads the whole task only if the task waits for input."""
     _, text = state.task_question(task_id, None)
     if text is None:

@@ -19,6 +19,7 @@ from taskquorum.common import mcp_wire as wire
 from taskquorum.common.ids import is_uuid
 from taskquorum.common.protocol import DEFAULT_TENANT, END_STATUSES
 from taskquorum.errors import InvalidError, ProblemError
+from taskquorum_server._native import StateReader
 from taskquorum_server.auth.access import Permission
 from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS
 from taskquorum_server.features.mcp import arguments as given
@@ -34,7 +35,6 @@ from taskquorum_server.features.tasks.operations import CANCELS, TaskOperations
 from taskquorum_server.http import reads
 from taskquorum_server.http.bodies import check_text, decode
 from taskquorum_server.http.call import Call
-from taskquorum_server.node.protocol import Native
 
 TASK_AFTER_S: Final = 2.0
 """A client that supports MCP tasks gets one if the result has not arrived after this long."""
@@ -240,7 +240,7 @@ class Tools:
         return tool_result({"task_types": shown, "agents_for_any_type": listed.any_type_agents})
 
 
-def _published_tools(state: Native, tenant: str, after: str) -> tuple[list[Result], str | None]:
+def _published_tools(state: StateReader, tenant: str, after: str) -> tuple[list[Result], str | None]:
     """Returns the page of published tools that follows the name `after`, and the cursor of the next page."""
     types = catalog.published_types(state, tenant)
     names = published.tool_names(types, _BUILT_IN)
@@ -254,7 +254,7 @@ def _published_tools(state: Native, tenant: str, after: str) -> tuple[list[Resul
     return shown, following[TOOLS_PAGE - 1] if len(following) > TOOLS_PAGE else None
 
 
-def _find_published(state: Native, tenant: str, name: str) -> tuple[str, Publication | None]:
+def _find_published(state: StateReader, tenant: str, name: str) -> tuple[str, Publication | None]:
     """Returns the task type that has this name or this tool name, and its publication."""
     if published.may_be_generated(name):
         name = published.tool_names(catalog.published_types(state, tenant), _BUILT_IN).get(name, name)

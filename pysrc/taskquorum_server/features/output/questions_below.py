@@ -11,9 +11,9 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.human_input.descendants import askers_below
 from taskquorum_server.features.output.follow_cursor import BELOW_FROM, QUESTIONS_MAX
-from taskquorum_server.node.protocol import Native
 
 LOOK_S: Final = 0.5
 SEARCHES_PER_S_MAX: Final = 500
@@ -37,7 +37,7 @@ class QuestionsBelow:
 
     def __init__(
         self,
-        native: Native,
+        native: StateReader,
         loop: AbstractEventLoop,
         tenant: str,
         task_id: str,

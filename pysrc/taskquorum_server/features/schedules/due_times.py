@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 
 from taskquorum.errors import ProblemError
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.node.units import wall_us
 
 SCHEDULES_MAX: Final = 44_000
@@ -66,7 +66,7 @@ _decode_list: Final = msgspec.json.Decoder(list[_Listed]).decode
 _decode_schedule: Final = msgspec.json.Decoder(ScheduleShown).decode
 
 
-def read_listed(native: Native, text: bytes) -> Iterator[Due]:
+def read_listed(native: StateReader, text: bytes) -> Iterator[Due]:
     """Yields the schedules in a list from `due_schedules`. A large schedule is read only when the iteration reaches it."""
     for item in _decode_list(text):
         schedule = item.schedule
@@ -78,7 +78,7 @@ def read_listed(native: Native, text: bytes) -> Iterator[Due]:
         yield Due(item.tenant, item.name, item.revision, item.due_us, schedule)
 
 
-def correct_due_times(native: Native, now_us: int) -> list[cmd.FireSchedule]:
+def correct_due_times(native: StateReader, now_us: int) -> list[cmd.FireSchedule]:
     """Returns commands that recompute the schedules' next due times from the current clock.
 
     This can take up to a second, so do not call it on the event loop's thread.
@@ -100,19 +100,19 @@ def correct_due_times(native: Native, now_us: int) -> list[cmd.FireSchedule]:
     return corrections if corrections and _clock_agrees(native) else []
 
 
-def last_error(native: Native, tenant: str, name: str) -> tuple[int, str]:
+def last_error(native: StateReader, tenant: str, name: str) -> tuple[int, str]:
     """Returns a schedule's revision and the reason why its last run submitted no task, which is "" if there was no error."""
     _, text, revision = native.document("schedule", tenant, name)
     return revision, (msgspec.json.decode(text, type=_Stored).last_error or "") if text is not None else ""
 
 
-def failing_schedules(native: Native) -> list[tuple[str, str]]:
+def failing_schedules(native: StateReader) -> list[tuple[str, str]]:
     """Returns the tenant and name of each schedule whose last run failed. This can take up to a second."""
     keys = [(item.tenant, item.name) for item in _decode_list(native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0])]
     return [key for key in keys if last_error(native, *key)[1]]
 
 
-def _last_fired_us(native: Native, item: Due, now_us: int) -> int:
+def _last_fired_us(native: StateReader, item: Due, now_us: int) -> int:
     """Returns the time of the schedule's last run, or 0 if there was none or it lies more than CLOCK_AHEAD_US in the future."""
     _, text, _ = native.document("schedule", item.tenant, item.name)
     last_at = msgspec.json.decode(text, type=_Stored).last_at if text is not None else None
@@ -120,7 +120,7 @@ def _last_fired_us(native: Native, item: Due, now_us: int) -> int:
     return last_us if last_us <= now_us + CLOCK_AHEAD_US else 0
 
 
-def _clock_agrees(native: Native) -> bool:
+def _clock_agrees(native: StateReader) -> bool:
     """Returns whether at least half of the other nodes with a known clock skew are close to this node's clock."""
     skews = [node.clock_skew_us for node in msgspec.json.decode(native.status(), type=_Cluster).nodes]
     others = [abs(skew) <= CLOCK_SKEW_MAX_US for skew in skews if skew is not None]

@@ -15,12 +15,12 @@ from msgspec import Struct
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import NotFoundError
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.http import reads
 from taskquorum_server.http.call import Call
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.node.units import wall_us
 
 DUE_TIMES_MAX: Final = 20
@@ -73,7 +73,7 @@ def _task_ids(schedule: ScheduleShown) -> list[str]:
     return list(dict.fromkeys(task_ids))
 
 
-def _read_runs(state: Native, tenant: str, task_ids: list[str]) -> list[ScheduleRun]:
+def _read_runs(state: StateReader, tenant: str, task_ids: list[str]) -> list[ScheduleRun]:
     texts = filter(None, (state.task(uuid_bytes(task_id), False, False)[1] for task_id in task_ids))
     # A client may choose its task's id, so a task with a derived id could belong to another tenant.
     own = (text for text in texts if msgspec.json.decode(text, type=_Owned).tenant == tenant)

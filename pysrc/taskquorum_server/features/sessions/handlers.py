@@ -11,6 +11,7 @@ import msgspec
 
 from taskquorum.common.protocol import DEFAULT_TENANT, FORCED_DELETE_WAIT_MS, LIST_LIMIT_MAX
 from taskquorum.errors import InvalidError, NotFoundError
+from taskquorum_server._native import TooBroad
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.sessions.commands import checked_name, checked_title, update_of
 from taskquorum_server.features.sessions.records import check_records
@@ -66,10 +67,8 @@ def listing(call: Call) -> None:
     def read(query: bytes) -> tuple[int, bytes, str | None, int | None]:
         try:
             return call.state.sessions(query)
-        except ValueError as error:
-            if "too many sessions" in str(error):
-                raise InvalidError(str(error), code="too_many_sessions", field="prefix") from error
-            raise
+        except TooBroad as error:
+            raise InvalidError(str(error), code="too_many_sessions", field="prefix") from error
 
     tenant = call.query.get("tenant", DEFAULT_TENANT)
     lists.answer(

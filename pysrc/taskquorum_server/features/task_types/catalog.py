@@ -15,9 +15,9 @@ import msgspec
 from msgspec import UNSET, Raw, Struct
 
 from taskquorum.common.protocol import LIST_LIMIT_MAX
+from taskquorum_server._native import StateReader
 from taskquorum_server.auth.access import ALL_TENANTS
 from taskquorum_server.features.task_types.schema import Publication, TaskTypeList, TaskTypeShown
-from taskquorum_server.node.protocol import Native
 
 DOCUMENT_KIND: Final = "template"
 PUBLISHED_MAX: Final = 256
@@ -70,23 +70,23 @@ def filed_under(tenant: str) -> str:
     return "\0task-types/" + hashlib.sha256(tenant.encode()).hexdigest()[:32]
 
 
-def stored_publication(native: Native, tenant: str, name: str) -> tuple[int, Publication | None]:
+def stored_publication(native: StateReader, tenant: str, name: str) -> tuple[int, Publication | None]:
     """Returns the revision, and the type's publication for exactly this tenant or for `ALL_TENANTS`."""
     revision, text, _ = native.document(DOCUMENT_KIND, filed_under(tenant), name)
     return revision, None if text is None else _stored(text).publication()
 
 
-def published_count(native: Native, tenant: str) -> int:
+def published_count(native: StateReader, tenant: str) -> int:
     query = {"kind": DOCUMENT_KIND, "tenant": filed_under(tenant), "limit": 1, "count": True}
     return native.documents(msgspec.json.encode(query))[3] or 0
 
 
-def published_type(native: Native, tenant: str, name: str) -> Publication | None:
+def published_type(native: StateReader, tenant: str, name: str) -> Publication | None:
     """Returns the tenant's own publication of a type, or else the one for all tenants."""
     return stored_publication(native, tenant, name)[1] or stored_publication(native, ALL_TENANTS, name)[1]
 
 
-def published_types(native: Native, tenant: str) -> dict[str, Stored]:
+def published_types(native: StateReader, tenant: str) -> dict[str, Stored]:
     """Returns all publications that a tenant sees, sorted by name."""
     found: dict[str, Stored] = {}
     for owner in (ALL_TENANTS, tenant):
@@ -95,7 +95,7 @@ def published_types(native: Native, tenant: str) -> dict[str, Stored]:
     return dict(sorted(found.items()))
 
 
-def list_task_types(native: Native, tenant: str, only: str | None = None, *, with_costs: bool = False) -> TaskTypeList:
+def list_task_types(native: StateReader, tenant: str, only: str | None = None, *, with_costs: bool = False) -> TaskTypeList:
     """Returns the types that are published for a tenant or that its live agents accept by name, or just the type `only`."""
     pages, is_complete = _pages(native.agents, {"status": "up", "types_for": tenant})
     agents = [agent for page in pages for agent in _agents(page)]
@@ -131,13 +131,13 @@ def list_task_types(native: Native, tenant: str, only: str | None = None, *, wit
     return TaskTypeList(items, any_type, is_complete and len(unpublished) <= UNPUBLISHED_MAX)
 
 
-def usual_durations(native: Native, tenant: str, task_types: Sequence[str]) -> dict[str, Durations]:
+def usual_durations(native: StateReader, tenant: str, task_types: Sequence[str]) -> dict[str, Durations]:
     """Returns the durations of the tenant's latest completed tasks, for each of the types that has any."""
     histories = _histories_of(native, tenant, task_types)
     return {name: usual for name, history in histories.items() if (usual := history.durations())}
 
 
-def _histories_of(native: Native, tenant: str, task_types: Sequence[str]) -> dict[str, _History]:
+def _histories_of(native: StateReader, tenant: str, task_types: Sequence[str]) -> dict[str, _History]:
     if not task_types:
         return {}
     _, text = native.outlook(tenant, msgspec.json.encode([(name, {}) for name in task_types]))

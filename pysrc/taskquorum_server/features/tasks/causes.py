@@ -11,8 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw, Struct
 
-from taskquorum_server._native import NESTING_MAX
-from taskquorum_server.node.protocol import Native
+from taskquorum_server._native import NESTING_MAX, StateReader
 
 CHILDREN_READ_MAX: Final = 8
 """Maximum number of failed children that are read when looking for the cause of a parent's failure. They are read in submit
@@ -46,7 +45,7 @@ _decode: Final = msgspec.json.Decoder(_Task).decode
 _decode_list: Final = msgspec.json.Decoder(list[_Task]).decode
 
 
-def with_cause(native: Native, text: bytes) -> bytes:
+def with_cause(native: StateReader, text: bytes) -> bytes:
     """Adds the root cause to the error of a task whose children failed, both as `cause` and in the message. Takes and returns
     JSON.
     """
@@ -67,7 +66,7 @@ def with_cause(native: Native, text: bytes) -> bytes:
     return msgspec.json.encode(members | {"error": error})
 
 
-def describe_failure(native: Native, task_id: bytes) -> str:
+def describe_failure(native: StateReader, task_id: bytes) -> str:
     """Returns a task's error including the task that caused it, or "" if the task has no error."""
     _, text = native.task(task_id, False, False)
     error = None if text is None else _decode(with_cause(native, text)).error
@@ -82,7 +81,7 @@ def describe(task: _Task) -> str:
     return f"{task.name or task.id} ({task.task_type}) {'was ' if task.status != 'failed' else ''}{task.status}{error}"
 
 
-def _root_cause(native: Native, task: _Task) -> _Task | None:
+def _root_cause(native: StateReader, task: _Task) -> _Task | None:
     """Returns the first descendant that failed by itself. If retention has deleted it, returns the deepest descendant that
     remains.
     """
@@ -97,7 +96,7 @@ def _root_cause(native: Native, task: _Task) -> _Task | None:
     return found
 
 
-def _first_failed(native: Native, parent: _Task) -> _Task | None:
+def _first_failed(native: StateReader, parent: _Task) -> _Task | None:
     for status in ("failed", "cancelled", "skipped"):
         query = {"tenant": parent.tenant, "parent": parent.id, "status": status, "limit": CHILDREN_READ_MAX}
         _, items, _, _ = native.tasks(msgspec.json.encode(query))

@@ -17,12 +17,12 @@ from msgspec import Raw, Struct
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import GoneError
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.state.watch import check_reached, first_revision
 from taskquorum_server.features.tasks.rows import ForgottenTask, TaskChanges, TaskRow
 from taskquorum_server.http.call import SSE, Call
 from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.streams import EventStream
-from taskquorum_server.node.protocol import Native
 
 REVISIONS_READ_MAX: Final = 256
 ROWS_SENT_MAX: Final = 32
@@ -46,7 +46,7 @@ _task: Final = msgspec.json.Decoder(TaskRow).decode
 class ChangedTasks:
     """One client's position in the stream of changed tasks."""
 
-    def __init__(self, native: Native, next_revision: int) -> None:
+    def __init__(self, native: StateReader, next_revision: int) -> None:
         self._native = native
         self._next_revision = next_revision
         """The next revision whose events will be read."""

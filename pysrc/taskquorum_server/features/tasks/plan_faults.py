@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import UNSET
 
 from taskquorum.errors import ProblemError
-from taskquorum_server._native import Refusal
+from taskquorum_server._native import Refusal, StateReader
 from taskquorum_server.features.task_types import catalog
 from taskquorum_server.features.task_types.data_check import DataCheck
 from taskquorum_server.features.tasks.estimates import Estimates
@@ -19,7 +19,6 @@ from taskquorum_server.features.tasks.known_types import TaskTypes
 from taskquorum_server.features.tasks.schema import CapabilityNeed, Requirements, TaskSubmit
 from taskquorum_server.http import problems
 from taskquorum_server.node.node import Outcome
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import paced
 
 CODE: Final = "plan_refused"
@@ -33,7 +32,7 @@ _POSITION: Final = re.compile(r"/tasks/(\d+)")
 
 
 def without_agents(
-    native: Native, history: Estimates, tenant: str, tasks: Sequence[TaskSubmit], base: str, *, is_strict: bool = False
+    native: StateReader, history: Estimates, tenant: str, tasks: Sequence[TaskSubmit], base: str, *, is_strict: bool = False
 ) -> list[Fault]:
     """Returns a fault for each task that no live agent can run.
 
@@ -82,12 +81,12 @@ def _single_requirements(task: TaskSubmit) -> Iterator[tuple[str, Requirements]]
         yield f"the label {name}={value}", Requirements(labels={name: value})
 
 
-def with_wrong_data(native: Native, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> list[Fault]:
+def with_wrong_data(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> list[Fault]:
     """Returns a fault for each task whose data violates the schema that is published for its type."""
     return list(islice(_data_faults(native, tenant, tasks, base), FAULTS_SHOWN_MAX))
 
 
-def _data_faults(native: Native, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> Iterator[Fault]:
+def _data_faults(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> Iterator[Fault]:
     checks: dict[str, DataCheck] = {}
     for position, task in enumerate(paced(tasks)):
         if task.task_type not in checks:

@@ -16,7 +16,7 @@ import msgspec
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import DAG_TASKS_MAX, FLEET_VERSION
 from taskquorum.errors import ProblemError
-from taskquorum_server._native import Refusal
+from taskquorum_server._native import Refusal, StateReader
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.tasks import normalize, plan_faults, preview
@@ -25,7 +25,6 @@ from taskquorum_server.features.tasks.graphs import refuse
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import pause
 
 if TYPE_CHECKING:
@@ -183,7 +182,7 @@ class _PlannerTask(msgspec.Struct):
     labels: dict[str, str] = {}
 
 
-def _planner(state: Native, task_id: str) -> _PlannerTask:
+def _planner(state: StateReader, task_id: str) -> _PlannerTask:
     _, text = state.task(uuid_bytes(task_id), False, False)
     if text is None:
         # This node has not applied the task yet, so use the default limits. The tenant returned here does not decide where the

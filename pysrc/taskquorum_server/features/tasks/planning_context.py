@@ -10,12 +10,12 @@ from msgspec import Raw, Struct
 
 from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.errors import InvalidError
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents import templates
 from taskquorum_server.features.documents.schema import TemplateShown
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.graphs import Graph
 from taskquorum_server.features.tasks.schema import TaskSubmit
-from taskquorum_server.node.protocol import Native
 
 _decode_template: Final = msgspec.json.Decoder(TemplateShown).decode
 
@@ -27,7 +27,7 @@ class _Settings(Struct):
 class NodeContext:
     """Gives decomposition strategies access to this node's templates and task history."""
 
-    def __init__(self, native: Native, estimates: Estimates) -> None:
+    def __init__(self, native: StateReader, estimates: Estimates) -> None:
         self._native = native
         self.estimates = estimates
 
@@ -48,7 +48,7 @@ class NodeContext:
         return self.estimates.ends_ms(tenant, graph)
 
 
-def stored_template(native: Native, tenant: str, name: str, pointer: str) -> TemplateShown:
+def stored_template(native: StateReader, tenant: str, name: str, pointer: str) -> TemplateShown:
     """Returns a template from this node's state. Raises InvalidError `unknown_template` for the field `pointer` if it does not
     exist.
     """

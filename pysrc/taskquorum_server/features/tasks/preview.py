@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any, Final
 
 from taskquorum.common.money import MONEY
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.conflicts import shell_patterns
 from taskquorum_server.features.tasks import estimates
 from taskquorum_server.features.tasks.estimates import Estimates
@@ -15,7 +16,6 @@ from taskquorum_server.features.tasks.graphs import Fault, Graph, refuse, single
 from taskquorum_server.features.tasks.known_types import TaskTypes
 from taskquorum_server.features.tasks.normalize import Submit
 from taskquorum_server.features.tasks.planning_context import NodeContext
-from taskquorum_server.node.protocol import Native
 
 PATTERN_WARNINGS_MAX: Final = 8
 
@@ -46,7 +46,7 @@ def missed_deadlines(history: Estimates, item: Submit) -> list[Fault]:
     return estimates.warnings(item.graph, with_agents, plan, now, item.deadline, TaskTypes())
 
 
-def dry_run(state: Native, planning: NodeContext, item: Submit, strict: bool | None) -> dict[str, Any]:
+def dry_run(state: StateReader, planning: NodeContext, item: Submit, strict: bool | None) -> dict[str, Any]:
     """Returns the forecast for a submit without executing it."""
     found, graph, forecasts, plan = _forecast(planning.estimates, item, strict)
     revision, _, _ = state.task_status(bytes(16))

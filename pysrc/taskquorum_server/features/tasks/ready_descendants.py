@@ -13,9 +13,9 @@ import msgspec
 from msgspec import Struct
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.tasks.schema import Gang
 from taskquorum_server.features.tasks.specs import stored_requirements
-from taskquorum_server.node.protocol import Native
 
 PARENTS_READ_MAX: Final = 8
 """Maximum number of tasks whose children are listed, including the explained task."""
@@ -42,7 +42,7 @@ _decode_children: Final = msgspec.json.Decoder(list[Descendant]).decode
 _decode_capacities: Final = msgspec.json.Decoder(list[_Capacity]).decode
 
 
-def find(native: Native, tenant: str, task_id: str) -> list[Descendant]:
+def find(native: StateReader, tenant: str, task_id: str) -> list[Descendant]:
     """Returns ready tasks below a task, the nearest first."""
     ready = []
     parents = deque([task_id])
@@ -57,7 +57,7 @@ def find(native: Native, tenant: str, task_id: str) -> list[Descendant]:
     return ready
 
 
-def gang_members(native: Native, ready: Sequence[Descendant]) -> dict[str, dict[str, Any]]:
+def gang_members(native: StateReader, ready: Sequence[Descendant]) -> dict[str, dict[str, Any]]:
     """Returns the placement of one member of each gang, by the gang's id."""
     members: dict[str, dict[str, Any]] = {}
     for task in ready:
@@ -68,7 +68,7 @@ def gang_members(native: Native, ready: Sequence[Descendant]) -> dict[str, dict[
     return members
 
 
-def without_agent(native: Native, tenant: str, ready: Sequence[Descendant]) -> dict[str, Any] | None:
+def without_agent(native: StateReader, tenant: str, ready: Sequence[Descendant]) -> dict[str, Any] | None:
     """Returns the id, name and type of the first task that no live agent could run even when idle."""
     if not ready:
         return None
@@ -80,7 +80,7 @@ def without_agent(native: Native, tenant: str, ready: Sequence[Descendant]) -> d
     return None
 
 
-def _ready_or_waiting_children(native: Native, tenant: str, parent_id: str) -> list[Descendant]:
+def _ready_or_waiting_children(native: StateReader, tenant: str, parent_id: str) -> list[Descendant]:
     query = {"tenant": tenant, "parent": parent_id, "status": "ready,waiting", "limit": CHILDREN_READ_MAX, "brief": True}
     _, items, _, _ = native.tasks(msgspec.json.encode(query))
     return _decode_children(items)

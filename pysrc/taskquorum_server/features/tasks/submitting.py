@@ -7,12 +7,12 @@ from typing import Any
 
 from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import STATUSES
+from taskquorum_server._native import StateReader
 from taskquorum_server.features.tasks.idempotency import Hashed, with_both_hashes
 from taskquorum_server.features.tasks.normalize import Submit
 from taskquorum_server.http.caller import Caller
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.node.node import OnOutcomes, Outcome, Propose
-from taskquorum_server.node.protocol import Native
 from taskquorum_server.process.turns import paced
 
 
@@ -32,7 +32,7 @@ def propose_commands(
         propose(commands, then, call.fail)
 
 
-def submitted(state: Native, item: Submit, outcome: Outcome, warnings: Sequence[dict[str, Any]]) -> dict[str, Any]:
+def submitted(state: StateReader, item: Submit, outcome: Outcome, warnings: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Returns the response to an accepted submit. If the submit is a retry, the response has the task ids from the original."""
     ids = [uuid_text(raw) for raw in paced(outcome.ids)] if outcome.replayed else ()
     shown: dict[str, Any] = {"id": ids[0] if ids else item.task_id, "status": STATUSES[outcome.status]}

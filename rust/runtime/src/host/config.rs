@@ -132,13 +132,10 @@ pub struct Config {
     pub cache_bytes: usize,
     /// Maximum number of table files that each database keeps open.
     pub open_files_max: u32,
-    /// Maximum number of HTTP client connections. The process's file limit may allow fewer.
-    pub connections_max: usize,
-    /// Maximum number of HTTP connections from one address. Behind a proxy, all clients share the proxy's address.
-    pub connections_per_address_max: usize,
-    /// Seconds after which an idle HTTP connection is closed. This must be longer than a load balancer's idle timeout, or the
-    /// balancer will send requests on connections that are closing.
-    pub idle_connection_s: usize,
+    /// The limits of the HTTP server. They are only checked here, and `main.py` applies them and has their defaults.
+    pub connections_max: Option<usize>,
+    pub connections_per_address_max: Option<usize>,
+    pub idle_connection_s: Option<usize>,
     /// Rate limit for reading rows during a state verification, in bytes per second.
     pub verify_bytes_per_s: u64,
 }
@@ -191,9 +188,9 @@ impl Default for Config {
             state_write_buffers_bytes: rocks.state_write_buffers_bytes,
             cache_bytes: rocks.cache_bytes,
             open_files_max: rocks.open_files_max,
-            connections_max: 10_000,
-            connections_per_address_max: 2_500,
-            idle_connection_s: 75,
+            connections_max: None,
+            connections_per_address_max: None,
+            idle_connection_s: None,
             verify_bytes_per_s: 64 << 20,
         }
     }
@@ -252,11 +249,15 @@ impl Config {
         self.rocks().validate().map_err(|e| ConfigError { field: "stores".to_owned(), problem: e.to_string() })
     }
 
-    fn bounds(&self) -> [(&'static str, usize, usize, usize); 10] {
-        [
+    fn bounds(&self) -> Vec<(&'static str, usize, usize, usize)> {
+        let optional = [
             ("connections_max", self.connections_max, 16, 1 << 20),
             ("connections_per_address_max", self.connections_per_address_max, 16, 1 << 20),
             ("idle_connection_s", self.idle_connection_s, 5, 86_400),
+        ];
+        let mut bounds: Vec<_> =
+            optional.into_iter().filter_map(|(field, value, low, high)| Some((field, value?, low, high))).collect();
+        bounds.extend([
             ("proposals_max", self.proposals_max, 1, 1 << 22),
             // The lower bound leaves room for an 8 MiB batch request. The upper bound ensures that all queued commands fit into
             // one 64 MiB network frame.
@@ -266,7 +267,8 @@ impl Config {
             ("log_batch_bytes_max", self.log_batch_bytes_max, 4 << 10, 64 << 20),
             ("snapshot_rate_mib", self.snapshot_rate_mib as usize, 1, 100_000),
             ("apply_batch_bytes_max", self.apply_batch_bytes_max, 4 << 10, 64 << 20),
-        ]
+        ]);
+        bounds
     }
 
     /// Resolves the address to listen on for other nodes.

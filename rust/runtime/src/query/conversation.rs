@@ -68,7 +68,8 @@ fn recent_turns(rows: &dyn StateRead, tenant: &str, id: &str, row: &Conversation
 /// Returns one page of sessions without their states, ordered by name or by their last use.
 ///
 /// # Errors
-/// Returns [`QueryError::Query`] for a cursor from a different query, or if there are too many sessions to sort.
+/// Returns [`QueryError::Query`] for a cursor from a different query, and [`QueryError::TooBroad`] if there are too many
+/// sessions to sort.
 pub fn conversations(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     query.check_tenant()?;
     if query.by_use {
@@ -90,7 +91,9 @@ fn by_use(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
         found.len() <= SORTED_MAX
     })?;
     if found.len() > SORTED_MAX {
-        return Err(QueryError::Query(format!("too many sessions to sort: more than {SORTED_MAX} match. Pass a longer prefix")));
+        return Err(QueryError::TooBroad(format!(
+            "too many sessions to sort: more than {SORTED_MAX} match. Pass a longer prefix"
+        )));
     }
     let count = query.count.then_some(found.len() as u64);
     // A session's position starts with these bytes, so that a cursor from another list is rejected.

@@ -132,6 +132,9 @@ pub enum QueryError {
     /// The query or its cursor is invalid.
     #[error("{0}")]
     Query(String),
+    /// The query is valid, but matches more rows than one read may handle.
+    #[error("{0}")]
+    TooBroad(String),
 }
 
 pub type Result<T> = std::result::Result<T, QueryError>;
