@@ -150,7 +150,7 @@ run: .venv/.runtime
 # The directory for failpoints starts as a copy of the product's, which avoids compiling the dependencies again.
 FAILPOINTS_TARGET := $(CACHE)/target-failpoints
 
-##: build-failpoints	Build the wheel with failpoints into build/failpoints (docs/internals/failpoints.md)
+##: build-failpoints	Build the wheel with failpoints into build/failpoints (docs/internals/testing.md)
 .PHONY: build-failpoints
 build-failpoints: build
 	@test -d $(FAILPOINTS_TARGET) || $(BACKEND) copy-target $(FAILPOINTS_TARGET)
@@ -166,11 +166,6 @@ earlier: build
 .PHONY: earlier-sdks
 earlier-sdks: .venv/.installed
 	@$(BIN)/python -m tools.earlier_versions --compile none
-
-##: baseline	Build b6dcb7e, optimised and with its kernels, for `bench-sdk` to compare with (needs the git history)
-.PHONY: baseline
-baseline: build
-	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions --baseline
 
 ##: lossyfs	Build the file system that drops unsynced writes, for the fault suites `power` and `disk`
 .PHONY: lossyfs
@@ -510,7 +505,7 @@ bench-observers: build sim-build
 bench-scheduling: kernels
 	PYTHONPATH=pysrc $(BIN)/python -m bench.scheduling.everything $(if $(SETS),--sets $(SETS)) $(if $(SEEDS),--seeds $(SEEDS))
 
-##: bench-sdk	Compare with NATS JetStream, PgQueuer, Celery and `make baseline` (about an hour) [SYSTEMS=a,b ROUNDS=5 RUN_S=60]
+##: bench-sdk	Compare with NATS JetStream, PgQueuer and Celery (about an hour) [SYSTEMS=a,b ROUNDS=5 RUN_S=60]
 .PHONY: bench-sdk
 bench-sdk: build .venv/.peers
 	$(BIN)/python -m bench.sdk --out bench/out/sdk.json $(if $(SYSTEMS),--systems $(SYSTEMS)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
@@ -526,8 +521,6 @@ bench-durable: build .venv/.peers build/restate
 bench-chat: build javascript .venv/.peers
 	$(WITH_NODE) $(BIN)/python -m bench.chat
 	$(BIN)/python -m bench.chat --systems bare,chat_turn,unbatched --tls
-	$(BIN)/python -m bench.chat --systems chat_turn --users 60
-	$(BIN)/python -m bench.chat.updates
 
 ##: bench-distance	Count the round trips between nodes that operations take, beside etcd (needs a C compiler and Linux namespaces)
 .PHONY: bench-distance
@@ -539,10 +532,11 @@ build/restate:
 	cd $@.new && tar -xzf $$(npm pack --silent @restatedev/restate-server-linux-$(if $(filter aarch64,$(shell uname -m)),arm64,x64)@1.7.12) --strip-components=1 && rm *.tgz
 	@mv $@.new $@
 
-##: bench-all	Measure the manual's figures on this commit, into bench/out/figures (about 7 hours) [ONLY="a b" MINUTES_MAX=n]
+##: bench-all	Run the benchmarks in bench/README.md, and update the manual's tables (about 9 hours) [ONLY="a b" MINUTES_MAX=n PUBLISHED=1]
 .PHONY: bench-all
-bench-all: build .venv/.peers
-	$(BIN)/python -m bench.figures $(ONLY) $(if $(MINUTES_MAX),--minutes-max $(MINUTES_MAX))
+bench-all: build javascript kubernetes .venv/.peers build/restate
+	$(WITH_NODE) sh -c 'PATH="$$PATH:$(CACHE)/kubernetes/bin" $(BIN)/python -m bench.figures $(ONLY) \
+		$(if $(MINUTES_MAX),--minutes-max $(MINUTES_MAX)) $(if $(PUBLISHED),--published)'
 
 ##: soak-agents	Run misbehaving task functions on four agents, and check that no agent exits [MINUTES=60]
 .PHONY: soak-agents

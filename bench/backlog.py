@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
+from bench.figures.results import publish
 from taskquorum import Agent, Client, Context, Task
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.process import Process
@@ -177,12 +178,15 @@ def main() -> None:
     if options.agent:
         serve(options.agent)
         return
+    results = {}
     for kind in options.kinds:
         if options.sizes:
             result = measure_size(kind, options.memory_mib)
         else:
             result = measure_flood(kind, options.memory_mib, options.batch)
+        results[kind] = result
         print(json.dumps(result), flush=True)
+    publish(**results)
 
 
 if __name__ == "__main__":

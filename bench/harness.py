@@ -21,11 +21,13 @@ import uvloop
 
 from bench import scenarios
 from bench.cluster import WarmCluster
+from bench.figures.results import publish
 from bench.report import render
 from tests.support.checkout import describe_commit
 from tests.support.proxy import DelayProxy
 
 ROOT = Path(__file__).resolve().parent.parent
+PUBLISHED = ("submits", "delay", "live_tasks", "idle", "memory")
 MARKS: dict[str, tuple[str, Callable[[dict[str, Any]], float], float, str]] = {
     "single submits per second": ("submits", lambda f: f["done_per_s"], 995, "≥"),
     "single submits p99, ms": ("submits", lambda f: f["p99_ms"], 10, "≤"),
@@ -151,6 +153,12 @@ def marks(figures: dict[str, Any]) -> list[dict[str, object]]:
     return rows
 
 
+def _without_curves(figures: Any) -> Any:
+    if not isinstance(figures, dict):
+        return figures
+    return {name: _without_curves(one) for name, one in figures.items() if name not in ("curve", "box", "leader_us")}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--out", type=Path, default=ROOT / "bench" / "out")
@@ -173,6 +181,7 @@ def main() -> None:
         "marks": marks(run.figures),
         "figures": run.figures,
     }
+    publish(marks=result["marks"], **{name: _without_curves(run.figures.get(name)) for name in PUBLISHED})
     given.out.mkdir(parents=True, exist_ok=True)
     (given.out / "bench.json").write_text(json.dumps(result, indent=1))
     (given.out / "bench.html").write_text(render(result))

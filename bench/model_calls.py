@@ -22,6 +22,7 @@ import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+from bench.figures.results import publish
 from taskquorum import Agent, AsyncClient, Context, Task, TaskState
 from tests.integrations.fake_provider import OPENAI_MODEL, FakeProvider
 from tests.integrations.wire_formats import Reply
@@ -166,6 +167,7 @@ class Bench:
             before = self.logged_bytes()
             await run_turns(CHAT_TURNS)
             each = (self.logged_bytes() - before) / CHAT_TURNS
+        publish(log_bytes=each, text_bytes=PROMPT_BYTES + REPLY_BYTES)
         print(f"a turn adds {each:,.0f} bytes to the log, which is {each / (PROMPT_BYTES + REPLY_BYTES):.2f} times its new text")
 
     def logged_bytes(self) -> float:

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import uvloop
 
 from bench.cluster import WarmCluster
+from bench.figures.results import publish
 from bench.processes import cpu_seconds, memory
 from taskquorum import AsyncClient, Task
 from taskquorum_server.process.file_limits import raise_limit
@@ -82,6 +83,7 @@ def main() -> None:
     files_max = raise_limit()
     with WarmCluster(3) as cluster:
         figures = uvloop.run(measure(cluster, options.streams))
+    publish(**figures)
     print(json.dumps({**figures, "open_files_max": files_max}))
 
 

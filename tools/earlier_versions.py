@@ -6,13 +6,9 @@ history and is enough to run their agents.
 A version is compiled once per machine, and its wheel is kept in the cache. The builds are only for tests, so they are made
 cheaply: they share RocksDB and the compiled dependencies with the current version, leave our own crates unoptimised, and contain
 no compiled placement kernels.
-
-Such a build would flatter the current version in a benchmark. With `--baseline` (`make baseline`), the version that `bench.sdk`
-compares with is therefore built as its users had it, optimised and with its own kernels, and installed into build/baseline.
 """
 
 import argparse
-import os
 import shutil
 import subprocess
 import sys
@@ -27,28 +23,21 @@ COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9", "58dda5
 """The released versions, oldest first. 9e414c9 is release 0.6.0, and 58dda50 is release 0.7.0."""
 PREVIOUS: Final = COMMITS[-1]
 INSTALLED: Final = toolchain.ROOT / "build" / "earlier"
-BASELINE: Final = "b6dcb7e"
-BASELINE_INSTALLED: Final = toolchain.ROOT / "build" / "baseline" / BASELINE
 _COMPILED: Final[dict[str, tuple[str, ...]]] = {"none": (), "previous": (PREVIOUS,), "all": COMMITS}
 _WHEELS: Final = f"taskquorum-*-cp{sys.version_info.major}{sys.version_info.minor}-*.whl"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--baseline", action="store_true", help=f"build only {BASELINE}, optimised and with compiled kernels")
     parser.add_argument("--compile", choices=_COMPILED, default="previous", help="the versions to compile (default: previous)")
     options = parser.parse_args()
     progress = Progress()
-    if options.baseline:
-        _compile_missing((BASELINE,), True, progress)
-        _install_baseline(progress)
-        return
     compiled = _COMPILED[options.compile]
-    _compile_missing(compiled, False, progress)
+    _compile_missing(compiled, progress)
     for commit in COMMITS:
         if commit in compiled:
             shutil.rmtree(INSTALLED / commit, ignore_errors=True)
-            _install(commit, False, INSTALLED / commit)
+            _install(commit, INSTALLED / commit)
         elif not (INSTALLED / commit).is_dir():
             _install_sdk(commit)
 
@@ -82,40 +71,31 @@ def _install_sdk(commit: str) -> None:
         (source / "pysrc").replace(INSTALLED / commit)
 
 
-def _install(commit: str, optimised: bool, target: Path) -> None:
+def _install(commit: str, target: Path) -> None:
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
-    subprocess.run([*pip, "--target", str(target), str(_kept_wheel(commit, optimised))], check=True)
+    subprocess.run([*pip, "--target", str(target), str(_kept_wheel(commit))], check=True)
 
 
-def _install_baseline(progress: Progress) -> None:
-    """Installs the baseline unless it is there, and compiles its kernels. Kernels that are already compiled are only loaded."""
-    if not BASELINE_INSTALLED.is_dir():
-        _install(BASELINE, True, BASELINE_INSTALLED)
-    progress.say(f"compiling the kernels of {BASELINE}. The first time, this takes several minutes on one core.")
-    environment = os.environ | {"PYTHONPATH": str(BASELINE_INSTALLED), "NUMBA_CACHE_DIR": ""}
-    subprocess.run([sys.executable, "-m", "taskquorum_server.scheduling.warmup"], env=environment, check=True)
+def _kept_folder(commit: str) -> Path:
+    return toolchain.CACHE / "releases" / commit
 
 
-def _kept_folder(commit: str, optimised: bool) -> Path:
-    return toolchain.CACHE / "releases" / (f"{commit}-optimised" if optimised else commit)
+def _kept_wheel(commit: str) -> Path | None:
+    return next(_kept_folder(commit).glob(_WHEELS), None)
 
 
-def _kept_wheel(commit: str, optimised: bool) -> Path | None:
-    return next(_kept_folder(commit, optimised).glob(_WHEELS), None)
-
-
-def _compile_missing(commits: tuple[str, ...], optimised: bool, progress: Progress) -> None:
+def _compile_missing(commits: tuple[str, ...], progress: Progress) -> None:
     def missing() -> list[str]:
-        return [commit for commit in commits if _kept_wheel(commit, optimised) is None]
+        return [commit for commit in commits if _kept_wheel(commit) is None]
 
     if missing():
         # Call `missing` again under the lock, because another checkout may have compiled some versions while this one was
         # waiting.
         with toolchain.cache_lock(progress):
-            _compile(missing(), optimised, progress)
+            _compile(missing(), progress)
 
 
-def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
+def _compile(commits: list[str], progress: Progress) -> None:
     environment = wheel.cargo_environment() | wheel.MATURIN_ENVIRONMENT
     with tempfile.TemporaryDirectory(dir=toolchain.CACHE, prefix="earlier-") as folder:
         scratch = Path(folder)
@@ -123,13 +103,13 @@ def _compile(commits: list[str], optimised: bool, progress: Progress) -> None:
         # They start from a copy of it, in which the dependencies are already compiled.
         target = scratch / "target"
         for commit in commits:
-            source, kept = scratch / commit, _kept_folder(commit, optimised)
+            source, kept = scratch / commit, _kept_folder(commit)
             extract(commit, source)
             if not target.exists():
                 shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
             progress.say(f"compiling {commit}. Later runs reuse the result from {kept}")
             command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"]]
-            command += ["--out", str(source / "dist"), *([] if optimised else wheel.without_optimisation(source))]
+            command += ["--out", str(source / "dist"), *wheel.without_optimisation(source)]
             progress.run(commit, command, source, environment | {"CARGO_TARGET_DIR": str(target)})
             (built,) = (source / "dist").glob("*.whl")
             kept.mkdir(parents=True, exist_ok=True)

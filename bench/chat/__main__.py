@@ -23,11 +23,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.chat import workload
+from bench.chat.targets import RATIOS
 from bench.chat.workload import System
+from bench.figures.results import publish
 from bench.processes import cpu_seconds
 from bench.sdk import summary
 from bench.sdk.client import Figures
-from bench.sdk.summary import Ratio
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
 from tests.support.waiting import until
@@ -42,17 +43,6 @@ SYSTEMS: Final = {
     "dbos": "on_dbos",
     "dbos_batched": "on_dbos",
 }
-RATIOS: Final = (
-    Ratio(("chat_turn", "cpu_ms"), ("bare", "cpu_ms"), "≤", 1.6),
-    Ratio(("chat_turn", "agent_ms"), ("bare", "cpu_ms"), "≤", 1.0),
-    Ratio(("chat_turn", "updates"), ("unbatched", "updates"), "≥", 1),
-    Ratio(("chat_turn", "agent_ms"), ("unbatched", "agent_ms")),
-    Ratio(("wrapped", "cpu_ms"), ("bare", "cpu_ms")),
-    Ratio(("wrapped", "cpu_ms"), ("dbos", "cpu_ms"), "≤", 1),
-    Ratio(("chat_turn", "cpu_ms"), ("dbos_batched", "cpu_ms")),
-    Ratio(("typescript", "cpu_ms"), ("bare_ai_sdk", "agent_ms")),
-    Ratio(("typescript", "agent_ms"), ("bare_ai_sdk", "agent_ms")),
-)
 RUN_S_MAX: Final = 300
 
 
@@ -142,6 +132,7 @@ def main() -> None:
             for name in summary.in_turn(systems, index):
                 found[name] = asyncio.run(measure(name, given.users, given.turns))
                 print(f"round {index + 1}, {name}: {summary.listed(found[name])}", flush=True)
+    publish(users=given.users, rounds=rounds)
     titles = {figure: figure for figures in rounds[0].values() for figure in figures}
     print("", *summary.report(rounds, titles, RATIOS), sep="\n")
 

@@ -13,6 +13,7 @@ from typing import Final
 import uvloop
 
 from bench.cluster import WarmCluster
+from bench.figures.results import publish
 from bench.processes import cpu_seconds
 from bench.streams import follow
 from taskquorum import Agent, AsyncClient, Context, Task
@@ -76,6 +77,7 @@ def main() -> None:
     logging.disable(logging.WARNING)  # The agent reports each task that it stops at the end.
     with WarmCluster(3) as cluster:
         costs_us = uvloop.run(measure(cluster))
+    publish(update_us=costs_us)
     print(f"µs of the leader's CPU for an update: {statistics.median(costs_us):.0f} ({min(costs_us):.0f} to {max(costs_us):.0f})")
 
 

@@ -26,6 +26,7 @@ from typing import Final
 from bench.distance import network, systems
 from bench.distance.operations import Rows, Site, timed
 from bench.distance.systems import URLS, Keys
+from bench.figures.results import publish
 from bench.sdk.summary import in_turn
 from tests.support.process import Process
 from tests.support.seaweedfs import is_isolated, isolated
@@ -98,9 +99,12 @@ def main() -> None:
             for name in in_turn(["taskquorum", "etcd"] if given.etcd else ["taskquorum"], index):
                 for cell, samples in asyncio.run(measure(name, given.etcd, only, round_trip_s)).items():
                     medians[cell].append(statistics.median(samples))
+    rows = dict.fromkeys(row for row, _ in medians)
+    round_trips = {row: [statistics.median(medians[row, column]) / round_trip_s for column in COLUMNS] for row in rows}
+    publish(round_trips=round_trips)
     print(f"{f'round trips of {given.round_trip_ms:g} ms':40}" + "".join(f"{column:>15}" for column in COLUMNS))
-    for row in dict.fromkeys(row for row, _ in medians):
-        print(f"{row:40}" + "".join(f"{statistics.median(medians[row, column]) / round_trip_s:15.2f}" for column in COLUMNS))
+    for row, cells in round_trips.items():
+        print(f"{row:40}" + "".join(f"{cell:15.2f}" for cell in cells))
 
 
 if __name__ == "__main__":

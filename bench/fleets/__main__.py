@@ -1,7 +1,10 @@
 """Runs jobs on fleets of unequal agents, and compares them with a plain shared queue: `python -m bench.fleets --seeds 1,2,3`.
 
 Each fleet has a real node of its own. The agents sleep instead of working, and report a constant load, because they stand for
-separate machines. A seed takes about three minutes, or two seconds with `--virtual`. bench/README.md explains the figures.
+separate machines. A seed takes about three minutes, or two seconds with `--virtual`.
+
+The figures are geometric means of a job's time, relative to a simulated queue without latency in which the oldest task goes to a
+random free slot. `choices` replays the real placements without latency too.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from unittest import mock
 
+from bench.figures.results import publish
 from bench.fleets.measure import Result, VirtualSystem, measure, summary
 from bench.fleets.real import RealSystem
 from bench.fleets.scenarios import Fleet
@@ -45,7 +49,9 @@ def main() -> None:
         with constant_load, ThreadPoolExecutor(options.parallel) as pool:
             found = list(pool.map(on_real_node, fleets))
     print(f"{'':14} {'real':>6} {'choices':>8}")
-    for result in summary([result for results in found for result in results]).values():
+    rows = summary([result for results in found for result in results])
+    publish(rows={row: result.real for row, result in rows.items()})
+    for result in rows.values():
         print(f"{result.row:14} {result.real:6.2f} {result.choices:8.2f}")
 
 

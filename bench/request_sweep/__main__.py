@@ -2,7 +2,9 @@
 
 Each case is sent at its largest legal size and far beyond it, both valid and with an error at the start and at the end, and once
 at a tenth of the legal size. Then several of the largest requests are sent at once, and all nodes are killed and restarted. Every
-node may allocate 1.5 GiB more than an idle one. The exit code is 1 if a figure misses its target.
+node may allocate 1.5 GiB more than an idle one. The exit code is 1 if a case crashes a node, blocks the event loop for
+more than 100 ms of CPU time, or takes more than 15 times the CPU time or memory of a request a tenth as large. That smaller
+request counts as at least 10 ms and 16 MiB.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Runs one scheduling benchmark: `python -m bench.scheduling SET --data DIR --json OUT`.
 
-bench/README.md has the results. The exit code is 2 if the input cannot be read, and otherwise 0, even if
+The exit code is 2 if the input cannot be read, and otherwise 0, even if
 targets are missed.
 """
 

@@ -5,8 +5,16 @@
     python -m bench.sdk --only throughput                  # A short trial of this version alone, with CPU time by thread
 
 Every system gets new servers for each run, two workers with 100 slots each, and one client with 2,000 tasks in flight. It syncs
-every write, and deletes old results during the run. `baseline` is the earlier version that `make baseline` builds, and `tenfold`
-is this version with ten times as many stored tasks. docs/reference/performance.md and bench/README.md describe the method.
+every write, and deletes old results during the run. `tenfold` is taskquorum with ten times as many stored tasks.
+Every second round reverses the order of the systems, and child processes are counted. `NOT SUSTAINED` means that a system deleted
+fewer than 90 % as many tasks as it ran, or that no taskquorum node flushed its state.
+
+* `taskquorum` has default settings, except for retention. In runs under 60 seconds, `flush_dirty_ms` is half of the run.
+* `nats` runs with `sync_interval: always`, and with all leaders on the clients' server. Tasks and results use two replicated
+  streams. It needs `nats-server` 2.11 or newer.
+* `pgqueuer` takes batches of 50 from PostgreSQL with two standbys and quorum commit. It needs Debian's `postgresql`.
+* `celery` prefetches 100 tasks and acknowledges late, without a pool or uvloop. It needs `redis-server` or `valkey-server`, which
+  runs with `appendfsync always` and no replica.
 """
 
 from __future__ import annotations
@@ -19,6 +27,7 @@ import traceback
 from pathlib import Path
 from typing import Final
 
+from bench.figures.results import publish
 from bench.harness import machine
 from bench.sdk import summary, trial
 from bench.sdk.client import Figures
@@ -95,6 +104,8 @@ def main() -> int:
     finally:
         # An interrupted benchmark still reports the runs that it has finished.
         print("", *summary.report(rounds), sep="\n")
+    if not failed and len(versions) == len(given.systems):
+        publish(versions=versions, rounds=rounds)
     return int(failed)
 
 

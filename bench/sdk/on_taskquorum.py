@@ -1,4 +1,4 @@
-"""The client and the agent for taskquorum. They use only the public SDK, as it has been since the baseline."""
+"""The client and the agent for taskquorum. They use only the public SDK."""
 
 from __future__ import annotations
 

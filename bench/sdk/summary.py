@@ -66,7 +66,6 @@ RATIOS: Final = (
     Ratio(("taskquorum", "tasks_per_s"), ("nats", "tasks_per_s"), "≥", 1.2),
     Ratio(("taskquorum", "server_cpu_us"), ("nats", "server_cpu_us"), "≤", 1.0),
     Ratio(("taskquorum", "round_trip_ms"), ("nats", "round_trip_ms"), "≤", 1.0),
-    Ratio(("taskquorum", "tasks_per_s"), ("baseline", "tasks_per_s"), "≥", 1.8),
     Ratio(("tenfold", "tasks_per_s"), ("taskquorum", "tasks_per_s"), "≥", 0.8),
     Ratio(("taskquorum", "tasks_per_s"), ("pgqueuer", "tasks_per_s")),
     Ratio(("taskquorum", "tasks_per_s"), ("celery", "tasks_per_s")),

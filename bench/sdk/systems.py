@@ -7,10 +7,9 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,7 +21,6 @@ from tests.support.ports import held_ports
 from tests.support.postgres import Postgres, programs
 from tests.support.process import Process
 from tests.support.waiting import until
-from tools.earlier_versions import BASELINE, BASELINE_INSTALLED
 
 NATS_VERSION_MIN: Final = (2, 11)
 """Older servers either ignore `sync_interval: always` or cannot move a leader to a chosen server."""
@@ -49,22 +47,16 @@ class System:
     """Describes the installed servers and clients, or raises MissingError."""
     start: Callable[[float], AbstractContextManager[Servers]]
     """Starts the servers for a run of the given number of seconds."""
-    environment: Mapping[str, str] = field(default_factory=dict)
     stored_factor: int = 1
     fill_s_max: float = 600.0
     """How long to run tasks, at most, until the system holds enough of them to start deleting."""
 
 
 @contextlib.contextmanager
-def _nodes(environment: Mapping[str, str], seconds: float) -> Iterator[Servers]:
+def _nodes(seconds: float) -> Iterator[Servers]:
     # A run that is shorter than a minute flushes more often, so that it still contains the cost of flushing.
     cluster = WarmCluster(3, settings=f"[node]\nflush_dirty_ms = {max(100, round(1000 * min(FLUSH_EVERY_S, seconds / 2)))}\n")
-    for node in cluster.nodes.values():
-        node.environment = dict(environment)
     with cluster:
-        if environment:
-            # The baseline also loads its kernels on followers, and they must not do that during a measurement.
-            until(lambda: all(node.has_machine_code() for node in cluster.alive), "all nodes have loaded their kernels", 120)
         yield Servers(cluster.servers, [node.pid for node in cluster.alive])
 
 
@@ -121,12 +113,6 @@ def _own_version() -> str:
     return f"commit {describe_commit('--dirty') or 'unknown'}"
 
 
-def _baseline_version() -> str:
-    if not BASELINE_INSTALLED.is_dir():
-        raise MissingError(f"{BASELINE_INSTALLED} does not exist. Run `make baseline`.")
-    return f"commit {BASELINE}, with its own SDK"
-
-
 def _nats_versions() -> str:
     version = _version_of(_program("nats-server"))
     if tuple(map(int, version.split("."))) < NATS_VERSION_MIN:
@@ -166,14 +152,12 @@ def _package(name: str) -> str:
         raise MissingError(f"{name} is not installed. Run `pip install -r tools/requirements/peers.txt`.") from None
 
 
-_BASELINE: Final = {"PYTHONPATH": str(BASELINE_INSTALLED)}
 SYSTEMS: Final = {
     system.name: system
     for system in (
-        System("taskquorum", "on_taskquorum", _own_version, partial(_nodes, {})),
+        System("taskquorum", "on_taskquorum", _own_version, _nodes),
         System("nats", "on_nats", _nats_versions, _nats),
-        System("baseline", "on_taskquorum", _baseline_version, partial(_nodes, _BASELINE), _BASELINE),
-        System("tenfold", "on_taskquorum", _own_version, partial(_nodes, {}), stored_factor=10),
+        System("tenfold", "on_taskquorum", _own_version, _nodes, stored_factor=10),
         System("pgqueuer", "on_pgqueuer", _postgres_versions, _postgres),
         System("celery", "on_celery", _redis_versions, _redis, fill_s_max=5.0),
     )

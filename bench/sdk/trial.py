@@ -24,7 +24,7 @@ MEASUREMENTS: Final = ("round_trip", "graphs", "throughput")
 RESPONSE_S: Final = 120.0
 """Time that the client may take for a request, beyond the duration of the load that it was asked for."""
 RETENTION_START_S: Final = 45
-"""The baseline starts deleting 30 seconds after its election."""
+"""The longest wait until a system starts to delete tasks."""
 
 
 class Client:
@@ -74,7 +74,7 @@ def started(system: System, address: str, stored: int) -> Iterator[tuple[Client,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env=child_environment() | dict(system.environment),
+            env=child_environment(),
             preexec_fn=end_with_parent,
         )
         stack.enter_context(process)
@@ -82,7 +82,7 @@ def started(system: System, address: str, stored: int) -> Iterator[tuple[Client,
         client = Client(process)
         # The client responds once it has created the streams or tables that the workers need.
         client.ask("counters")
-        workers = [Process([*program, "worker", address], log, system.environment) for _ in range(WORKERS)]
+        workers = [Process([*program, "worker", address], log) for _ in range(WORKERS)]
         stack.callback(stop_all, workers, 5.0)
         for worker in workers:
             worker.start()

@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from bench.figures.results import publish
 from bench.harness import ROOT, commit, machine
 from bench.targets import faults, many_nodes, page, under_load, utilisation
 from bench.targets.table import Result, Target
@@ -67,6 +68,7 @@ def write_reports(results: Sequence[Result], out: Path) -> None:
     host = machine()
     date = datetime.now(UTC).isoformat(timespec="seconds")
     report = {"date": date, "commit": commit(), "machine": host, "results": list(map(to_json, results))}
+    publish(results=report["results"])
     (out / "targets.json").write_text(json.dumps(report, indent=1))
     where = f"{date} · commit {report['commit']} · {host['cpu']}, {host['cores']} cores, shared by the nodes and the load"
     (out / "targets.html").write_text(page.render(results, where), encoding="utf-8")

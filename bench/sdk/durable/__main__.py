@@ -22,10 +22,11 @@ from typing import Final
 
 import uvloop
 
+from bench.figures.results import publish
 from bench.sdk import summary
 from bench.sdk.client import Figures, tune_collector
+from bench.sdk.durable.targets import RATIOS
 from bench.sdk.durable.workloads import WORKLOADS
-from bench.sdk.summary import Ratio
 from tests.support.seaweedfs import is_isolated, isolated
 
 EARLIER: Final = Path("build/earlier/a3fc37f").absolute()
@@ -36,19 +37,6 @@ SYSTEMS: Final[dict[str, tuple[str, object]]] = {
     "restate": ("on_restate", None),
     "earlier": ("on_taskquorum", {"PYTHONPATH": str(EARLIER)}),
 }
-RATIOS: Final = (
-    Ratio(("taskquorum", "steps_per_s"), ("dbos3", "steps_per_s"), "≥", 10),
-    Ratio(("taskquorum", "steps_per_s"), ("dbos1", "steps_per_s"), "≥", 6),
-    Ratio(("taskquorum", "step_ms"), ("dbos3", "step_ms"), "≤", 0.7),
-    Ratio(("taskquorum", "turns_per_s"), ("dbos1", "turns_per_s"), "≥", 1),
-    Ratio(("taskquorum", "steps_per_s"), ("restate", "steps_per_s"), "≥", 3),
-    Ratio(("taskquorum", "turns_per_s"), ("restate", "turns_per_s"), "≥", 1.5),
-    Ratio(("taskquorum", "step_ms"), ("restate", "step_ms")),
-    Ratio(("taskquorum", "signal_working_ms"), ("taskquorum", "signal_waiting_ms"), "≤", 2),
-    Ratio(("taskquorum", "token_us"), ("dbos1", "token_us")),
-    Ratio(("taskquorum", "token_us"), ("earlier", "token_us"), "≤", 0.4),
-    Ratio(("taskquorum", "first_token_ms"), ("earlier", "first_token_ms"), "≤", 1),
-)
 
 
 async def measure(name: str, only: list[str], seconds: float) -> Figures:
@@ -88,6 +76,7 @@ def main() -> None:
         for name in summary.in_turn(systems, index):
             found[name] = uvloop.run(measure(name, only, given.seconds))
             print(f"round {index + 1}, {name}: {summary.listed(found[name])}", flush=True)
+    publish(rounds=rounds)
     print("", *summary.report(rounds, {name: name for name in rounds[0][systems[0]]}, RATIOS), sep="\n")
 
 

@@ -1,4 +1,4 @@
-"""Measures sessions on real nodes: `python -m bench.sessions [start] [length] [memory] [plain-memory] [erasure] [kills]`.
+"""Measures sessions on real nodes: `python -m bench.chat.sessions [start] [length] [memory] [plain-memory] [erasure] [kills]`.
 
 The exit code is 1 if a turn was lost, repeated or out of order, or if a deleted session's text stays on disk. `kills` takes about
 three minutes, most of which is spent waiting for leases to expire.

@@ -1,4 +1,4 @@
-"""Measures the calls that a chat product makes on sessions: `python -m bench.conversations [list] [pages] [split]`.
+"""Measures the calls that a chat product makes on sessions: `python -m bench.chat.conversations [list] [pages] [split]`.
 
 Each figure is a ratio of two alternating measurements on single nodes.
 """
@@ -13,9 +13,9 @@ from functools import partial
 from statistics import median
 from typing import Final
 
+from bench.chat.sessions import TEXT, Agents
 from bench.cluster import WarmCluster
 from bench.processes import cpu_seconds
-from bench.sessions import TEXT, Agents
 from taskquorum import AsyncClient, Task
 from tests.support.cluster import Cluster
 

@@ -1,4 +1,4 @@
-"""Measures a node with a budget for each of many customers: `python -m bench.customers [--customers 500000]`.
+"""Measures a node with a budget for each of many customers: `python -m bench.chat.customers [--customers 500000]`.
 
 It reports the CPU time of an empty inbox, and the longest apply while all budgets change and renew. It needs Linux, and
 libfaketime to move the node's clock to the next day.

@@ -1,0 +1,1 @@
+"""The list of benchmarks, their stored results, and the tables that the manual shows of them."""
