@@ -8,6 +8,9 @@ theme:
   font: false
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
 
+not_in_nav: |
+  operations/upgrade-notes-before-0.6.md
+
 extra_css: [stylesheets/tables.css]
 
 markdown_extensions:
@@ -130,5 +133,5 @@ nav:
       - internals/scheduler.md
       - internals/invariants.md
       - internals/testing.md
-      - internals/failpoints.md
+      - internals/releasing.md
       - internals/history-format.md

@@ -1,4 +1,4 @@
-"""Clusters whose nodes have failpoints, which can be set at startup or at run time (docs/internals/failpoints.md)."""
+"""Clusters whose nodes have failpoints, which can be set at startup or at run time (docs/internals/testing.md)."""
 
 import re
 import socket

@@ -152,7 +152,8 @@ class Reader:
             "PYTHONUNBUFFERED": "1",
             "NO_PROXY": "127.0.0.1,localhost",
             "no_proxy": "127.0.0.1,localhost",
-            "TASKQUORUM_SERVER": node.url,
+            # The quick start exports a list of addresses, so every page must work with one.
+            "TASKQUORUM_SERVER": f"{node.url},{node.url}",
             **environment,
         }
         self._agents: list[Command] = []

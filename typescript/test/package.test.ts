@@ -45,12 +45,13 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
   writeFileSync(join(folder, "package.json"), '{"type": "module"}');
   run(folder, ["npm", "install", "--offline", "--no-audit", "--silent", archive]);
   const example = (page: string) => /```ts\n(.*?)```/s.exec(read(`docs/${page}.md`))?.[1];
-  writeFileSync(join(folder, "routes.ts"), `${example("reference/chat")}`);
   const program = `${example("guides/typescript")}
-    import { resume, send } from "./routes.js";
+    import { chatResponse } from "taskquorum/chat";
+    const send = async (session: string) => chatResponse(client, (await client.submit("chat", "Hello", { session })).id);
+    const resume = async (session: string) => chatResponse(client, (await client.session(session))?.newest_turn);
     // @ts-expect-error
     const wrong = () => client.submit("echo", 1, { when_busy: "never" });
-    for (const response of [await resume("a"), await send("a", "1", "Hello"), await resume("a")]) {
+    for (const response of [await resume("a"), await send("a"), await resume("a")]) {
       console.log(response.status);
       await response.body?.cancel();
     }`;

@@ -39,7 +39,6 @@ NOT_RUN_HERE = {
     "operations/mirror.md",  # It needs PostgreSQL. tests/mirror covers its options and queries.
     "operations/blob-storage.md",  # It needs a bucket.
     "reference/performance.md",  # test_targets.py runs Locust with a token.
-    "internals/failpoints.md",  # It needs a special build.
     "reference/api.md",  # The remaining pages are generated from the code.
     "reference/cli.md",
     "reference/configuration.md",

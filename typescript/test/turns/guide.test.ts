@@ -28,6 +28,7 @@ const guide = PAGES.map((page) => readFileSync(join(ROOT, `docs/${page}.md`), "u
 for (const [, name = "", code = ""] of guide.matchAll(/```\w+ title="(.+?)"\n(.*?)```/gs)) {
   writeFileSync(join(folder, name), code.replace("@/sign-in", "./sign-in.js"));
 }
+for (const name of ["recipes.py", "recipes.ts"]) cpSync(join(ROOT, "examples/chat", name), join(folder, name));
 writeFileSync(join(folder, "sign-in.ts"), 'export const signedIn = async (_request: Request) => "ann";');
 writeFileSync(join(folder, "sign_in.py"), 'import fastapi, typing\nUser = typing.Annotated[str, fastapi.Depends(lambda: "ann")]');
 const tsc = (...args: string[]) =>

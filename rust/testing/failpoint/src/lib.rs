@@ -1,4 +1,4 @@
-//! Failpoints: named places in the code where a test can make a node crash, panic, sleep or fail (docs/internals/failpoints.md).
+//! Failpoints: named places in the code where a test can make a node crash, panic, sleep or fail (docs/internals/testing.md).
 //!
 //! A failpoint is a single line, `failpoint::point!("crate::file::place")`. Without the cargo feature `failpoints` it expands to
 //! nothing, so neither the branch nor the name is in the binary. With the feature, the `fail` crate decides at run time. It is
