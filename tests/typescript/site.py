@@ -26,7 +26,7 @@ class Scripted:
     def __init__(self, events):
         self.events = events
 
-    async def get(self, task_id, local=False):
+    async def get(self, task_id):
         return None
 
     async def follow(self, task_id, descendants):

@@ -64,13 +64,9 @@ export class Client {
     return this.#send(call, { method: "POST", path: "/tasks/distributed", headers: traceHeaders(), isSafe: true }, task);
   }
 
-  /** Returns the current state of a task. With `local`, the node responds from its own copy, which may be out of date. */
-  async get<Result = unknown, Data = unknown>(
-    id: TaskId<Result>,
-    { local, signal }: { local?: boolean } & Abortable = {},
-  ): Promise<Task<Result, Data>> {
-    const query = { consistency: local ? "local" : undefined };
-    return this.#send(describe("get", id, signal), { method: "GET", path: path`/tasks/distributed/${id}`, query });
+  /** Returns the current state of a task. */
+  async get<Result = unknown, Data = unknown>(id: TaskId<Result>, { signal }: Abortable = {}): Promise<Task<Result, Data>> {
+    return this.#send(describe("get", id, signal), { method: "GET", path: path`/tasks/distributed/${id}` });
   }
 
   /**

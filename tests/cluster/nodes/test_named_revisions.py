@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from taskquorum import AsyncClient, ServerUnreachableError, Task
+from taskquorum.integrations.ai_sdk import chat_stream
 from tests.support.fleet import double, fleet_of, sibling
 
 pytestmark = pytest.mark.cluster
@@ -23,6 +25,18 @@ def test_a_node_that_lacks_the_revision_does_not_respond_from_its_own_state(node
     named = {"Taskquorum-Min-Revision": str(leader.call("PUT", "/state/colour", {"value": "new"}).body["revision"])}
     assert follower.call("GET", "/state/colour", **named).status == 503
     assert leader.call("GET", "/state/colour", **named).body["value"] == "new"
+
+
+async def test_a_chat_stream_does_not_open_for_a_task_that_only_an_outdated_node_still_has(nodes, links):
+    follower = nodes.follower()
+    async with AsyncClient(nodes.leader().url) as current, AsyncClient(follower.url, timeout_s=1) as outdated:
+        task = await current.submit(Task("without-agent"))
+        await current.cancel(task.id)
+        assert follower.call("GET", f"/tasks/distributed/{task.id}").status == 200
+        links.cut.add(follower.name)
+        await current.delete_task(task.id)
+        with pytest.raises(ServerUnreachableError):
+            await chat_stream(outdated, task.id)
 
 
 def test_a_revision_from_another_cluster_gives_the_newest_state(shared):

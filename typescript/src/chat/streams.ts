@@ -33,7 +33,8 @@ export async function chatResponse(
   taskId: string | null | undefined,
   { errorText }: ChatOptions = {},
 ): Promise<Response> {
-  if (!taskId || !(await exists(client, taskId))) return new Response(null, { status: 204 });
+  const exists = taskId && (await unlessMissing(client.get(taskId).then(() => true)));
+  if (!exists) return new Response(null, { status: 204 });
   const reply = new Reply(errorText ?? (() => "The reply could not be completed."));
   const closed = new AbortController();
   const events = client.follow(taskId, { descendants: true, signal: closed.signal });
@@ -58,12 +59,6 @@ export async function chatResponse(
     cancel: () => closed.abort(),
   });
   return new Response(body, { headers: HEADERS });
-}
-
-/** Any node's copy shows that a task exists, so only a missing task needs a linearizable read. */
-async function exists(client: Client, taskId: string): Promise<boolean> {
-  const find = (local: boolean) => unlessMissing(client.get(taskId, { local }).then(() => true));
-  return (await find(true)) ?? (await find(false)) ?? false;
 }
 
 export async function unlessMissing<T>(request: Promise<T>): Promise<T | undefined> {

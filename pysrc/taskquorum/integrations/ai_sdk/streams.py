@@ -49,10 +49,7 @@ async def chat_stream(
         NotFoundError: The task does not exist. A route that resumes a reply should then respond with the status 204.
     """
     require_async(client)
-    try:
-        await client.get(task_id, local=True)  # Any copy shows that the task exists. The stream itself is linearizable.
-    except NotFoundError:
-        await client.get(task_id)
+    await client.get(task_id)
     return _stream(client, task_id, Reply(error_text or (lambda _: "The reply could not be completed.")))
 
 
