@@ -219,6 +219,40 @@ def test_outside_a_turn_batches_are_opt_in(site, busy, transport):
         assert len(found) < 40
 
 
+class LimitedBody(httpx2.AsyncByteStream):
+    def __init__(self, body):
+        self._body = body
+
+    async def __aiter__(self):
+        async with asyncio.timeout(1):
+            async for data in self._body:
+                yield data
+
+    async def aclose(self):
+        await self._body.aclose()
+
+
+class WithDeadline(httpx2.AsyncHTTPTransport):
+    async def handle_async_request(self, request):
+        response = await super().handle_async_request(request)
+        response.stream = LimitedBody(response.stream)
+        return response
+
+
+def test_a_deadline_in_the_transport_ends_the_reply_without_another_attempt(site, provider, busy):
+    async def loop(turn):
+        async with openai.durable(AsyncOpenAI(http_client=httpx2.AsyncClient(transport=WithDeadline())), retry=1) as client:
+            await turn.respond(client.chat.completions.create(model="gpt-4o", messages=turn.messages, stream=True))
+
+    async def chat(ctx, data):
+        return await openai.chat_turn(ctx, data, loop)
+
+    with Gate(provider, "w30."):
+        task = site.finish(start(site, chat))
+    assert (task.status, task["attempts"], len(provider.requests)) == ("completed", 1, 1)
+    assert task.result["metadata"]["ended"] == "failed"
+
+
 def test_a_stream_that_is_closed_in_a_batch_leaves_nothing_running(site, provider, monkeypatch):
     monkeypatch.setattr(batch_clock, "STREAMS_MIN", 1)
 

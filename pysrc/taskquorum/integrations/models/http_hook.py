@@ -22,7 +22,7 @@ from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
-from taskquorum.integrations.models.text_batches import TextBatches
+from taskquorum.integrations.models.text_batches import TextBatches, can_batch
 from taskquorum.integrations.models.text_deltas import Chunk
 from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
@@ -164,7 +164,7 @@ def follow(response: Any, exchange: Exchange, batches_for: Context | None = None
         nonlocal batches
         loop = running_loop()
         reads = fair_reads(loop) if loop is not None and exchange.is_stream else None
-        if reads is not None and batches_for is not None:
+        if reads is not None and batches_for is not None and can_batch(response):
             batches = TextBatches(batches_for, exchange.api, response)
         count = 0
         chunks = read_chunks(*arguments, **options)

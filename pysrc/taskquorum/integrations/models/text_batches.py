@@ -171,6 +171,15 @@ class TextBatches:
             self._is_due.set()
 
 
+def can_batch(response: Any) -> bool:
+    """Returns whether the body comes straight from httpx's own transport.
+
+    Other code, such as a timeout around the whole body, may rely on staying in the asyncio task that has begun to read.
+    """
+    body = getattr(response.stream, "_stream", None)
+    return type(body).__module__.endswith("._transports.default")
+
+
 def _own_socket(response: Any) -> Any:
     """Returns the socket that carries only this response, or None if there is none or it cannot be watched."""
     network = response.extensions.get("network_stream")
