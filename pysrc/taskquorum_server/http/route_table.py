@@ -29,7 +29,7 @@ EVENTS: Final = ("text/event-stream",)
 """The media type of routes that stream when `follow` is set."""
 RESUMES: Final = {"Last-Event-ID": "The `id` of the last message received. The stream resumes after it."}
 SEEN: Final = {"If-None-Match": "The `ETag` of an earlier response. If nothing has changed, the response is a 304."}
-_MIN_REVISION: Final = {MIN_REVISION_HEADER: "A revision that is new enough. A node that has it responds from its own state."}
+_MIN_REVISION: Final = {MIN_REVISION_HEADER: "A revision that is new enough, in digits. It can save asking the leader."}
 CONDITIONS: Final = {
     "If-Match": 'The key\'s revision in quotes, such as "7", or `*` for any revision of a key that exists.',
     "If-None-Match": "With `*`, the request succeeds only if the object does not exist.",
