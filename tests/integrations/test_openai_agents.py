@@ -1,8 +1,10 @@
 """Tests runs of the OpenAI Agents SDK inside tasks, with the real OpenAI client against the fake provider."""
 
 import asyncio
+import contextlib
 import runpy
 import ssl
+import threading
 import time
 from collections import Counter
 from pathlib import Path
@@ -36,6 +38,7 @@ from taskquorum import Task, TaskFailed
 from taskquorum.integrations.openai_agents import make_runs_durable
 from taskquorum.testing import InputRequired, TaskEnvironment
 from tests.integrations.fake_provider import TEXT
+from tests.support.replaying import Site
 
 MODEL = "gpt-4o"
 both_kinds = pytest.mark.parametrize("streamed", [False, True])
@@ -340,6 +343,25 @@ def test_a_cancelled_run_goes_no_further_in_a_replay(provider, mode, runs):
     task = environment()
     assert task.run(cancel_after_deltas(Agent("guide", model=MODEL, tools=[refund]), [], mode=mode))[1:] == [True, None]
     assert task.attempts == 2 and len(done) == runs and len(provider.requests) == 1
+
+
+def test_a_task_that_is_cancelled_inside_a_tool_reports_no_failed_tool(provider, cluster, caplog):
+    began = threading.Event()
+
+    @function_tool
+    async def refund(city: str, reason: str) -> None:
+        began.set()
+        await asyncio.sleep(3600)
+
+    async def ask(ctx, _):
+        await Runner.run(Agent("guide", model=MODEL, tools=[refund]), "Why?")
+
+    with contextlib.closing(Site(cluster, is_strict=True)) as site:
+        task_id = site.submit(ask)
+        assert began.wait(60)
+        site.client.cancel(task_id)
+        assert site.finish(task_id).status == "cancelled"
+    assert "the tool has failed" not in caplog.text
 
 
 def test_a_cancel_applies_only_to_its_own_run_wherever_the_agent_crashes(provider):

@@ -95,15 +95,16 @@ class Cancellations:
     async def _unwind(self, call: DurableCall) -> bool:
         """Waits until a cancelled step has cleaned up. Returns whether it caught the cancellation and produced an outcome."""
         ledger = self._ledger
-        assert call.task is not None
+        task = call.task  # The call forgets its task if the attempt ends meanwhile.
+        assert task is not None
         call.is_unwinding = True
         self.unwinding[call] = None
         ledger.moved_at = ledger.loop.time()
         try:
-            while not call.task.done():
-                call.task.cancel()
+            while not task.done():
+                task.cancel()
                 ended: asyncio.Future[None] = EngineFuture(loop=ledger.loop)
-                call.task.add_done_callback(lambda _, ended=ended: ended.done() or ended.set_result(None))  # type: ignore[misc]
+                task.add_done_callback(lambda _, ended=ended: ended.done() or ended.set_result(None))  # type: ignore[misc]
                 with contextlib.suppress(asyncio.CancelledError):
                     await ended
         finally:
