@@ -33,6 +33,11 @@ _TASK_FIELDS: Final = (
 )
 
 
+def _has_caught_cancellation(task: Mapping[str, Any]) -> bool:
+    """Returns whether a task has completed after it was cancelled. Only its events still show that."""
+    return [event["type"] for event in task["events"][-2:]] == ["cancelling", "completed"]
+
+
 class StepCalls(ClientBase):
     """Methods for a task's steps."""
 
@@ -183,7 +188,7 @@ class StepCalls(ClientBase):
         """
         task = await self._task(task_id)
         for _ in range(_READS_MAX):
-            journal, before, task = await self._journal(task_id), task, await self._task(task_id)
+            journal, before, task = await self._journal(task_id), task, await self._task(task_id, include="events")
             if task["revision"] == before["revision"]:
                 break
         inputs: dict[str, Any] = {}
@@ -202,6 +207,8 @@ class StepCalls(ClientBase):
                 keys[key] = await self._value(state_path(key), params, "value") if revision else None
         journal["items"] = [row for row in journal["items"] if not is_input_row(row) or is_detail_row(row)]
         shown = {name: task[name] for name in _TASK_FIELDS if name in task}
+        if _has_caught_cancellation(task):
+            shown["cancel_requested"] = True
         if task["join"] and not task["attempts"]:
             shown["members"] = await self._member_ids(task_id)
         items, missing = await self._session_items_of(task, journal["items"])
@@ -235,8 +242,8 @@ class StepCalls(ClientBase):
                 missing.append(session_ranges.describe_change(recorded))
         return found, missing
 
-    async def _task(self, task_id: str) -> Mapping[str, Any]:
-        task: Mapping[str, Any] = await self._value(f"/tasks/distributed/{segment(task_id)}", {})
+    async def _task(self, task_id: str, **params: str) -> Mapping[str, Any]:
+        task: Mapping[str, Any] = await self._value(f"/tasks/distributed/{segment(task_id)}", params)
         return task
 
     async def _value(self, path: str, params: Mapping[str, str], member: str | None = None) -> Any:

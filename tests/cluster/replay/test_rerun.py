@@ -6,12 +6,13 @@ import dataclasses
 import json
 import subprocess
 import sys
+import threading
 import uuid
 
 import pytest
 
 from taskquorum import Agent, StepFailed, Task, TaskFailed, current
-from taskquorum.testing import LocalCluster, ReplayMismatch, TaskEnvironment, rerun
+from taskquorum.testing import LocalCluster, ReplayMismatch, TaskEnvironment, replay, rerun
 
 pytestmark = pytest.mark.cluster
 
@@ -312,3 +313,28 @@ def test_the_command_reports_and_writes_nothing_to_the_cluster(node, recorded, t
     page = (tmp_path / "page.html").read_text("utf-8")
     assert "&lt;b&gt;größer" in page and "<b>größer" not in page
     assert node.client.list().items == before
+
+
+def test_a_task_that_has_caught_its_cancellation_is_not_taken_for_changed_code(node):
+    began = threading.Event()
+
+    async def hang():
+        began.set()
+        await asyncio.sleep(3600)
+
+    async def catches(ctx, _):
+        try:
+            return await ctx.step("hang", hang)
+        except asyncio.CancelledError:
+            return "partial"
+
+    catching = Agent(strict_replay=True)
+    catching.add("catches", catches)
+    node.start_agent(catching)
+    task_id = node.client.submit(Task("catches")).id
+    assert began.wait(60)
+    node.client.cancel(task_id)
+    assert node.client.wait(task_id, timeout_s=60).result == "partial"
+    report = replay(node.client.history(task_id), catching)
+    assert (report.verdict, report.result) == ("same", "partial")
+    assert "was stopped" in rerun(task_id, catching, max_cost=0, client=node.client).tasks[0].reason
