@@ -287,7 +287,7 @@ def test_the_command_line_writes_lists_waits_and_deletes(site, name):
 
 @pytest.mark.slow
 def test_too_many_sessions_to_sort_are_refused_and_a_longer_prefix_helps():
-    with Cluster(1) as cluster, Client(cluster.nodes[0].url) as client:
+    with Cluster(1) as cluster, Client(cluster.leader().url) as client:
         client.submit_many([Task("without-agent", session=f"user-{number}/chat") for number in range(10_001)])
         with pytest.raises(InvalidError, match="longer prefix") as refused:
             list(client.sessions(prefix="user-", order="used"))
