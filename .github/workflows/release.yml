@@ -1,4 +1,4 @@
-# Builds, tests and publishes the version of a tag. CONTRIBUTING.md describes the setup.
+# Builds, tests and publishes the version of a tag. docs/internals/releasing.md describes the setup.
 name: release
 on:
   push:
@@ -20,7 +20,7 @@ jobs:
         run: |
           version=$(python3 -c 'import tomllib; print(tomllib.load(open("Cargo.toml", "rb"))["workspace"]["package"]["version"])')
           test "$GITHUB_REF_NAME" = "v$version" || { echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has $version."; exit 1; }
-          test -n "$IMAGE" || { echo "Set the repository variable IMAGE, as CONTRIBUTING.md describes."; exit 1; }
+          test -n "$IMAGE" || { echo "Set the repository variable IMAGE, as docs/internals/releasing.md describes."; exit 1; }
 
   ci:
     needs: version

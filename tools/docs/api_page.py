@@ -28,8 +28,8 @@ after the operation ids below, which stay the same between releases.
 - **Reads.** Reads are linearizable unless you pass `consistency=local`. The `Taskquorum-Revision` header gives the revision of
   the state that was read or written. If you know a revision that is new enough, such as that of your own write, send it as
   `Taskquorum-Min-Revision` to a route that takes `consistency`. The read is then not linearizable: a node that has the revision
-  and is in contact with a leader responds from its own state. Any other node makes a linearizable read. `consistency=local` ignores
-  the header.
+  and is in contact with a leader responds from its own state. Any other node makes a linearizable read. `consistency=local`
+  ignores the header.
 - **Caching.** Send a response's `ETag` back as `If-None-Match` to get status 304 if nothing has changed.
 - **Streams.** Streams use server-sent events. To resume a stream, send the id of the last event as `Last-Event-ID`.
 - **`HEAD`.** Every `GET` endpoint except streams also supports `HEAD`.
