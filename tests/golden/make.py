@@ -167,6 +167,34 @@ class Maker:
         self.conversation_updates()
         self.customers()
         self.kept_effects()
+        self.lost_claims()
+        self.fleet()
+
+    def lost_claims(self) -> None:
+        """Creates a task that has lost its claim while it waits for a retry, and one that has read a key and begun an effect."""
+        retry = {"max_attempts": 2, "backoff_ms": 86_400_000}
+        held = self.run("losing", writes=["draft/1"], retry=retry)
+        self.end(held, "steps", steps=[{"name": "read", "kind": "step", "result": "text"}])
+        self.end(held, "fail", error={"code": "broken", "retryable": True})
+        self.run("overwriting", writes=["draft/1"], protect_claims=True)
+        revision = self.call("PUT", "/state/price", {"value": 3})["revision"]
+        reading = self.run("reading")
+        entries = [{"name": "quote", "kind": "step", "result": 3}, {"name": "pay", "kind": "effect", "status": "begun"}]
+        self.end(reading, "steps", steps=entries, read_revisions={"price": revision})
+        self.with_steps += [held["task"], reading["task"]]
+
+    def fleet(self) -> None:
+        """Creates a task that awaits a graph, and an attempt that uses one of its agent's devices."""
+        held = self.run("awaiting-graph")
+        graph = {"tasks": [{"name": "first", "task_type": "x"}, {"name": "second", "task_type": "x", "dependencies": ["first"]}]}
+        self.end(held, "steps/graph", call={"name": "plan", "kind": "child", "graph": graph})
+        self.end(held, "steps/await", calls_ended=1)
+        self.with_steps.append(held["task"])
+        resources = {"slots": 2, "gpu_milli": 2000, "gpu_milli/device": 1000}
+        epoch = self.call("POST", "/agents", {"id": "gpus", "task_types": ["render"], "resources": resources})["agent_epoch"]
+        task = self.submit("render", requirements={"resources": {"gpu_milli": 500}})
+        (assigned,) = until(lambda: self.poll("gpus", epoch, wait_ms=1000), "the task with a device is assigned")
+        self.end({"agent_id": "gpus", "epoch": assigned["epoch"], "task": task}, "start")
 
     def conversation_updates(self) -> None:
         """Creates a session without turns. A second session gets a forked turn, and an item that arrives during a turn."""

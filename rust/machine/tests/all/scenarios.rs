@@ -4,9 +4,12 @@
 //! To record the output again, run `UPDATE=1 cargo test -p machine scenarios` and review the diff. The syntax of each
 //! command is documented in the `script` module. After every line, the state is checked against a full scan of its rows.
 
+use std::path::{Path, PathBuf};
+
 use crate::script::Scenario;
 
-fn record(text: &str) -> String {
+/// Runs a script, and returns the final scenario and the script with its recorded output.
+pub fn run(text: &str) -> (Scenario, String) {
     let mut scenario = Scenario::new();
     let mut out = String::new();
     for line in text.lines().filter(|line| !line.starts_with('>')) {
@@ -17,18 +20,23 @@ fn record(text: &str) -> String {
         }
     }
     scenario.cluster.check_replay();
-    out
+    (scenario, out)
+}
+
+pub fn paths() -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let mut paths: Vec<_> = std::fs::read_dir(folder).expect("the folder").map(|e| e.expect("an entry").path()).collect();
+    paths.sort();
+    paths
 }
 
 #[test]
 fn scenarios_match_their_recorded_output() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
-    let mut paths: Vec<_> = std::fs::read_dir(folder).expect("the folder").map(|e| e.expect("an entry").path()).collect();
-    paths.sort();
+    let paths = paths();
     assert!(paths.len() >= 8, "the scenarios are missing");
     for path in paths {
         let text = std::fs::read_to_string(&path).expect("a scenario");
-        let recorded = record(&text);
+        let (_, recorded) = run(&text);
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&path, recorded).expect("the scenario can be written");
         } else {
