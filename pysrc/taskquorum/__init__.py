@@ -74,7 +74,7 @@ if TYPE_CHECKING:
     from taskquorum.errors import UnauthorizedError as UnauthorizedError
     from taskquorum.errors import UnavailableError as UnavailableError
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _HOMES = {
     "Agent": "agent.agent",
