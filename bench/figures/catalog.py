@@ -34,7 +34,12 @@ BENCHMARKS: Final = {
         8, "python -m bench.sdk.durable", "Steps, long conversations, signals and streams, beside DBOS and Restate."
     ),
     "chat": _published(
-        10, "python -m bench.chat", "The CPU time and the delays of streamed replies, beside bare clients and DBOS."
+        8,
+        "python -m bench.chat --systems bare,chat_turn,unbatched,wrapped,dbos,dbos_batched",
+        "The CPU time and the delays of streamed replies, beside the bare client and DBOS.",
+    ),
+    "chat_typescript": _published(
+        3, "python -m bench.chat --systems bare_ai_sdk,typescript", "The same replies in TypeScript, beside the bare AI SDK."
     ),
     "chat_tls": _published(
         4, "python -m bench.chat --systems bare,chat_turn,unbatched --tls", "The same replies from a provider with TLS."

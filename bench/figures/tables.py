@@ -63,6 +63,7 @@ def chat() -> str:
     plain = Rounds("chat")
     secure = Rounds("chat_tls")
     crowd = Rounds("chat_crowd")
+    node = Rounds("chat_typescript")
     systems = [
         ("The OpenAI client alone, in the web server", plain, "bare"),
         ("`chat_turn`", plain, "chat_turn"),
@@ -71,8 +72,8 @@ def chat() -> str:
         ("A wrapped client in a task of your own", plain, "wrapped"),
         ("The OpenAI client alone, with TLS", secure, "bare"),
         ("`chat_turn`, with TLS", secure, "chat_turn"),
-        ("The AI SDK alone, in Node.js", plain, "bare_ai_sdk"),
-        ("`chatTurn` in TypeScript", plain, "typescript"),
+        ("The AI SDK alone, in Node.js", node, "bare_ai_sdk"),
+        ("`chatTurn` in TypeScript", node, "typescript"),
         ("DBOS with one copy, and a write for each token", plain, "dbos"),
         ("DBOS with one copy, and a write every 200 ms", plain, "dbos_batched"),
     ]
@@ -90,12 +91,13 @@ def chat() -> str:
         ("The agent with `chat_turn`, to the client alone", ("chat_turn", "agent_ms"), ("bare", "cpu_ms")),
         ("The agent with batches, to the agent without", ("chat_turn", "agent_ms"), ("unbatched", "agent_ms")),
         ("All processes with `chat_turn`, to DBOS with batches", ("chat_turn", "cpu_ms"), ("dbos_batched", "cpu_ms")),
-        ("The TypeScript agent, to the AI SDK alone", ("typescript", "agent_ms"), ("bare_ai_sdk", "agent_ms")),
     ]
+    typescript = node.ratio("typescript", "bare_ai_sdk", "agent_ms")
     return _blocks(
         table(["System", *columns.values()], rows),
         plain.ratios(ratios, chat_targets.RATIOS),
-        origin("chat", "chat_tls", "chat_crowd"),
+        f"The TypeScript agent uses {typescript:.1f} times the CPU time of the AI SDK alone.",
+        origin("chat", "chat_tls", "chat_crowd", "chat_typescript"),
     )
 
 
@@ -223,7 +225,7 @@ def chat_sizing() -> str:
     for title, cost_ms in (
         ("A Python agent with `chat_turn`, and TLS to the provider", secure.median("chat_turn", "agent_ms")),
         ("The same agent with `batch_text=False`", secure.median("unbatched", "agent_ms")),
-        ("A TypeScript agent, without TLS", plain.median("typescript", "agent_ms")),
+        ("A TypeScript agent, without TLS", Rounds("chat_typescript").median("typescript", "agent_ms")),
     ):
         cores = rate * cost_ms / 1000
         needed = f"{cores:.2f} cores in {math.ceil(cores / BUSY_SHARE_MAX)} or more processes, and {rate * REPLY_S} slots"
@@ -239,7 +241,8 @@ def chat_sizing() -> str:
     logged = f"{written['log_bytes']:,.0f} bytes for {written['text_bytes']:,} bytes of new text"
     rows.append(["The Raft log of each node", logged, f"{daily_gb:.1f} GB a day"])
     example = f"For {rate} replies a second at the peak, and {EXAMPLE_REPLIES_PER_DAY:,} a day"
-    return _blocks(table(["Part", "For one reply", example], rows), origin("chat", "chat_tls", "chat_updates", "chat_bytes"))
+    sources = origin("chat", "chat_tls", "chat_typescript", "chat_updates", "chat_bytes")
+    return _blocks(table(["Part", "For one reply", example], rows), sources)
 
 
 def streams() -> str:
