@@ -239,6 +239,21 @@ async def test_a_node_rejects_requests_while_its_leader_is_unresponsive(api: Api
     assert (await api.call("GET", path)).status == 200
 
 
+async def test_a_write_that_waits_for_slow_disks_does_not_cause_rejections(api: Api) -> None:
+    api.native.hold = True
+    slow = asyncio.create_task(api.call("PUT", "/state/slow", {"value": 1}))
+    await api.native.until(lambda: api.native.proposed)
+    commit = api.native.notices.pop()
+    api.native.release()
+    api.clock.ahead_s += 0.7 * ELECTION_TIMEOUT_S
+    await api.native.until(lambda: api.native.reads)
+    await api.native.heard()
+    api.clock.ahead_s += 0.4 * ELECTION_TIMEOUT_S
+    assert (await api.call("POST", "/tasks/distributed", {"task_type": "t"})).status == 202
+    api.native.tell(commit)
+    assert (await slow).status in (200, 201)
+
+
 async def test_an_unresponsive_leader_does_not_cause_rejections_under_the_next_leader(api: Api) -> None:
     """A read fails for lack of a leader. Once another leader is known, the next read is accepted immediately."""
     api.native.readable = False

@@ -38,9 +38,17 @@ class LeaderLiveness:
         self._since = self._now() if self._waiting else None
 
     @property
+    def is_waiting(self) -> bool:
+        return self._waiting > 0
+
+    @property
+    def silent_s(self) -> float:
+        return 0.0 if self._since is None else self._now() - self._since
+
+    @property
     def is_silent(self) -> bool:
         """Whether the leader has responded to no request for `limit_s`, although at least one was waiting."""
-        return self._since is not None and self._now() - self._since >= self._limit_s
+        return self.silent_s >= self._limit_s
 
 
 class Elections:

@@ -44,6 +44,8 @@ VERSION_CHECK_S: Final = 1.0
 DRAIN_MAX: Final = 4_096
 ELECTION_TIMEOUT_S: Final = 1.0
 """After this long without a leader, polls fail with 503 and agents move to the next node."""
+PROBE_AFTER_S: Final = 0.2
+"""A leader that has responded to no waiting request for this long is asked whether it is still there."""
 SEND_AWAY_INTERVAL_S: Final = PROPOSE_TIMEOUT_MS / 1000
 """A slow node sends its agents and requests away at most this often, so that a client without another address is still served."""
 
@@ -141,6 +143,7 @@ class Node:
         self._liveness = LeaderLiveness(self._now, ELECTION_TIMEOUT_S)
         self.elections = Elections(self._now, ELECTION_TIMEOUT_S)
         self._probing = False
+        self._is_silence_check_due = False
         self._in_flight: dict[int, tuple[list[_Proposal], int]] = {}
         self._reads_in_flight: dict[int, list[tuple[Callable[[], None], Failed]]] = {}
         self._heartbeats_in_flight: dict[int, tuple[Callable[[Heartbeat], None], Failed]] = {}
@@ -256,7 +259,7 @@ class Node:
             waiting, self._reads = self._reads, []
             try:
                 self._reads_in_flight[self.native.read_index(READ_TIMEOUT_MS)] = waiting
-                self._liveness.on_request()
+                self._expect_response()
             except Busy:
                 for _, failed in waiting:
                     failed(_busy())
@@ -320,7 +323,7 @@ class Node:
             )
         else:
             self._in_flight[token] = (group, count)
-            self._liveness.on_request()
+            self._expect_response()
             if token in self._early_notices:
                 self._on_proposed(token, *self._early_notices.pop(token))
 
@@ -495,8 +498,26 @@ class Node:
             return UnavailableError(detail, code="no_leader", headers=b"Connection: close\r\n")
         return _no_leader()
 
+    def _expect_response(self) -> None:
+        self._liveness.on_request()
+        self._check_silence_later()
+
+    def _check_silence_later(self) -> None:
+        if not self._is_silence_check_due:
+            self._is_silence_check_due = True
+            self._loop.call_later(PROBE_AFTER_S, self._check_silence)
+
+    def _check_silence(self) -> None:
+        """Probes the leader before it counts as silent, because a write to slow disks can take longer than that."""
+        self._is_silence_check_due = False
+        if not self._liveness.is_waiting or self.stopped is not None:
+            return
+        self._check_silence_later()
+        if self._liveness.silent_s >= PROBE_AFTER_S:
+            self._probe()
+
     def _probe(self) -> None:
-        """Sends a read index request to check whether a silent leader responds again."""
+        """Sends a read index request, to which a leader responds without waiting for a disk."""
         if self._probing:
             return
 
@@ -508,7 +529,7 @@ class Node:
         except Busy:
             return
         self._probing = True
-        self._liveness.on_request()
+        self._expect_response()
 
     # ---- Watches ----
 
