@@ -143,7 +143,7 @@ def test_a_stop_keeps_and_charges_the_text_that_has_arrived(site, provider, requ
     _, plain = stopped("plain", lambda shown: shown == arrived)
     request.getfixturevalue("busy")
     monkeypatch.setattr(text_batches, "QUIET_S", HOUR)
-    task_id, batched = stopped("batched", lambda shown: shown.startswith("w0.") and shown != arrived)
+    task_id, batched = stopped("batched", lambda shown: shown == "w0.")
     assert batched == plain
     assert batched[0][0]["text"] == arrived
     replay(site.client.history(task_id), chat).check()

@@ -123,6 +123,8 @@ def follow(response: Any, exchange: Exchange, batches_for: Context | None = None
         exchange.feed(response.content)
         exchange.end()
         return
+    if not can_batch(response):  # Ask now, because Anthropic's client is about to wrap the body to translate its errors.
+        batches_for = None
     read = response.iter_bytes
     read_async = response.aiter_bytes
     close = response.close
@@ -164,7 +166,7 @@ def follow(response: Any, exchange: Exchange, batches_for: Context | None = None
         nonlocal batches
         loop = running_loop()
         reads = fair_reads(loop) if loop is not None and exchange.is_stream else None
-        if reads is not None and batches_for is not None and can_batch(response):
+        if reads is not None and batches_for is not None:
             batches = TextBatches(batches_for, exchange.api, response)
         count = 0
         chunks = read_chunks(*arguments, **options)
