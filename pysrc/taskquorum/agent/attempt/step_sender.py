@@ -58,10 +58,11 @@ class StepSender:
         queue = self._queue
         bytes_max = 0 if self._loop.time() < self._resting_until or not self._posts.is_possible else BATCH_BYTES
         while queue:
-            allowed_at = self._overlap.next_request_at(self._in_flight, self._began_at)
-            if bytes_max and allowed_at > self._loop.time():
-                self._send_at(allowed_at)
-                return
+            if bytes_max and self._in_flight:
+                allowed_at = self._overlap.next_request_at(self._in_flight, self._began_at)
+                if allowed_at > self._loop.time():
+                    self._send_at(allowed_at)
+                    return
             bodies: list[bytes] = []
             sources = []
             size = 0
@@ -101,7 +102,7 @@ class StepSender:
         if not isinstance(items, list) or len(items) != len(sources):
             self._resting_until = max(self._resting_until, self._loop.time() + REST_S)
             items = [None] * len(sources)
-        elif all(items):
+        elif not self._overlap.is_near and all(items):
             self._overlap.note_response(self._loop.time() - began_at)
         for at, source in enumerate(sources):
             source.on_response(items[at])

@@ -248,7 +248,7 @@ class Replay:
         has_nothing_to_replay = call.id is None and not ledger.matcher.unclaimed
         if has_nothing_to_replay and not ledger.running and self._is_alone(call):
             self.pace.keep_running()
-            self._start(call)
+            self.mode.start(call)
             return waiter
         for call in calls:
             if call.id is not None:

@@ -63,10 +63,7 @@ class Write:
     result: bytes | None
     encoded: bytes
     done: asyncio.Future[None]
-
-    @property
-    def is_child(self) -> bool:
-        return bool(self.wire["status"] == "called")
+    is_child: bool
 
 
 @dataclass(slots=True)
@@ -158,7 +155,9 @@ class Journal:
 
     def write(self, wire: Mapping[str, Any], result: bytes | None = None) -> asyncio.Future[None]:
         """Queues a record. The future completes when `history` shows it. Cancelling the future does not stop the record."""
-        self._unsent.append(write := Write(wire, result, _encode_record(wire, result), EngineFuture(loop=self._loop)))
+        is_child = wire["status"] == "called"
+        write = Write(wire, result, _encode_record(wire, result), EngineFuture(loop=self._loop), is_child)
+        self._unsent.append(write)
         if wire["status"] == "abandoned":
             self._last_abandoned = write.done
         self._send_soon()
@@ -403,7 +402,7 @@ class Journal:
             wire = await persist(self.hold, lambda: shrink(self.blobs, child.wire))
         except Exception:  # noqa: BLE001 — the caller receives the proxy's refusal instead.
             return None
-        return None if wire is None else Write(wire, None, _encode_record(wire, None), child.done)
+        return None if wire is None else Write(wire, None, _encode_record(wire, None), child.done, is_child=True)
 
     def _falls_back(self, error: Exception) -> bool:
         if (

@@ -18,14 +18,14 @@ class Overlap:
     """
 
     def __init__(self) -> None:
-        self._is_near = False
+        self.is_near = False
 
     def note_response(self, duration_s: float) -> None:
         """Call this after a request whose items have gone through the cluster's log."""
-        self._is_near |= duration_s < OVERLAP_S
+        self.is_near |= duration_s < OVERLAP_S
 
     def next_request_at(self, in_flight: int, latest_began_at: float) -> float:
         """Returns the earliest time for the next request. It is infinite if another request must end first."""
         if in_flight < IMMEDIATE_MAX:
             return -math.inf
-        return math.inf if self._is_near or in_flight >= IN_FLIGHT_MAX else latest_began_at + OVERLAP_S
+        return math.inf if self.is_near or in_flight >= IN_FLIGHT_MAX else latest_began_at + OVERLAP_S
