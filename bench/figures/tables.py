@@ -228,7 +228,8 @@ def chat_sizing() -> str:
         ("A TypeScript agent, without TLS", Rounds("chat_typescript").median("typescript", "agent_ms")),
     ):
         cores = rate * cost_ms / 1000
-        needed = f"{cores:.2f} cores in {math.ceil(cores / BUSY_SHARE_MAX)} or more processes, and {rate * REPLY_S} slots"
+        processes = math.ceil(cores / BUSY_SHARE_MAX)
+        needed = f"{cores:.2f} cores, {processes} {'process' if processes == 1 else 'processes'} and {rate * REPLY_S} slots"
         rows.append([title, f"{number(cost_ms)} ms of CPU time", needed])
     nodes_ms = plain.median("chat_turn", "servers_ms")
     rows.append(["The three nodes together", f"{number(nodes_ms)} ms of CPU time", f"{rate * nodes_ms / 1000:.2f} cores"])
