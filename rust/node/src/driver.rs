@@ -165,8 +165,8 @@ impl Driver {
         loaded: InstalledReport,
     ) -> Result<(), ConsensusError> {
         let applied_index = loaded.report.index;
-        let mut compaction = Compaction::new(applied_index, base.0);
-        entries.count_in(&mut compaction);
+        self.compaction.restart(applied_index, base.0);
+        entries.count_in(&mut self.compaction);
         let SavedEntries { entries, loaded_from, .. } = entries;
         let start =
             consensus::Start { raft_id: self.node.identity.raft_id, hard_state, configuration, base, entries, applied_index };
@@ -177,7 +177,6 @@ impl Driver {
             consensus.campaign()?;
         }
         self.node.consensus = Some(consensus);
-        self.compaction = compaction;
         // The state has no cluster time until the first entry is applied, so start the clock from the time at which the cluster
         // was created.
         if let Some(bootstrap) = &self.node.identity.bootstrap {
@@ -198,15 +197,14 @@ impl Driver {
     ) -> Result<(), ConsensusError> {
         let raft_id = self.node.identity.raft_id;
         let configuration = ConfState::default();
-        let mut compaction = Compaction::new(base.0, base.0);
-        entries.count_in(&mut compaction);
+        self.compaction.restart(base.0, base.0);
+        entries.count_in(&mut self.compaction);
         let SavedEntries { entries, loaded_from, .. } = entries;
         let start = consensus::Start { raft_id, hard_state, configuration, base, entries, applied_index: base.0 };
         let mut consensus = Consensus::new(&self.node.config.consensus, start)?;
         consensus.unload_below(loaded_from);
         consensus.set_fenced(true);
         self.node.consensus = Some(consensus);
-        self.compaction = compaction;
         self.integrity = Integrity::without_state();
         self.node.effects.push(Effect::Apply(ApplyInput::Proposer { proposer: self.proposers.proposer() }));
         Ok(())

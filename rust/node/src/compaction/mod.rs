@@ -163,7 +163,12 @@ impl Compaction {
 
     /// Resets the controller after a snapshot was installed at `index`.
     pub fn installed(&mut self, index: u64) {
-        *self = Self { is_disk_low: self.is_disk_low, ..Self::new(index, index) };
+        self.restart(index, index);
+    }
+
+    /// Starts again with a log that begins after `base_index`. A lack of disk space is kept, because it is reported only once.
+    pub fn restart(&mut self, applied_index: u64, base_index: u64) {
+        *self = Self { is_disk_low: self.is_disk_low, ..Self::new(applied_index, base_index) };
     }
 }
 

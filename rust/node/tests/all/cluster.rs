@@ -5,7 +5,7 @@ use codec::command::{Amount, Body, Cancel, DrainAgent, GrantLease, PutDocument, 
 use codec::document::DocumentKind;
 use codec::peer::Beat;
 use codec::row::{Cf, Status};
-use node::{Event, ProposalEnd};
+use node::{Config, Event, ProposalEnd};
 
 use crate::support::members::accept;
 use crate::support::{Cluster, WALL_US};
@@ -314,6 +314,26 @@ fn a_node_behind_the_log_gets_a_snapshot_and_completes_its_proposals() {
     assert_eq!(cluster.hosts[&other].installs, 1);
     let hash = |c: &Cluster, id: u64| c.hosts[&id].apply.as_ref().map(|a| (a.machine().applied_index(), a.machine().hash()));
     cluster.until(5, "equal hashes", |c| hash(c, leader) == hash(c, other));
+}
+
+#[test]
+fn a_lack_of_disk_space_counts_if_it_was_reported_before_the_cluster_formed() {
+    for is_low in [false, true] {
+        let mut cluster = Cluster::unconnected(3, |config| Config { keep_bytes: 500, ..config });
+        (1..=3).for_each(|at| cluster.step(at, Event::DiskSpace { is_low }));
+        cluster.connect_all();
+        let leader = cluster.elect();
+        let behind = (1..=3).find(|id| *id != leader).expect("three nodes");
+        accept(&mut cluster, leader, put("a"));
+        let needed = cluster.hosts[&behind].log.last().expect("an entry").index;
+        cluster.down.insert(behind);
+        for token in 100..200 {
+            cluster.propose(leader, token, vec![put("b")]);
+            cluster.tick();
+        }
+        cluster.step(leader, Event::TakeSnapshot { token: 1 });
+        assert_eq!(cluster.hosts[&leader].base.index > needed, is_low);
+    }
 }
 
 #[test]

@@ -204,6 +204,13 @@ impl Host {
 impl Cluster {
     /// Creates `count` empty nodes that are all connected to each other.
     pub fn new(count: u64) -> Self {
+        let mut cluster = Self::unconnected(count, |config| config);
+        cluster.connect_all();
+        cluster
+    }
+
+    /// Creates `count` empty nodes with changed settings. They form a cluster when `connect_all` is called.
+    pub fn unconnected(count: u64, changed: impl Fn(Config) -> Config) -> Self {
         let mut cluster = Self {
             hosts: BTreeMap::new(),
             down: BTreeSet::new(),
@@ -222,9 +229,8 @@ impl Cluster {
         let names: Vec<u64> = (1..=count).collect();
         for raft_id in names.clone() {
             let identity = Identity { raft_id, node_id: format!("n{raft_id}"), ..Identity::default() };
-            cluster.start(raft_id, config(raft_id, &names, 1_000 + raft_id), identity, None);
+            cluster.start(raft_id, changed(config(raft_id, &names, 1_000 + raft_id)), identity, None);
         }
-        cluster.connect_all();
         cluster
     }
 
@@ -269,7 +275,7 @@ impl Cluster {
         }
     }
 
-    fn connect_all(&mut self) {
+    pub fn connect_all(&mut self) {
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
         for &a in &ids {
             for &b in ids.iter().filter(|b| **b != a) {
