@@ -95,6 +95,10 @@ pub struct TailBatch {
     pub hash_index: u64,
     #[prost(bytes = "vec", tag = "10")]
     pub hash: Vec<u8>,
+    /// The last index that the parent has sent, or 0 if the child has acknowledged it. It reveals a lost batch or a lost
+    /// acknowledgement even if no further entries follow.
+    #[prost(uint64, tag = "11")]
+    pub unacked_index: u64,
 }
 
 /// Acknowledges the entries that the child has applied, which allows the parent to send more.

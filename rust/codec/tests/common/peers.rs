@@ -155,7 +155,9 @@ fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
         depth: 9,
         hash_index: 10,
         hash: id(11),
+        unacked_index: 0,
     };
+    let unacked = TailBatch { unacked_index: 12, ..batch.clone() };
     let report = ObserverReport {
         raft_id: 1,
         parent: 2,
@@ -187,6 +189,7 @@ fn tail_bodies() -> Vec<(&'static str, PeerBody)> {
     vec![
         ("tail_subscribe", PeerBody::TailSubscribe(subscribe)),
         ("tail_batch", PeerBody::TailBatch(batch)),
+        ("tail_batch_unacked", PeerBody::TailBatch(unacked)),
         ("tail_ack", PeerBody::TailAck(TailAck { subscription: 1, index: 2 })),
         ("tail_end", PeerBody::TailEnd(TailEnd { subscription: 1, reason: TailReason::Diverged as i32 })),
         ("placement", PeerBody::Placement(placement)),

@@ -475,6 +475,7 @@ impl Child {
             depth: source.depth,
             hash_index: source.applied_index,
             hash: source.hash.to_vec(),
+            unacked_index: self.flight.back().map_or(0, |(last, _)| *last),
         };
         TailEffect::Send { to, lane: Lane::Append, body: PeerBody::TailBatch(batch) }
     }

@@ -206,6 +206,36 @@ fn an_isolated_observer_reports_no_leader() {
     c.until(10, "a leader again", |c| (101..104).all(|id| c.hosts[&id].driver.view().leader.is_some()));
 }
 
+/// Nothing is written after the lost entry, so no later entry can reveal the gap.
+#[test]
+fn an_observer_of_an_idle_cluster_gets_a_lost_entry_again() {
+    let mut c = cluster(1, 1);
+    // The leader writes a few entries of its own in the first seconds.
+    (0..1_000).for_each(|_| c.tick());
+    c.cut.insert((1, 101));
+    write(&mut c, 1, 2, "lost");
+    (0..10).for_each(|_| c.tick());
+    assert!(!c.all_equal());
+    c.cut.clear();
+    c.until(2, "the observer has the entry", Cluster::all_equal);
+}
+
+/// The parent sends as much as it may without an acknowledgement, and the acknowledgements of all of it are lost.
+#[test]
+fn an_observer_whose_acknowledgements_were_lost_catches_up() {
+    let mut c = cluster(1, 1);
+    c.cut.insert((101, 1));
+    for token in 2..26 {
+        let large = PutKey { tenant: "default".into(), key: "large".into(), value: vec![b'1'; 256 << 10], ..PutKey::default() };
+        c.propose(1, token, vec![Body::PutKey(large)]);
+        c.tick();
+    }
+    (0..100).for_each(|_| c.tick());
+    assert!(!c.all_equal());
+    c.cut.clear();
+    c.until(2, "the observer has every entry", Cluster::all_equal);
+}
+
 /// A removed observer stops and reports the reason.
 #[test]
 fn a_removed_observer_stops() {

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! * Entries are accepted in order, without gaps, and only from the current subscription.
+//! * The parent's next heartbeat reveals a lost batch or a lost acknowledgement, and what was lost is sent again.
 //! * The leader's assignment of parents (the placement) is never replaced by one with an older (term, version).
 //! * A parent is dropped and avoided for a while if it stops responding, rejects the subscription, or loses its connection to a
 //!   voter.
@@ -79,6 +80,7 @@ pub struct Follow {
     pub commit_index: u64,
     /// Index of the last entry that was received.
     received: u64,
+    /// The index in the last acknowledgement, or 0 if that acknowledgement must be sent again.
     acked: u64,
     acked_us: Micros,
     unacked_bytes: usize,
@@ -181,6 +183,10 @@ impl Follow {
         if batch.hash_index > 0 {
             self.check = Some((batch.hash_index, batch.hash));
         }
+        let parent_lacks_ack = (1..=self.acked).contains(&batch.unacked_index);
+        if parent_lacks_ack {
+            self.acked = 0;
+        }
         for entry in batch.entries {
             if entry.index <= self.received {
                 continue;
@@ -198,6 +204,10 @@ impl Follow {
                     break;
                 }
             }
+        }
+        let batch_was_lost = batch.unacked_index > self.received;
+        if batch_was_lost {
+            self.leave(now_us, None);
         }
         taken
     }
