@@ -43,7 +43,7 @@ pub fn equal(hosts: &[Host], replay: &Replay) -> bool {
 pub fn describe(hosts: &[Host]) -> String {
     let one = |host: &Host| {
         let Some(process) = &host.process else { return format!("{}: down", host.node_id) };
-        let applied = process.apply.machine().map_or(0, |machine| machine.applied_index());
+        let applied = applied_index(host);
         let Some(c) = process.consensus() else { return format!("{}: observer applied {applied}", host.node_id) };
         format!(
             "{}: {} term {} leader {} last {} commit {} applied {applied}",
@@ -55,6 +55,13 @@ pub fn describe(hosts: &[Host]) -> String {
             c.commit_index()
         )
     };
-    // There may be many observers, so describe only the first 12 members.
-    hosts.iter().filter(|h| h.part == Part::Member).take(12).map(one).collect::<Vec<_>>().join("; ")
+    // There may be many observers, so describe only 12 members: the voters, and the observers that have applied the least.
+    let mut members: Vec<&Host> = hosts.iter().filter(|h| h.part == Part::Member).collect();
+    members.sort_by_key(|host| host.observer.then(|| applied_index(host)));
+    members.into_iter().take(12).map(one).collect::<Vec<_>>().join("; ")
+}
+
+fn applied_index(host: &Host) -> u64 {
+    let machine = host.process.as_ref().and_then(|process| process.apply.machine());
+    machine.map_or(0, |machine| machine.applied_index())
 }
