@@ -123,7 +123,7 @@ def run_partition(
     refused = 0 if flaps else _judge_cut_off(probes, part, cut_at, mended_at, waited_s)
     counts = verify(cluster, probes.ledger, run)
     nothing_done = {a.key for a in probes.attempts if a.refused} - set(probes.ledger.acks)
-    done = nothing_done & set(held(cluster.leader(), run))
+    done = nothing_done & set(held(cluster.leader(), run).keys)
     if done:
         raise Violation(f"these writes were rejected but are stored: {sorted(done)[:5]}")
     counts |= {"shape": part.shape, "refused": refused, "retried": unknown, "terms": grown}

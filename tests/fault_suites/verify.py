@@ -15,6 +15,7 @@ import random
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 import orjson
 
@@ -154,20 +155,42 @@ def converged(nodes: Iterable[Node]) -> dict[str, object] | None:
     return next(iter(views.values())) if len(hashes) == 1 else None
 
 
-def held(node: Node, run: str) -> dict[str, list[str]]:
-    """Reads a run's tasks from the node's local state, and returns the task ids for each idempotency key."""
-    keys: dict[str, list[str]] = {}
+class Held(NamedTuple):
+    """The task ids for each idempotency key on one node, and the revisions at which the pages of that list were read."""
+
+    keys: dict[str, list[str]]
+    revisions: set[int]
+
+
+def held(node: Node, run: str) -> Held:
+    """Reads a run's tasks from the node's local state."""
+    found = Held({}, set())
     cursor = ""
     while True:
         path = f"/tasks/distributed?task_type={run}&limit={PAGE}&consistency=local"
         answer = node.call("GET", path + (f"&cursor={cursor}" if cursor else ""), timeout_s=20)
         if answer.status != 200:
             raise RuntimeError(f"{node.name} failed to list its tasks: {answer.status} {answer.raw[:300]!r}")
+        found.revisions.add(answer.body["revision"])
         for item in answer.body["items"]:
-            keys.setdefault(item["labels"].get(OP_LABEL, ""), []).append(item["id"])
+            found.keys.setdefault(item["labels"].get(OP_LABEL, ""), []).append(item["id"])
         cursor = answer.body["next_cursor"]
         if not cursor:
-            return keys
+            return found
+
+
+def held_at_one_revision(nodes: list[Node], run: str) -> dict[str, dict[str, list[str]]] | None:
+    """Returns each node's task ids by key, or None if the nodes have not converged or were read at different revisions.
+
+    The statuses alone cannot tell, because they are some milliseconds old.
+    """
+    if converged(nodes) is None:
+        return None
+    lists = {node.name: held(node, run) for node in nodes}
+    revisions = {revision for found in lists.values() for revision in found.revisions}
+    if len(revisions) > 1 or converged(nodes) is None:
+        return None
+    return {name: found.keys for name, found in lists.items()}
 
 
 def verify(cluster: Cluster, ledger: Ledger, run: str, timeout_s: float = CONVERGE_S) -> Counts:
@@ -183,13 +206,8 @@ def verify(cluster: Cluster, ledger: Ledger, run: str, timeout_s: float = CONVER
     deadline = time.monotonic() + timeout_s
     try:
         until(lambda: all(node.ready() for node in nodes), "all nodes are ready", timeout_s)
-        while True:
-            before = until(lambda: converged(nodes), "all nodes have applied the same entries", deadline - time.monotonic())
-            held_by = {node.name: held(node, run) for node in nodes}
-            after = converged(nodes)
-            # Unacknowledged writes may still be applied, so repeat until all nodes were read at the same revision.
-            if after is not None and after["revision"] == before["revision"]:
-                break
+        left_s = deadline - time.monotonic()
+        held_by = until(lambda: held_at_one_revision(nodes, run), "all nodes have applied the same entries", left_s)
     except (TimeoutError, RuntimeError, Violation) as error:
         differs = isinstance(error, Violation)
         found = str(error) if differs else f"the cluster did not converge: {error}"
@@ -200,9 +218,9 @@ def verify(cluster: Cluster, ledger: Ledger, run: str, timeout_s: float = CONVER
 
 
 def held_by_those_that_answer(nodes: Iterable[Node], run: str) -> dict[str, dict[str, list[str]]]:
-    """Returns the result of `held` for each node that responds. A fenced node does not."""
+    """Returns the task ids by key for each node that responds. A fenced node does not."""
     found = {}
     for node in nodes:
         with suppress(OSError, http.client.HTTPException, RuntimeError):
-            found[node.name] = held(node, run)
+            found[node.name] = held(node, run).keys
     return found
