@@ -89,9 +89,14 @@ def actions(trigger: Trigger, choice: random.Random) -> str:
 
 def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
     """Kills a node and waits until the leader has truncated the entries that it lacks, so that it will need a snapshot."""
+    # If the node has just been sent a snapshot, the leader keeps its log until it has seen the node catch up.
+    _wait_for_truncation(cluster.leader())
     node.kill()
-    leader = cluster.leader()
-    # Use the leader's last index after the kill. The node's own index could still grow after it was read.
+    _wait_for_truncation(cluster.leader())
+
+
+def _wait_for_truncation(leader: Node) -> None:
+    """Waits until the leader has truncated every entry that it has now."""
     view = status_of(leader)
     assert view is not None
 
@@ -99,7 +104,7 @@ def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
         seen = status_of(leader)
         return seen is not None and int(str(seen["base_index"])) > int(str(view["last_index"]))
 
-    until(cut, f"{leader.name} has truncated its log past the last entry of {node.name}", 40.0)
+    until(cut, f"{leader.name} has truncated its log past index {view['last_index']}", 40.0)
 
 
 def _last_on_disk(cluster: FailpointCluster, node: Node) -> int:
