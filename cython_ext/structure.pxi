@@ -110,6 +110,7 @@ def json_digest(bytes text, bytes context=b""):
 cdef const unsigned char *absorb_string(Digest *digest, const unsigned char *at, const unsigned char *end) noexcept:
     """Adds the code points of the string that starts at `at` to the hash, and returns the position after its closing quote."""
     cdef int point, more
+    cdef bint is_escape_next
     while at < end and at[0] != 34:
         point = at[0]
         at += 1
@@ -126,7 +127,8 @@ cdef const unsigned char *absorb_string(Digest *digest, const unsigned char *at,
             if point == 117 and end - at >= 4:  # u
                 point = hex_unit(at, end)
                 at += 4
-                if 0xD800 <= point <= 0xDBFF and end - at >= 6:
+                is_escape_next = end - at >= 6 and at[0] == 92 and at[1] == 117
+                if 0xD800 <= point <= 0xDBFF and is_escape_next:
                     point = 0x10000 + ((point - 0xD800) << 10) + (hex_unit(at + 2, end) - 0xDC00)
                     at += 6
             elif point == 98:  # b
