@@ -89,7 +89,10 @@ def check(data: bytes) -> None:
     except (WrongTypeError, NotJsonError):
         return
     again = convert(decode(stored), kind)
-    # Two cases cannot round-trip. NaN is not equal to itself, and an integer beyond 64 bits comes back as a string if the type
-    # also allows strings (docs/guides/types.md).
-    if b"nan" not in stored.lower() and not (name in ("classes", "collections") and re.search(rb'"-?[0-9]{19}', stored)):
+    # Two cases cannot round-trip. NaN is not equal to itself. An integer beyond 64 bits, or a number that is too large for a
+    # float and so is read as a Decimal, comes back as a string if the type also allows strings (docs/guides/types.md).
+    has_nan = b"nan" in stored.lower()
+    has_huge_number = re.search(rb'"-?([0-9]{19}|[0-9.]+E\+[0-9]{3})', stored) is not None
+    allows_strings = name in ("classes", "collections")
+    if not has_nan and not (has_huge_number and allows_strings):
         assert again == value, f"{value!r} came back as {again!r}"
