@@ -96,7 +96,7 @@ def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
 
 
 def _wait_for_truncation(leader: Node) -> None:
-    """Waits until the leader has truncated every entry that it has now."""
+    """Waits until the leader has truncated its log past the entry that is last at the time of the call."""
     view = status_of(leader)
     assert view is not None
 

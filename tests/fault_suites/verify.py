@@ -218,7 +218,7 @@ def verify(cluster: Cluster, ledger: Ledger, run: str, timeout_s: float = CONVER
 
 
 def held_by_those_that_answer(nodes: Iterable[Node], run: str) -> dict[str, dict[str, list[str]]]:
-    """Returns the task ids by key for each node that responds. A fenced node does not."""
+    """Returns the task ids by key for each node that responds. A fenced node refuses reads, so it is left out."""
     found = {}
     for node in nodes:
         with suppress(OSError, http.client.HTTPException, RuntimeError):

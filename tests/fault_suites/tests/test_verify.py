@@ -39,8 +39,9 @@ def test_a_lost_write_is_reported_even_if_a_node_never_becomes_ready() -> None:
 
 
 class OldStatus:
-    """A fake node whose status stays at revision 1, and whose lists are read at the given revisions, the last of them forever.
+    """A fake node whose status is out of date: it always reports revision 1.
 
+    Each request for the list of tasks uses the next item of `revisions`, and the last item is repeated.
     Revision 2 adds the write `b`, unless the node has lost it.
     """
 

@@ -89,8 +89,8 @@ def check(data: bytes) -> None:
     except (WrongTypeError, NotJsonError):
         return
     again = convert(decode(stored), kind)
-    # Two cases cannot round-trip. NaN is not equal to itself. An integer beyond 64 bits, or a number that is too large for a
-    # float and so is read as a Decimal, comes back as a string if the type also allows strings (docs/guides/types.md).
+    # Two kinds of value do not come back equal. NaN is never equal to itself. A huge number (an integer beyond 64 bits, or a
+    # number too large for a float) is stored as a string, and stays one if the type allows strings (docs/guides/types.md).
     has_nan = b"nan" in stored.lower()
     has_huge_number = re.search(rb'"-?([0-9]{19}|[0-9.]+E\+[0-9]{3})', stored) is not None
     allows_strings = name in ("classes", "collections")
