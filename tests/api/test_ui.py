@@ -1,8 +1,10 @@
 """Tests the dashboard's static files and its event stream. Browser tests are in tests/ui."""
 
 import asyncio
+import gc
 import json
 import re
+import time
 from pathlib import Path
 from typing import Any
 
@@ -169,6 +171,42 @@ async def test_a_client_that_missed_a_tick_must_assume_that_everything_changed(a
     shown = json.loads((looks.message_since(looks.tick - 2) or b"").partition(b"data: ")[2])
     assert shown["changed"] is None and len(shown["rows"]) == 2
     assert looks.message_since(looks.tick) is None
+    writer.close()
+
+
+async def test_a_stall_during_a_sample_does_not_silence_the_dashboard(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dashboard_feed, "TICK_S", 0.01)
+    gc.collect()  # A full collection during the sample would count as its cost.
+    counters = api.native.counters
+
+    def stall() -> bytes:
+        time.sleep(0.5)
+        return counters()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(api.native, "counters", stall)
+        page, writer = await open_page(api)
+        await page.next()
+    assert (await page.next())[0] == "tick"
+    writer.close()
+
+
+async def test_costly_samples_are_taken_less_often(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dashboard_feed, "TICK_S", 0.01)
+    counters = api.native.counters
+
+    def compute() -> bytes:
+        end = time.thread_time() + 0.005
+        while time.thread_time() < end:
+            pass
+        return counters()
+
+    monkeypatch.setattr(api.native, "counters", compute)
+    opened_at = time.monotonic()
+    page, writer = await open_page(api)
+    for _ in range(2):
+        await page.next()
+    assert time.monotonic() - opened_at > 0.45
     writer.close()
 
 

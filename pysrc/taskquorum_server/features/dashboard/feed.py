@@ -2,7 +2,7 @@
 
 Invariants:
 * Sampling stops LINGER_S after the last page closes.
-* Sampling uses at most 1 % of the event loop's time, so a node with very many agents is sampled less often.
+* Sampling uses at most 1 % of a core, so a node with very many agents is sampled less often.
 * A slow page gets the newest sample instead of a backlog, with a flag that anything may have changed.
 * Changes are summarized by object kind and, up to a limit, by task. There is never one message per change.
 * A page whose token is bound to a tenant gets only the node's time and that tenant's changes.
@@ -151,11 +151,13 @@ class DashboardFeed:
         if not self._pages and started_s - self._idle_since > LINGER_S:
             self._timer.stop()
             return
+        # The cost is CPU time. Otherwise a stall of the machine would silence the dashboard for 100 times as long as it lasted.
+        cpu_before_s = time.thread_time()
         self._take_sample(started_s)
         for page in tuple(self._pages):
             page(self.tick)
-        took_s = self._loop.time() - started_s
-        self._timer.run_in(max(TICK_S, took_s / LOOP_SHARE))
+        cost_s = time.thread_time() - cpu_before_s
+        self._timer.run_in(max(TICK_S, cost_s / LOOP_SHARE))
 
     def _take_sample(self, now: float) -> None:
         native = self._node.native
