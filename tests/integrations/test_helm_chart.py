@@ -173,6 +173,7 @@ def test_the_manuals_values_give_a_node_at_which_a_person_signs_in_and_approves(
         agent.add("refund", refund)
         with agent_in_thread(agent), Client(url, token=ADMIN, ca=str(ca)) as client:
             task = client.submit(Task("refund", "order 7"))
+            until(lambda: client.get(task.id).status == "input_required", "the task asks its question")
             page = Watched(chromium, url, ignore_https_errors=True).page
             page.goto(f"{url}/ui/#/inbox")
             page.get_by_role("button", name="Sign in").click()
