@@ -6,8 +6,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.waiting import TIMEOUT_S
-
 CHROMIUM: Final = Path("/usr/bin/chromium")
 
 
@@ -48,7 +46,7 @@ class Watched:
         self.outside: list[str] = []
         self._context = chromium.new_context(**context)
         self.page = self._context.new_page()
-        self.page.set_default_timeout(TIMEOUT_S * 1000)
+        self.page.set_default_timeout(15_000)
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on("console", lambda said: self.errors.append(said.text) if said.type in ("error", "warning") else None)
         self.page.on("request", lambda request: None if request.url.startswith(url) else self.outside.append(request.url))

@@ -10,7 +10,7 @@ import pytest
 from taskquorum import Client, Context, Dag, Task, TaskFailed
 from tests.support.browser import Watched
 from tests.support.cluster import Node
-from tests.support.waiting import TIMEOUT_S, until
+from tests.support.waiting import until
 from tests.ui.pages import MARKUP, fact, fits_a_phone, select, serving
 
 pytestmark = [pytest.mark.cluster, pytest.mark.external]
@@ -20,7 +20,7 @@ def expect(locator: Any) -> Any:
     # Imported here, so that the tests are skipped if Playwright is missing.
     from playwright import sync_api
 
-    sync_api.expect.set_options(timeout=TIMEOUT_S * 1000)
+    sync_api.expect.set_options(timeout=15_000)
     return sync_api.expect(locator)
 
 

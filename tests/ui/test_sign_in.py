@@ -142,7 +142,7 @@ def test_a_typed_answer_survives_a_new_sign_in(client, provider, page):
     page.see("Your sign-in has ended", "dialog")
     # Delay the provider, so that the dashboard redraws the form after it has saved the draft and before the browser leaves.
     provider.faults["/auth"] = lambda: time.sleep(2.5) or {}
-    with page.page.expect_response("**/sign-in"), page.page.expect_navigation():
+    with page.page.expect_response("**/sign-in", timeout=15_000), page.page.expect_navigation():
         page.page.get_by_role("button", name="Sign in").click()
     page.see("live", "#node")
     assert page.page.get_by_label("reason").input_value() == "Because é"
