@@ -89,7 +89,7 @@ def actions(trigger: Trigger, choice: random.Random) -> str:
 
 def behind(cluster: FailpointCluster, load: Load, node: Node) -> None:
     """Kills a node and waits until the leader has truncated the entries that it lacks, so that it will need a snapshot."""
-    # If the node has just been sent a snapshot, the leader keeps its log until it has seen the node catch up.
+    # Let the node catch up before it is killed. After sending it a snapshot, the leader does not truncate its log until then.
     _wait_for_truncation(cluster.leader())
     node.kill()
     _wait_for_truncation(cluster.leader())

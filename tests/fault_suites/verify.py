@@ -156,14 +156,18 @@ def converged(nodes: Iterable[Node]) -> dict[str, object] | None:
 
 
 class Held(NamedTuple):
-    """The task ids for each idempotency key on one node, and the revisions at which the pages of that list were read."""
+    """One node's list of tasks.
+
+    `keys` maps each idempotency key to its task ids. `revisions` has the revision of each page of the list, so it has several
+    items if the node applied a write between two pages.
+    """
 
     keys: dict[str, list[str]]
     revisions: set[int]
 
 
 def held(node: Node, run: str) -> Held:
-    """Reads a run's tasks from the node's local state."""
+    """Lists the tasks of the type `run` from this node's own copy of the state, without asking the leader."""
     found = Held({}, set())
     cursor = ""
     while True:
@@ -180,9 +184,9 @@ def held(node: Node, run: str) -> Held:
 
 
 def held_at_one_revision(nodes: list[Node], run: str) -> dict[str, dict[str, list[str]]] | None:
-    """Returns each node's task ids by key, or None if the nodes have not converged or were read at different revisions.
+    """Returns each node's task ids by idempotency key, or None unless all nodes were read at the same revision.
 
-    The statuses alone cannot tell, because they are some milliseconds old.
+    Equal revisions in the nodes' statuses do not prove that, because a status is some milliseconds old.
     """
     if converged(nodes) is None:
         return None
@@ -218,7 +222,7 @@ def verify(cluster: Cluster, ledger: Ledger, run: str, timeout_s: float = CONVER
 
 
 def held_by_those_that_answer(nodes: Iterable[Node], run: str) -> dict[str, dict[str, list[str]]]:
-    """Returns the task ids by key for each node that responds. A fenced node refuses reads, so it is left out."""
+    """Returns the task ids by idempotency key for each node. A node that is down or refuses the read is left out."""
     found = {}
     for node in nodes:
         with suppress(OSError, http.client.HTTPException, RuntimeError):

@@ -151,7 +151,8 @@ class DashboardFeed:
         if not self._pages and started_s - self._idle_since > LINGER_S:
             self._timer.stop()
             return
-        # The cost is CPU time. Otherwise a stall of the machine would silence the dashboard for 100 times as long as it lasted.
+        # The pause after a sample is 100 times the sample's CPU time. With elapsed time instead, a stall of 1 s during the
+        # sample would stop the dashboard's updates for 100 s.
         cpu_before_s = time.thread_time()
         self._take_sample(started_s)
         for page in tuple(self._pages):
