@@ -150,25 +150,6 @@ tests:
               summary: "33.33% of the nodes are down"
               runbook: docs/operations/alerts.md#node_failures
 
-  - name: neither is the view of such a follower of an earlier release
-    interval: 5s
-    input_series:
-      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="a"}', values: "0x20"}
-      - {series: 'taskquorum_election_failures_total{job="taskquorum",instance="c"}', values: "0+5x20"}
-      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="down"}', values: "1x20"}
-      - {series: 'taskquorum_nodes{job="taskquorum",instance="a",status="healthy"}', values: "2x20"}
-      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="down"}', values: "2x20"}
-      - {series: 'taskquorum_nodes{job="taskquorum",instance="c",status="healthy"}', values: "1x20"}
-    alert_rule_test:
-      - {eval_time: 1m, alertname: election_failures}
-      - eval_time: 1m
-        alertname: node_failures
-        exp_alerts:
-          - exp_labels: {job: taskquorum, severity: warning}
-            exp_annotations:
-              summary: "33.33% of the nodes are down"
-              runbook: docs/operations/alerts.md#node_failures
-
   - name: a rolling restart in which each node misses one scrape is no failure
     interval: 5s
     input_series:
@@ -304,7 +285,7 @@ tests:
   - name: a certificate is told of thirty days before its end
     interval: 5s
     input_series:
-      - {series: 'taskquorum_certificate_end_seconds{job="t",instance="a",kind="node"}', values: "2592060x40"}
+      - {series: 'taskquorum_certificate_end_timestamp_seconds{job="t",instance="a",kind="node"}', values: "2592060x40"}
     alert_rule_test:
       - {eval_time: 55s, alertname: certificate_end}
       - eval_time: 2m

@@ -7,14 +7,14 @@ groups:
     rules:
       - record: taskquorum:voter
         # 1 for each target that votes. A node that is down keeps its last value. A node that has never reported one, such as a
-        # node of an earlier release, counts as a voter.
+        # node that was already down when Prometheus started, counts as a voter.
         expr: >-
           taskquorum_is_voter{job="taskquorum"}
           or last_over_time(taskquorum:voter[1h]) and up{job="taskquorum"}
           or up{job="taskquorum"} * 0 + 1
 
       - record: taskquorum:serving
-        # 1 while some node responds and has a leader. A node of an earlier release only has to respond. The series begins with
+        # 1 while some node responds and has a leader. If all nodes are down, `up` supplies the 0. The series begins with
         # the cluster's first commit, so that the time before its installation is not an outage.
         expr: >-
           max by (job) (taskquorum_has_leader{job="taskquorum"} or up{job="taskquorum"})
@@ -73,7 +73,7 @@ groups:
       - alert: node_failures
         # Only running nodes report which nodes are down. The second half of the expression works even when none is left. A node
         # lags briefly in every election, so lagging nodes count only if they have raised the nodes' own alert. A node without a
-        # leader may be the one that is cut off, so its view is ignored. In earlier releases, only its failed elections show that.
+        # leader may be the one that is cut off, so its view is ignored.
         # A target must miss two scrapes, so that the single misses of a rolling restart do not add up.
         expr: >-
           max by (job) (
@@ -81,7 +81,7 @@ groups:
               taskquorum_nodes{status="down"}
               or taskquorum_nodes{status="lagging"} and on (job, instance) taskquorum_alert{name="node_failures"} > 0
             ) / sum by (job, instance) (taskquorum_nodes)
-            unless on (job, instance) (taskquorum_has_leader == 0 or irate(taskquorum_election_failures_total[1m]) > 0)
+            unless on (job, instance) taskquorum_has_leader == 0
           ) > 0.1
           or avg by (job) (up{job="taskquorum"} + up{job="taskquorum"} offset 5s == bool 0) > 0.1
         for: 10s
@@ -184,10 +184,7 @@ groups:
           runbook: docs/operations/alerts.md#open_files
 
       - alert: certificate_end
-        # The second metric name is used by earlier releases.
-        expr: >-
-          min by (job, instance, kind) (taskquorum_certificate_end_timestamp_seconds or taskquorum_certificate_end_seconds)
-          - time() < 30 * 86400
+        expr: min by (job, instance, kind) (taskquorum_certificate_end_timestamp_seconds) - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "the certificate ({{ $labels.kind }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

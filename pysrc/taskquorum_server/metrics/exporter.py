@@ -34,10 +34,9 @@ GAUGES: Final = frozenset(
      "output_watchers", "blobs_count", "blobs_bytes", "blobs_missing"}
 )  # fmt: skip
 """Names of the node's metrics that are gauges and not counters. `_is_gauge` recognises further ones by prefix or suffix."""
-RENAMED: Final = {
+METRIC_NAMES: Final = {
     "slots_total": "slots",
     "blobs_count": "blobs",
-    "certificate_end_seconds": "certificate_end_timestamp_seconds",
     "http_body_bytes_held": "http_body_held_bytes",
     "log_write_limit_bytes": "log_write_limit_bytes_per_second",
     "net_bytes_received": "net_received_bytes",
@@ -48,7 +47,7 @@ RENAMED: Final = {
     "snapshot_bytes_received": "snapshot_received_bytes",
     "snapshot_bytes_sent": "snapshot_sent_bytes",
 }
-"""Maps metric names that break the Prometheus conventions to their replacements. Both names are exported."""
+"""Maps the keys of `/coordination/stats` that break the Prometheus conventions to the names of their metrics."""
 STAGES: Final = {
     "consensus": "commit_us", "assignment": "assignment_us", "propagation": "propagation_us", "recovery": "recovery_us",
     "placement": "placement_us",
@@ -263,13 +262,10 @@ class Metrics(Collector):
         }
 
     def collect(self) -> Iterator[Metric]:
-        """Yields all metrics, including renamed copies. The Prometheus registry calls this."""
+        """Yields all metrics. The Prometheus registry calls this."""
         for metric in self._families():
-            name = metric.name.removeprefix(PREFIX)
-            metric.documentation = HELP.get(RENAMED.get(name, name), metric.documentation)
+            metric.documentation = HELP.get(metric.name.removeprefix(PREFIX), metric.documentation)
             yield metric
-            if name in RENAMED:
-                yield _renamed(metric, PREFIX + RENAMED[name])
 
     def _families(self) -> Iterator[Metric]:
         for name, value in {**self._counters(), **self.standing()}.items():
@@ -283,14 +279,17 @@ class Metrics(Collector):
             "demand_tasks", "Number of ready tasks of each type that nothing holds back (leader only)", "task_type", self._demand
         )
         yield _by_label(
-            "certificate_end_seconds", "Expiry time of the certificate, as a Unix timestamp", "kind", self.certificates()
+            "certificate_end_timestamp_seconds",
+            "Expiry time of the certificate, as a Unix timestamp",
+            "kind",
+            self.certificates(),
         )
         yield GaugeMetricFamily(
             f"{PREFIX}tasks_untaken", "Number of ready tasks that no available agent can run", value=self.unplaceable()
         )
         for name, number in self._server_numbers().items():
             kind = GaugeMetricFamily if name in ("connections_open", "body_bytes_held") else CounterMetricFamily
-            yield kind(f"{PREFIX}http_{name}", name.replace("_", " "), value=number)
+            yield kind(_metric_name(f"http_{name}"), name.replace("_", " "), value=number)
         answers = CounterMetricFamily(f"{PREFIX}http_answers", "Number of HTTP responses", labels=["method", "path", "status"])
         for (method, path, status), count in self._statuses.items():
             answers.add_metric([method, path, str(status)], count)
@@ -327,10 +326,8 @@ def _caches(numbers: Mapping[str, float]) -> dict[str, dict[str, float | None]]:
     return found
 
 
-def _renamed(metric: Metric, name: str) -> Metric:
-    copy = Metric(name, metric.documentation, metric.type)
-    copy.samples = [sample._replace(name=name + sample.name.removeprefix(metric.name)) for sample in metric.samples]
-    return copy
+def _metric_name(key: str) -> str:
+    return PREFIX + METRIC_NAMES.get(key, key)
 
 
 def _is_gauge(name: str) -> bool:
@@ -352,7 +349,7 @@ def _family(name: str, value: Any) -> Metric | None:
         return GaugeMetricFamily(PREFIX + name, name.replace("_", " "), value=int(value))
     if isinstance(value, int | float):
         kind = GaugeMetricFamily if _is_gauge(name) else CounterMetricFamily
-        return kind(PREFIX + name, name.replace("_", " "), value=value)
+        return kind(_metric_name(name), name.replace("_", " "), value=value)
     if not isinstance(value, dict):
         return None
     if "buckets" not in value:  # A dictionary without buckets holds counts by status.

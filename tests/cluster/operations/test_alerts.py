@@ -21,7 +21,6 @@ import pytest
 from taskquorum import Agent, Client, Task
 from taskquorum_server.alerts.rules import NAMES, NATIVE_NAMES
 from taskquorum_server.alerts.webhook import signature
-from taskquorum_server.metrics.exporter import PREFIX, RENAMED
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 from tests.support.proxy import DelayProxy
 from tests.support.waiting import until
@@ -31,7 +30,7 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "docker" / "monitoring"
 SECRET = "of these tests"
-WITH_TLS = {"taskquorum_certificate_end_seconds", "taskquorum_certificate_end_timestamp_seconds"}
+WITH_TLS = {"taskquorum_certificate_end_timestamp_seconds"}
 """Metrics that only a node with TLS exports, so the test cluster lacks them."""
 SETTINGS = """
 alert_webhook = "http://127.0.0.1:{port}/"
@@ -237,17 +236,14 @@ def test_the_metrics_page_lists_exactly_the_exported_metrics(exported: set[str])
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is missing (Debian's package prometheus)")
-def test_only_legacy_metric_names_break_the_prometheus_conventions(watched: Watched) -> None:
+def test_metric_names_follow_the_prometheus_conventions(watched: Watched) -> None:
     text = watched.cluster.leader().call("GET", "/metrics").raw.decode()
     linted = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False)
-    criticized = set(re.findall(r"^(\w+) ", linted.stdout + linted.stderr, re.MULTILINE))
-    assert criticized == {"taskquorum_slots_total", "taskquorum_blobs_count"}
+    assert linted.returncode == 0, linted.stdout + linted.stderr
     families = re.findall(r"^# TYPE (taskquorum_\w+?)(?:_total)? ", text, re.MULTILINE)
-    assert {name for name in families if re.search("_(bytes|seconds)_(?!per_second$)", name)} <= {
-        PREFIX + name for name in RENAMED
-    }
+    assert [name for name in families if re.search("_(bytes|seconds)_(?!per_second$)", name)] == []
     values = dict(re.findall(r"^(\w+) (\S+)$", text, re.MULTILINE))
-    assert values["taskquorum_net_sent_bytes_total"] == values["taskquorum_net_bytes_sent_total"] != "0.0"
+    assert values["taskquorum_net_sent_bytes_total"] != "0.0"
 
 
 def expressions() -> list[str]:
