@@ -8,14 +8,12 @@ theme:
   font: false
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
 
-not_in_nav: |
-  operations/upgrade-notes-before-0.6.md
-
 extra_css: [stylesheets/tables.css]
 
 markdown_extensions:
   - tables
   - pymdownx.highlight
+  - pymdownx.snippets: { check_paths: true }
   - pymdownx.superfences
   - toc: { permalink: true, toc_depth: 3 }
 
@@ -108,7 +106,7 @@ nav:
       - operations/alerts.md
       - operations/mirror.md
       - operations/troubleshooting.md
-      - operations/upgrade-notes.md
+      - Changelog: operations/changelog.md
   - Reference:
       - reference/python.md
       - reference/typescript.md

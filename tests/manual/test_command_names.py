@@ -10,7 +10,7 @@ from taskquorum.cli.help import walk
 from tests.manual.pages import ROOT
 
 COMMANDS = dict(walk(typer.main.get_command(app)))
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FENCED = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 OPTION = re.compile(r"--[a-z][a-z0-9-]*")
 OTHER_PROGRAMS = {

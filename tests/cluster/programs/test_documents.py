@@ -29,6 +29,7 @@ pytestmark = pytest.mark.cluster
 SHARED_NODES = 3
 
 DOCS = Path(__file__).parents[3] / "docs"
+CHANGELOG = DOCS.parent / "CHANGELOG.md"
 SECTIONS = ("concepts", "operations", "reference", "internals")
 NOT_RUN_HERE = {
     "reference/chat.md",  # tests/manual runs it.
@@ -217,8 +218,8 @@ def test_the_upgrade_commands_delete_the_tasks_with_a_stored_secret(tmp_path: Pa
         site.serve(work)
         tasks = {kind: site.task(work, kind) for kind in ("variable", "request", "unhandled", "traceback", "parent", "masked")}
         ids = {kind: site.finish(site.client.submit(task).id).id for kind, task in tasks.items()}
-        Path(save_program("operations/upgrade-notes.md", tmp_path)).rename(tmp_path / "find_secrets.py")
-        (commands,) = re.findall(r"^```bash\n(.*?)^```", (DOCS / "operations/upgrade-notes.md").read_text(), re.M | re.S)
+        (tmp_path / "tools").symlink_to(DOCS.parent / "tools")
+        (commands,) = re.findall(r"^```sh\n(python tools/find_secrets.*?)^```", CHANGELOG.read_text(), re.M | re.S)
         path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
         environment = {**os.environ, "TASKQUORUM_SERVER": local.url, "PATH": path}
         subprocess.run(["bash", "-ec", commands], cwd=tmp_path, env=environment, check=True, timeout=60)
