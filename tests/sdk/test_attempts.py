@@ -94,7 +94,7 @@ FAILURES: dict[str, tuple[Any, Any, str, str]] = {
     "odd failure": (raising(TaskFailed("x" * 300, "y" * 9_000)), None, "x" * 254 + "…", "y" * 1_000),
     "bytes": (lambda ctx, data: {"raw": [b"x"]}, None, "result_not_json", "result at /raw/0: bytes cannot be encoded as JSON"),
     "half a pair": (lambda ctx, data: "a\udc80", None, "result_not_json", "lone surrogate at character 1"),
-    "large": (lambda ctx, data: "x" * (1 << 20), None, "result_too_large", "the limit is 1048576"),
+    "large": (lambda ctx, data: "x" * (64 << 20), None, "result_too_large", "the limit is 67108864"),
     "refused": (lambda ctx, data: REFUSED, None, "invalid", "invalid happened"),
     "checkpoint": (lambda ctx, data: ctx.save_checkpoint({"seen": object()}), None, "checkpoint_not_json", "at /seen"),
     "progress": (lambda ctx, data: ctx.progress(float("nan")), None, "ValueError", "from 0 to 1"),

@@ -122,11 +122,10 @@ async def test_wait_returns_the_finished_task_and_a_timeout_does_not_cancel_it(
     assert state.result == [1]
 
 
-@pytest.mark.parametrize(("count", "waits_singly"), [(2_500, False), (100, True)])
-async def test_many_tasks_are_submitted_and_waited_for_together(count: int, waits_singly: bool) -> None:
+async def test_many_tasks_are_submitted_and_waited_for_together() -> None:
     """The results are in submission order, although the tasks finish in reverse order and one task is rejected."""
+    count = 2_500
     async with fake_servers() as (cluster, [server]), AsyncClient(server.url) as client:
-        server.waits_singly = waits_singly
         refused = Task("echo", extra={"task_type": None})
         running = asyncio.create_task(client.submit_many([*(Task("echo", at) for at in range(count)), refused], wait=True))
         await cluster.until(lambda: len(cluster.tasks) == count, 60)
@@ -136,8 +135,7 @@ async def test_many_tasks_are_submitted_and_waited_for_together(count: int, wait
         *states, problem = await running
         assert [state.result for state in states if isinstance(state, TaskState)] == list(range(count))
         assert isinstance(problem, ProblemError)
-        if not waits_singly:
-            assert len(server.requests) == 6
+        assert len(server.requests) == 6
         with pytest.raises(NotFoundError):
             await client.wait_many([states[0].id, uuid7()])
 

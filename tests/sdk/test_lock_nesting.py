@@ -13,7 +13,6 @@ from aiohttp.test_utils import TestServer
 from taskquorum import AsyncClient, Client, ConflictError
 from taskquorum.client.locks import Lock
 
-from .proxy import problem
 from .test_locks import in_a_thread
 
 
@@ -27,18 +26,14 @@ class Server:
 
     def __init__(self) -> None:
         self.url = ""
-        self.is_old = False
         self.enclosing: dict[str, list[str]] = {}
         self._locks_by_owner: dict[str, str] = {}
 
     async def _respond(self, request: web.Request) -> web.Response:
         body = await request.json()
         name = request.match_info["name"]
-        if "enclosing_owners" in body:
-            if self.is_old:
-                return problem(422, "unknown_field")
-            if body["enclosing_owners"] != [body["owner"]]:
-                self.enclosing[name] = [self._locks_by_owner[owner] for owner in body["enclosing_owners"]]
+        if "enclosing_owners" in body and body["enclosing_owners"] != [body["owner"]]:
+            self.enclosing[name] = [self._locks_by_owner[owner] for owner in body["enclosing_owners"]]
         self._locks_by_owner[body["owner"]] = name
         return web.json_response({"token": 7, "expires_in_ms": 30_000, "revision": 7})
 
@@ -121,12 +116,6 @@ async def test_a_pools_thread_does_not_keep_the_block_of_an_earlier_job(server: 
         await asyncio.to_thread(next, paused)
         await asyncio.to_thread(visit, client.lock("b"))
     assert server.enclosing == {}
-
-
-def test_nested_blocks_work_with_an_older_node(server: Server) -> None:
-    server.is_old = True
-    with Client(server.url) as client, client.lock("a"), client.lock("b") as inner:
-        assert inner.token == 7
 
 
 @pytest.mark.parametrize("count", [2, 3])

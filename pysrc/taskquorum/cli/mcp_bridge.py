@@ -259,8 +259,6 @@ def _failure(request: Message, error: Exception) -> Message:
         if request.get("method") == "tools/call":
             advice = "An earlier attempt may have taken effect. Repeat the call with the same key, or check list_tasks first"
             message = f"{message.rstrip('.')}. {advice}"
-    elif error.code == "no_such_call":
-        message = "the server has no MCP endpoint. Upgrade it to this version of taskquorum"
     elif error.status == 401:
         message = f"{error.detail}. `taskquorum mcp` takes the token from TASKQUORUM_TOKEN in the MCP client's configuration"
     say(f"taskquorum: {message}")

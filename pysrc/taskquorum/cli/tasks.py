@@ -36,13 +36,11 @@ from taskquorum.client.task import TaskState, WatchEvent
 from taskquorum.common.explanation import phrase
 from taskquorum.common.ids import is_uuid
 from taskquorum.common.protocol import SCORE_TERMS, SETTLED_STATUSES
-from taskquorum.errors import InvalidError, NotFoundError, TaskquorumError
+from taskquorum.errors import NotFoundError, TaskquorumError
 
 TaskArgument = Annotated[
     str, typer.Argument(metavar="ID", help="The task's id, or its last 8 characters as the dashboard shows them.")
 ]
-SEARCHED_MAX: Final = 10_000
-"""Number of recent tasks that are searched to resolve a shortened id, if the server cannot search by id."""
 SAME_ID_MAX: Final = 100
 """Number of matches after which the search for a shortened id stops."""
 _PART: Final = re.compile(r"(?=.*[0-9a-f]{4})[0-9a-f-]{4,35}")
@@ -62,19 +60,11 @@ def whole_id(client: Client, given: str) -> str:
     part = given.strip().strip("….").lower()
     if is_uuid(part) or not _PART.fullmatch(part):
         return given.strip()  # If this is not an id at all, the server reports the error.
-    try:
-        found = [task.id for task in islice(client.search(id=part), SAME_ID_MAX)]
-        among = "no task"
-    except InvalidError as error:
-        if error.code != "unknown_parameter":
-            raise
-        # A node of an earlier release cannot search by id.
-        found = [task.id for task in islice(client.search(), SEARCHED_MAX)]
-        among = f"none of the newest {SEARCHED_MAX:,} tasks"
+    found = [task.id for task in islice(client.search(id=part), SAME_ID_MAX)]
     found = [task_id for task_id in found if task_id.startswith(part) or task_id.endswith(part)]
     if not found:
         raise NotFoundError(
-            f"{among} has an id that begins or ends with {part}. Pass the full id, as `taskquorum list --json` shows it. "
+            f"no task has an id that begins or ends with {part}. Pass the full id, as `taskquorum list --json` shows it. "
             "A shortened id finds only the tasks of one tenant, which `list` and `get` select with --tenant"
         )
     if len(found) > 1:
@@ -111,7 +101,7 @@ def get(
 def cost_of(client: Client, task: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns the total cost of a task and its children, for display on a terminal.
 
-    The result is empty if the task can have no cost, if the server is too old to report it, or if the output is piped. Piped
+    The result is empty if the task can have no cost, if it has been deleted in the meantime, or if the output is piped. Piped
     output keeps money in millionths, because scripts parse it.
     """
     if not on_terminal() or not any(task.get(name) for name in (*AMOUNTS, "steps", "join", "retry_count")):

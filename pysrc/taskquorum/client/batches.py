@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 import time
@@ -10,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import Any, Literal, overload
 
 import orjson
 
@@ -35,9 +34,6 @@ from taskquorum.errors import NotFoundError, ProblemError
 
 LOG = logging.getLogger("taskquorum.client")
 
-WAITS_AT_ONCE = 32
-"""Number of concurrent wait requests sent to an older server that has no batch wait endpoint."""
-
 _Reply = dict[str, Any] | ProblemError
 """The response to one item of a batch. It stays a dict until a `Submitted` is needed, which is not the case with `wait=True`."""
 
@@ -51,10 +47,6 @@ def log_warnings(found: Iterable[tuple[Task | Dag, Sequence[Mapping[str, Any]]]]
 
 class BatchCalls(ClientBase):
     """Methods for submitting and waiting for tasks in batches."""
-
-    if TYPE_CHECKING:
-
-        async def wait(self, task_id: str, *, timeout_s: float | timedelta | None = None) -> TaskState: ...
 
     @overload
     async def submit_many(
@@ -193,14 +185,9 @@ class BatchCalls(ClientBase):
     async def _settled(self, task_ids: list[str], deadline: float, is_first: bool) -> list[TaskState]:
         """Makes one wait request, and returns the tasks that have finished or are parked."""
         wait_ms = round(max(0, min(self.link.wait_ms_max, (deadline - time.monotonic()) * 1000)))
-        try:
-            async with self.link.long_polls.turn(wait_ms, is_first=is_first) as held_ms:
-                body = {"ids": task_ids, "wait_ms": held_ms}
-                answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=held_ms)
-        except ProblemError as problem:
-            if problem.status not in (404, 405) or (problem.status == 404 and self.link.is_outage(problem)):
-                raise
-            return await self._settled_singly(task_ids[:WAITS_AT_ONCE], wait_ms)
+        async with self.link.long_polls.turn(wait_ms, is_first=is_first) as held_ms:
+            body = {"ids": task_ids, "wait_ms": held_ms}
+            answer = await self.link.call("POST", "/tasks/wait", json=body, safe=True, wait_ms=held_ms)
         if answer.body["unknown"]:
             raise NotFoundError(
                 f"task {answer.body['unknown'][0]} was not found. Check the id; finished tasks are deleted after the "
@@ -216,14 +203,6 @@ class BatchCalls(ClientBase):
         return TaskState(
             {**task, "result": await self._loaded(answer, task["result"])} if answer.has_blobs and "result" in task else task
         )
-
-    async def _settled_singly(self, task_ids: list[str], wait_ms: int) -> list[TaskState]:
-        waits = (self.wait(task_id, timeout_s=wait_ms / 1000) for task_id in task_ids)
-        states = await asyncio.gather(*waits, return_exceptions=True)
-        failures = [state for state in states if isinstance(state, BaseException) and not isinstance(state, TimeoutError)]
-        if failures:
-            raise failures[0]
-        return [state for state in states if isinstance(state, TaskState)]
 
 
 def _once(request: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:

@@ -169,12 +169,7 @@ class Hold:
                     if error.code != "lock_held" or lease_clock() >= deadline:
                         raise
                 except (ServerUnreachableError, ProblemError) as error:
-                    is_older_node = isinstance(error, ProblemError) and error.code == "unknown_field"
-                    if is_older_node and self._enclosing_owners:
-                        self._enclosing_owners = []
-                        requests.pop()  # The request before it still holds the place in the queue.
-                    else:
-                        await patience.pause_after(error)
+                    await patience.pause_after(error)
             raise ServerUnreachableError(
                 f"the client was closed while it was waiting for the lock {self.name!r}. Keep the client open while you "
                 "use its locks"

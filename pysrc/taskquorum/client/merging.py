@@ -38,7 +38,7 @@ SPARSE_REQUESTS_MAX: Final = 64
 LINGER_S: Final = 0.02
 """The longest time for which new submits are collected while an earlier merged request is still in progress."""
 REST_S: Final = 10.0
-"""How long merging is turned off after a merged request was rejected, for example by an older node or a proxy."""
+"""How long merging is turned off after a merged request was rejected, for example by a proxy."""
 
 _Call = tuple[Any, asyncio.Future[Answer | None]]
 

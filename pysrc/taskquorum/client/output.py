@@ -73,7 +73,6 @@ async def resumed_stream(
     path = f"/tasks/{segment(task_id)}/{name}"
     params = options | ({"after": after} if after else {})
     headers: dict[str, str] = {}
-    too_old: set[str] = set()
     link.session()  # Raises at once for an invalid CA file, because trying another server would not help.
     patience = Patience(link, needs_contact=True)
     while not patience.is_closed:
@@ -93,8 +92,4 @@ async def resumed_stream(
             failure = error
         if not patience.is_closed:
             link.next_server(server)
-            if isinstance(failure, ProblemError) and failure.code == "no_such_call" and server not in too_old:
-                too_old.add(server)
-                if len(too_old) < len(link.servers):
-                    continue  # During a rolling upgrade, another node may have the route.
             await patience.pause_after(failure)

@@ -1,7 +1,7 @@
 """The objects that a client submits (`Task`, `Dag`) and receives (`TaskState`, `Submitted`).
 
-Only the fields that were set are sent. The server's defaults therefore apply, and an older server accepts a task that does not
-use newer fields.
+Only the fields that were set are sent. The server's defaults therefore apply, and a node of the previous release accepts a task
+that does not use newer fields.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from taskquorum.client.plan_schema import plan_schema
 from taskquorum.client.plans import Plan, TaskTypes
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
-from taskquorum.common.pickles import PickledState, restore_with_defaults
 from taskquorum.common.protocol import END_STATUSES, WhenBusy
 
 T = TypeVar("T")
@@ -268,9 +267,6 @@ class Task:
     """Whether the task keeps its `reads` and `writes` from its start to its end, also through retries. By default, the cluster's
     settings decide (docs/guides/conflicts.md).
     """
-
-    def __setstate__(self, state: PickledState) -> None:
-        restore_with_defaults(self, state)
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
@@ -607,8 +603,7 @@ class TaskState:
     @property
     def questions(self) -> Sequence[responses.Question]:
         """The open questions and signal waits, oldest first. Pass a question's `id` to `give_input` to answer that one."""
-        shown = self.raw.get("waits_for")  # Older servers return only `waits_for`, which has no id.
-        return list(self.raw.get("questions") or ([shown] if shown and self.status == "input_required" else ()))
+        return list(self.raw.get("questions") or ())
 
     @property
     def assigned_agent_id(self) -> str | None:

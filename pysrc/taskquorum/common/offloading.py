@@ -1,7 +1,7 @@
 """Moves values that are too large for the Raft log into blobs, and loads them back (the claim check pattern).
 
-A value that fits is sent unchanged, so older agents and servers keep working. The same value produces the same blob in every
-process, so a retried request is identical to the first one.
+A value that fits is sent unchanged. The same value produces the same blob in every process, so a retried request is
+identical to the first one.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import orjson
 from taskquorum.common.blob import MEMBER_BYTES, Blob, OffloadedValue, revived
 from taskquorum.common.json_values import TooLargeError, decode, encode, encode_bounded
 from taskquorum.common.protocol import BODY_BYTES_MAX, OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
-from taskquorum.errors import NotFoundError
 
 LOADED_BYTES_MAX: Final = 1 << 30
 """Limit on the total size of the blobs loaded for one value, so that a few references cannot exhaust an agent's memory."""
@@ -51,12 +50,7 @@ async def offload(blobs: BlobAccess, raw: bytes, what: str, inline_bytes_max: in
         member = f"$blob-{blake2b(raw.replace(MEMBER_BYTES, b''), digest_size=8).hexdigest()}"
         content = raw.replace(MEMBER_BYTES, member.encode())
         holds = tuple(dict.fromkeys(blobs_in(decode(raw))))
-    try:
-        return encode_bounded(OffloadedValue(await blobs.upload(content), member, holds), what)
-    except NotFoundError as error:
-        if error.code == "unknown_blob":
-            raise
-        raise TooLargeError(what, len(raw), PAYLOAD_BYTES_MAX) from error  # The server is too old to support blobs.
+    return encode_bounded(OffloadedValue(await blobs.upload(content), member, holds), what)
 
 
 async def offload_member(blobs: BlobAccess, holder: Mapping[str, Any], name: str, bytes_max: int) -> Mapping[str, Any]:

@@ -22,7 +22,7 @@ WRITES_MAX: Final = 500
 WRITE_SPANS_MAX: Final = 2_000
 """Maximum number of step labels in one write of output. A new label is needed whenever the emitting step changes."""
 PROVIDER_WAIT: Final = "provider"
-"""The name in a `wait` event for a retry that follows a provider's overload or rate limit. Older nodes show it as any retry."""
+"""The name in a `wait` event for a retry that follows a provider's overload or rate limit."""
 STEP_CHARACTERS_MAX: Final = 600
 """The longest identifier of a step in the output."""
 EVENT_BYTES_MAX: Final = 64 << 10

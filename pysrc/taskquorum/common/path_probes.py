@@ -3,7 +3,7 @@
 A proxy that decodes and normalizes paths turns `/sessions/.%2Falice` into `/sessions/alice`. Before a client deletes anything or
 reads a session under such a name, it therefore sends a probe: a GET with the same escapes, to a route that accepts only POST.
 A node responds with 405 if the path has arrived intact, and otherwise finds no route. The probe needs no permission and no
-quorum, and works with nodes of every version. `typescript/src/probes.ts` follows the same rules.
+quorum. `typescript/src/probes.ts` follows the same rules.
 """
 
 from __future__ import annotations

@@ -72,15 +72,15 @@ async def test_a_merged_wait_keeps_its_timeout_its_errors_and_its_cancellation(s
     assert {type(error) for error in ended} == {ServerUnreachableError}
 
 
-async def test_calls_go_alone_if_a_node_rejects_the_merged_requests(shared, monkeypatch):
+async def test_calls_go_alone_if_a_proxy_rejects_the_merged_requests(shared, monkeypatch):
     once = Link.once
 
-    async def older(link, method, path, **options):
+    async def rejecting(link, method, path, **options):
         if path == "/tasks/wait-any" or (options.get("body") or b"").startswith(b"["):
             raise NotFoundError("no such route")
         return await once(link, method, path, **options)
 
-    monkeypatch.setattr(Link, "once", older)
+    monkeypatch.setattr(Link, "once", rejecting)
     async with fleet_of(shared, echo) as fleet:
         assert [task.result for task in await asyncio.gather(*(fleet.run("echo", at) for at in range(40)))] == list(range(40))
 
