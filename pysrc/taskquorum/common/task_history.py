@@ -17,7 +17,6 @@ import orjson
 from taskquorum.common.blob import MEMBER_BYTES, revived
 from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.json_values import decode, encode
-from taskquorum.common.pickles import PickledState, restore_with_defaults
 
 FORMAT: Final = "taskquorum-history"
 VERSION: Final = 1
@@ -56,9 +55,6 @@ class TaskHistory:
     blobs: Mapping[str, bytes] = field(default_factory=dict)
     session_items: Mapping[str, Any] = field(default_factory=dict)
     missing: Sequence[str] = ()
-
-    def __setstate__(self, state: PickledState) -> None:
-        restore_with_defaults(self, state)
 
     def __repr__(self) -> str:
         return f"<TaskHistory of the {self.task['status']} task {self.task['id']} with {len(self.journal['items'])} rows>"
