@@ -45,21 +45,21 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(output, name, 60.0)
 
 
-async def test_an_older_server_causes_one_warning_and_no_delay(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_rejection_causes_one_warning_and_no_delay(caplog: pytest.LogCaptureFixture) -> None:
     requests = []
 
-    async def unknown(writes: list[dict]) -> web.Response:
+    async def forbidden(writes: list[dict]) -> web.Response:
         requests.append(writes)
-        return web.json_response({"status": 404, "code": "no_such_call"}, status=404)
+        return web.json_response({"status": 403, "code": "forbidden", "detail": "a scope is missing"}, status=403)
 
-    async with sending_to(unknown) as sender:
+    async with sending_to(forbidden) as sender:
         for epoch in range(5):
             sender.emit(("task", epoch), "text")
             assert await sender.flush(("task", epoch), is_whole=True) == 0
             assert not sender.has_output(("task", epoch))
     warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
     assert len(warnings) == len(requests) == 1
-    assert warnings[0].startswith("ctx.emit output is being dropped") and "the server is too old" in warnings[0]
+    assert warnings[0].startswith("ctx.emit output is being dropped") and "a scope is missing" in warnings[0]
 
 
 async def test_output_is_sent_again_after_a_malformed_response() -> None:

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from aiohttp import web
 
 from taskquorum.agent.attempt.output import Emitted
 from taskquorum.agent.isolation.output import ChildOutput
@@ -15,7 +14,7 @@ from taskquorum.client.output import OutputChunk
 from taskquorum.common.output import NO_STEP, OUTPUT_BYTES_MAX, STEP_CHARACTERS_MAX, Run, Tail
 from taskquorum_server.features.output.store import AttemptOutput, Limits, OutputStore
 
-from .test_emit import KEY, sending_to, taking
+from .test_emit import KEY
 
 
 def runs_by_byte(tail: Tail) -> list[Run]:
@@ -60,23 +59,6 @@ def test_spans_count_against_the_memory_of_a_tenant() -> None:
         store.write(task, attempt, offset, b"x", 0.0, [(offset, Run("step", offset))])
         assert store.bytes == len(attempt.tail) + attempt.tail.span_bytes <= 10_000
     assert attempt.tail.start > 0
-
-
-async def test_a_server_that_rejects_spans_gets_the_text_without_them() -> None:
-    seen: list[dict] = []
-    refused = []
-
-    async def answer(writes: list[dict]) -> web.Response:
-        if "spans" not in writes[0]:
-            return await taking(seen)(writes)
-        refused.append(writes)
-        return web.json_response({"status": 400, "code": "unknown_field"}, status=400)
-
-    async with sending_to(answer) as sender:
-        for epoch in (1, 2):
-            sender.emit(("task", epoch), "text", "ask", True)
-            assert await sender.flush(("task", epoch), is_whole=True) == 0
-    assert ([write["text"] for write in seen if write["text"]], len(refused)) == (["text", "text"], 1)
 
 
 async def test_a_process_announces_a_run_whose_first_text_it_had_to_drop() -> None:

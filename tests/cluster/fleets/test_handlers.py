@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from taskquorum import Agent, Client, ForbiddenError, InvalidError, Task, TaskFailed
-from taskquorum.agent.notices import failures, handlers
+from taskquorum.agent.notices import handlers
 from taskquorum.agent.steps.model_costs import warn
 from tests.support.by_hand import HandAgent
 from tests.support.cluster import QUICK_ELECTIONS, Cluster
@@ -175,11 +175,8 @@ def test_a_handler_and_its_children_cause_no_events(shared):
         assert until(lambda: told(client, "choosy"), "the chosen type has failed", 60) == {("failed", chosen): 1}
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-def test_a_retry_and_a_new_task_with_the_same_id_are_new_events(shared, monkeypatch, is_old_node):
-    if is_old_node:
-        monkeypatch.setitem(failures._SELECTION, "unknown", "parameter")
-    name = f"again-{is_old_node}"
+def test_a_retry_and_a_new_task_with_the_same_id_are_new_events(shared):
+    name = "again"
     agent = worker(shared)
     agent.add(name, lambda *_: None, on="failed")
     with Client(shared.servers) as client, agent_in_thread(agent):

@@ -1,12 +1,12 @@
-"""Tests how an agent publishes its task types, on a real node and on a fake server that is too old for it."""
+"""Tests how an agent publishes its task types, and that it still runs their tasks if that fails."""
 
 import asyncio
 from dataclasses import dataclass
 
 import pytest
 
-from taskquorum import Agent, AsyncClient, Client, Task
-from tests.sdk.fake import fake_servers
+from taskquorum import Agent, Client, ForbiddenError, Task
+from taskquorum.client.transport import Link
 from tests.support.agent_commands import WAIT_S, patient_node  # noqa: F401 — it is a fixture.
 from tests.support.cluster import Node
 from tests.support.fleet import agent_in_thread
@@ -74,18 +74,22 @@ def test_an_agent_of_one_tenant_publishes_only_for_it(patient_node: Node) -> Non
         assert "private" not in [one["name"] for one in client.task_types()]
 
 
-async def test_an_older_server_causes_one_warning(caplog) -> None:
-    async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
-        agent = Agent(servers[0].url, publish=True)
-        agent.add("greet", greet)
-        agent.add("echo", echo)
-        serving = asyncio.create_task(agent.serve())
-        task = await client.submit(Task("greet", {"name": "Ada"}))
-        assert (await client.wait(task.id, timeout_s=WAIT_S)).result == "Hello, Ada!"
-        await asyncio.to_thread(until, lambda: "too old" in caplog.text, "the agent warns", WAIT_S)
-        agent.stop()
-        await serving
-    assert caplog.text.count("not published") == 1
+def test_a_rejection_causes_one_warning_for_each_task_type(patient_node: Node, monkeypatch, caplog) -> None:
+    once = Link.once
+
+    async def rejecting(link, method, path, **options):
+        if path.startswith("/task-types/"):
+            raise ForbiddenError("a scope is missing")
+        return await once(link, method, path, **options)
+
+    monkeypatch.setattr(Link, "once", rejecting)
+    agent = Agent(patient_node.url, publish=True)
+    agent.add("greet", greet)
+    agent.add("echo", echo)
+    with Client(patient_node.url) as client, agent_in_thread(agent):
+        assert client.submit(Task("greet", {"name": "Ada"}), wait=True, timeout_s=WAIT_S).result == "Hello, Ada!"
+        until(lambda: "'echo' was not published" in caplog.text, "the agent warns", WAIT_S)
+    assert caplog.text.count("not published") == 2
 
 
 def test_mistakes_are_refused_before_the_agent_connects() -> None:

@@ -24,7 +24,7 @@ from taskquorum.client.lock_nesting import holds_any_lock
 from taskquorum.client.locks import LocalLock, Lock, Run
 from taskquorum.client.transport import Link
 from taskquorum.common.lease import lease_clock
-from taskquorum.errors import ConflictError, ProblemError, StaleEpochError, TaskquorumError
+from taskquorum.errors import ConflictError, StaleEpochError, TaskquorumError
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -196,15 +196,7 @@ class _AttemptHold(Hold):
         self._body.pop("gives_way", None)
         if yields and self.gives_way:
             self._body["gives_way"] = True
-        while True:
-            try:
-                return await super().acquire()
-            except ProblemError as error:
-                if error.code != "unknown_field" or "keep" not in self._body:
-                    raise
-            # Older servers do not know these fields. Those without `keep` release every lock when its attempt finishes.
-            if not self._body.pop("gives_way", False):
-                del self._body["keep"], self._body["yields"]
+        await super().acquire()
 
     async def _give_way(self) -> None:
         """Releases the lock even though the function is still inside its block."""

@@ -71,7 +71,7 @@ REQUEST_S = 2.0
 FLUSH_S = 3.0
 """Seconds for which a finished attempt waits for its output to reach the leader."""
 REFUSED_S = 30.0
-"""Seconds to stop sending after a rejection that a retry cannot fix, such as one from an older server."""
+"""Seconds to stop sending after a rejection that a retry cannot fix, such as one for a missing permission."""
 LOST_MAX = 1_000
 """Maximum number of abandoned attempts whose output size is remembered."""
 RUNS_MAX = 20_000
@@ -83,7 +83,6 @@ REPLAYING = "\0"
 
 It cannot collide with a real step, because step names never contain NUL.
 """
-_EVENT_FIELDS = ("events", "first_event", "oldest_event", "event_count")
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -208,8 +207,6 @@ class OutputSender:
         self._has_urgent = asyncio.Event()
         self._is_refused = self._has_warned = False
         self._request_bytes = REQUEST_BYTES
-        self._omitted_until: dict[str, float] = {}
-        """The request fields that an older leader has rejected, each with the event loop time until which it is left out."""
 
     def emit(self, key: Key, item: str | Event, step: str = "", begins: bool = False) -> None:
         """Queues text or an event for sending. `step` identifies the emitting step, and `begins` is true for the first item of
@@ -396,25 +393,11 @@ class OutputSender:
 
     async def _send(self, batch: list[tuple[_Output, dict[str, Any]]]) -> None:
         ending = [output.flushed is not None for output, _ in batch]
-        answer = await self._post([write for _, write in batch])
+        answer = await self._request(orjson.dumps({"writes": [write for _, write in batch]}))
         for (output, write), had_ended, written in zip(batch, ending, answer["items"], strict=True):
             if written["status"] == "ok" and "events" in write:
-                # A leader that runs an older release does not store events or return `event_count`. Treat the events as
-                # delivered.
-                output.acknowledged_events = written.get("event_count", write["first_event"] + len(write["events"]))
+                output.acknowledged_events = written["event_count"]
             self._on_written(output, had_ended, written)
-
-    async def _post(self, writes: list[dict[str, Any]]) -> Any:
-        if omitted := {name for name, until in self._omitted_until.items() if self._loop.time() < until}:
-            writes = [{name: value for name, value in write.items() if name not in omitted} for write in writes]
-        try:
-            return await self._request(orjson.dumps({"writes": writes}))
-        except ProblemError as error:
-            newest = next((names for names in (_EVENT_FIELDS, ("spans",)) if any(names[0] in write for write in writes)), None)
-            if error.code != "unknown_field" or newest is None:
-                raise
-        self._omitted_until |= dict.fromkeys(newest, self._loop.time() + REFUSED_S)
-        return await self._post(writes)
 
     async def _request(self, body: bytes) -> Any:
         """Posts directly while requests succeed. Otherwise it uses the link, which can tell what has gone wrong."""
@@ -452,18 +435,14 @@ class OutputSender:
             await asyncio.sleep(1.0)
         elif not isinstance(error, ProblemError) or may_repeat(error, True) or (error.status == 404 and not error.is_from_node):
             await asyncio.sleep(min(backoff_s(failures), FLUSH_S / 10))
-        # Try every server first. During a rolling upgrade, another node may accept the output.
+        # Try every server first, because the rejection may come from one node or its proxy.
         elif failures >= len(self._link.servers):
             await self._pause_refused(error)
 
     async def _pause_refused(self, problem: ProblemError) -> None:
         if not self._has_warned:
             self._has_warned = True
-            is_old = problem.code in ("no_such_call", "method_not_allowed")
-            log.warning(
-                "ctx.emit output is being dropped because the cluster rejected it: %s",
-                "the server is too old to support streaming. Upgrade the cluster." if is_old else problem,
-            )
+            log.warning("ctx.emit output is being dropped because the cluster rejected it: %s", problem)
         self._is_refused = True
         for output in list(self._outputs.values()):
             if output.flushed is not None:

@@ -23,7 +23,7 @@ from taskquorum.common.urls import segment
 BATCH_BYTES: Final = 128 << 10
 """No more records are added to a batch of this size, and a larger record does not pass through here."""
 REST_S: Final = 2.0
-"""Seconds without batches after a request has failed, as it does on an older node or behind some proxies."""
+"""Seconds without batches after a request has failed, as it does behind some proxies."""
 
 
 class StepSender:

@@ -13,7 +13,7 @@ from typing import Final
 from taskquorum.agent.notices.announcer import REPLY_FAILED, Announcer, Json
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.common.json_values import decode
-from taskquorum.errors import GoneError, InvalidError, NotFoundError, ProblemError
+from taskquorum.errors import GoneError, NotFoundError, ProblemError
 
 PARALLEL_MAX: Final = 16
 _STATUSES: Final = ("failed", "parked")
@@ -52,25 +52,15 @@ class Failures:
         link = self._client.link
         server = link.server
         try:
-            await self._watch(is_filtered=True)
+            await self._watch()
         except GoneError:
             await self._search()
-        except InvalidError as error:
-            if error.code != "unknown_parameter":
-                raise
-            try:
-                await self._watch(is_filtered=False)  # The node runs an older release.
-            except GoneError:
-                await self._search()
         finally:
             link.next_server(server)
 
-    async def _watch(self, *, is_filtered: bool) -> None:
-        params = {"kinds": "task", "from_revision": str(self._revision + 1), **self._client._tenant_params(None)}
-        types = list(_STATUSES)
-        if is_filtered:
-            params |= _SELECTION
-            types.append("completed")
+    async def _watch(self) -> None:
+        params = {"kinds": "task", "from_revision": str(self._revision + 1), **self._client._tenant_params(None), **_SELECTION}
+        types = (*_STATUSES, "completed")
         async with contextlib.aclosing(self._client.link.stream("/watch", params)) as stream:
             async for messages in stream:
                 bodies = [decode(message.data) for message in messages]
@@ -81,11 +71,7 @@ class Failures:
         """Finds the failures whose events have expired."""
         newest = await self._newest_revision()
         await self._search_for(status=_STATUSES)
-        try:
-            await self._search_for(status="completed", warning=REPLY_FAILED)
-        except InvalidError as error:
-            if error.code != "unknown_parameter":
-                raise
+        await self._search_for(status="completed", warning=REPLY_FAILED)
         self._revision = newest
 
     async def _search_for(self, **filters: str | Sequence[str]) -> None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from taskquorum.common.json_values import encode, printable
 from taskquorum.common.protocol import TENANT_LABEL
 from taskquorum.common.urls import segment
-from taskquorum.errors import ProblemError, TaskquorumError
+from taskquorum.errors import TaskquorumError
 
 if TYPE_CHECKING:
     from taskquorum.client.transport import Link
@@ -72,12 +72,5 @@ async def publish(link: Link, bodies: Mapping[str, bytes], labels: Mapping[str, 
             if link.is_outage(error):
                 await asyncio.sleep(RETRY_S)
                 continue
-            if isinstance(error, ProblemError) and error.status in (404, 405):
-                log.warning(
-                    "the task types %s were not published, because the server is too old. The agent still runs their tasks. "
-                    "Upgrade the cluster and restart the agent to publish them.",
-                    ", ".join(waiting),
-                )
-                return
             log.warning("the task type %r was not published, but the agent still runs its tasks: %s", name, error)
         del waiting[name]
