@@ -7,7 +7,7 @@ import { type Link, sleep } from "./link.ts";
 const GROUP_MAX = 100;
 /** How long new waits are collected before their group's request is replaced. */
 const LINGER_MS = 50;
-/** How long sharing is turned off after a request has failed, for example on an older node. */
+/** How long sharing is turned off after a request has failed, for example because a proxy has rejected it. */
 const REST_MS = 10_000;
 const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 

@@ -21,23 +21,17 @@ type Sent = { load?: object; progress?: { sequence: number }[]; results?: { qual
 const run = (work: Work, options?: RunOptions) => new TestEnvironment().task("job", work).run("job", null, options);
 const agentOf = (id: string) => client.request<AgentShown>("GET", `/agents/${id}`);
 
-/** Runs an agent behind a proxy that records its requests, and can change the machine version in heartbeat responses. */
-async function watch(t: TestContext, tasks: Record<string, Work>, options: AgentOptions = {}, machineVersion?: number) {
+/** Runs an agent behind a proxy that records its requests. */
+async function watch(t: TestContext, tasks: Record<string, Work>, options: AgentOptions = {}) {
   // Hooks run in this order, and the agent needs the proxy to unregister.
   t.after(() => agent.stop());
-  const watched = { machineVersion, heartbeats: [] as Sent[], reports: [] as Sent[] };
+  const watched = { heartbeats: [] as Sent[], reports: [] as Sent[] };
   const url = await serve(t, async (request, response) => {
     const body = await text(request).catch(() => "{}");
-    const isHeartbeat = request.url?.endsWith("/heartbeat");
-    if (isHeartbeat) watched.heartbeats.push(JSON.parse(body));
+    if (request.url?.endsWith("/heartbeat")) watched.heartbeats.push(JSON.parse(body));
     if (request.url?.endsWith("/report")) watched.reports.push(JSON.parse(body));
-    const onward = forward(node + request.url, { method: request.method, headers: request.headers }, async (answer) => {
-      if (!isHeartbeat || watched.machineVersion === undefined) {
-        answer.pipe(response.writeHead(answer.statusCode ?? 502, answer.headers));
-        return;
-      }
-      const fields = JSON.parse(await text(answer).catch(() => "{}"));
-      response.writeHead(answer.statusCode ?? 502).end(JSON.stringify({ ...fields, machine_version: watched.machineVersion }));
+    const onward = forward(node + request.url, { method: request.method, headers: request.headers }, (answer) => {
+      answer.pipe(response.writeHead(answer.statusCode ?? 502, answer.headers));
     });
     response.on("close", () => onward.destroy());
     onward.on("error", () => response.destroy()).end(body);
@@ -142,14 +136,10 @@ test("the scheduler knows the agent's load", async (t) => {
   assert.equal((await agentOf("loaded")).labels["taskquorum.load"], "rank");
 });
 
-test("the load is sent only while the cluster has machine version 14", async (t) => {
-  const watched = await watch(t, { unused: () => null }, {}, 13);
-  await until(() => watched.heartbeats.length >= 3);
-  assert.ok(watched.heartbeats.every(({ load }) => load === undefined));
-  watched.machineVersion = 14;
-  assert.deepEqual(Object.keys(await until(() => watched.heartbeats.at(-1)?.load)), ["cpu", "memory", "network"]);
-  watched.machineVersion = 13;
-  await until(() => watched.heartbeats.at(-1)?.load === undefined);
+test("the first heartbeat already has the load", async (t) => {
+  const watched = await watch(t, { unused: () => null });
+  const { load = {} } = await until(() => watched.heartbeats[0]);
+  assert.deepEqual(Object.keys(load), ["cpu", "memory", "network"]);
 });
 
 test("an agent that has no room for another label works without reporting its load", async (t) => {

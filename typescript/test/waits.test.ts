@@ -31,7 +31,7 @@ function fakeNode(canShare: boolean) {
 
 for (const [name, canShare, peakMax] of [
   ["plain waits", true, 110],
-  ["waits on an older node", false, 550],
+  ["waits behind a proxy that rejects shared requests", false, 550],
 ] as const) {
   test(`700 ${name} use a limited number of connections, and end separately`, { timeout: 60_000 }, async (t) => {
     const { finished, requests, client } = fakeNode(canShare);

@@ -9,8 +9,6 @@ import { LOAD_METER_SOURCE } from "./machine-load.ts";
  * The fraction of the lease during which the agent may start work. The remainder is a margin for clock drift and network delay.
  */
 const USABLE_SHARE = 0.75;
-/** Before this machine version, nodes ignore the label `taskquorum.load`, and would keep tasks away from a loaded agent. */
-const LOAD_MACHINE_VERSION_MIN = 14;
 
 /**
  * The source code of the heartbeat thread. It is a string because a bundler would not copy a separate file, and could rewrite the
@@ -21,20 +19,18 @@ const PROGRAM = `
   const { urls, headers, agent_epoch, heartbeat_ms, hasLoadLabel } = workerData;
   let [held, server, intervalMs] = [[], workerData.server, heartbeat_ms];
   const meter = new (${LOAD_METER_SOURCE})("/");
-  let reportsLoad = false;
   parentPort.on("message", (message) => ({ held = held, server = server } = message));
   async function beat() {
     const used = server;
     const [sent, sentAt] = [held, [Date.now(), performance.timeOrigin + performance.now()]];
     let pauseMs = 50;
     try {
-      const load = reportsLoad ? meter.read() : undefined;
+      const load = hasLoadLabel ? meter.read() : undefined;
       const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent, load }) };
       const response = await fetch(urls[used], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
       const body = await response.json();
       if (response.status >= 500 || response.status === 429 || !(response.ok || body.code)) throw new Error();
       parentPort.postMessage(response.ok ? { sent, sentAt, answer: body } : { problem: body });
-      reportsLoad = hasLoadLabel && body.machine_version >= ${LOAD_MACHINE_VERSION_MIN};
       pauseMs = intervalMs = body.heartbeat_ms ?? intervalMs;
     } catch (error) {
       if (error.name === "TimeoutError") parentPort.postMessage({ silentServer: used });

@@ -4,7 +4,7 @@ import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 import { path } from "../addresses.ts";
 import { exchange } from "../blobs.ts";
-import { ProblemError, TaskquorumError, UnreachableError } from "../errors.ts";
+import { ProblemError, UnreachableError } from "../errors.ts";
 import { decode } from "../json.ts";
 import { type Link, sleep } from "../link.ts";
 import type * as wire from "../wire.ts";
@@ -16,7 +16,8 @@ import { type Handler, Lost, Runner } from "./runner.ts";
 import type { Sequence } from "./sequence.ts";
 import { LOAD_LABEL, type Settings } from "./settings.ts";
 
-const MACHINE_VERSION_MIN = 12;
+/** The machine version of the oldest release whose nodes this SDK works with. */
+const MACHINE_VERSION_MIN = 14;
 const REGISTER_PAUSE_MS = 1_000;
 const CLOSE_MS = 3_000;
 const CHECK_MS = 50;
@@ -33,6 +34,13 @@ const ENDED = new Lost("the attempt has ended");
 
 const keyOf = ({ task_id, epoch }: Held): string => `${task_id} ${epoch}`;
 const randomId = (): string => crypto.randomUUID().replaceAll("-", "");
+
+function versionWarning(version: number | undefined): string {
+  return (
+    `taskquorum: the cluster has machine version ${version ?? "unknown"}, but this agent needs ${MACHINE_VERSION_MIN}. ` +
+    "Upgrade all nodes to release 0.8.0 or newer. The agent takes no tasks until then"
+  );
+}
 
 export class Worker {
   readonly #link: Link;
@@ -104,7 +112,9 @@ export class Worker {
       // With several servers, name the agent's host. Otherwise, a node assumes that the agent runs on the node's machine.
       node_id: this.#link.servers.length > 1 || isPodOfPool ? `host:${hostname().slice(0, 64)}` : undefined,
     };
-    const deadline = performance.now() + Math.max(maxIdleMs, UNREACHABLE_MS);
+    const patienceMs = Math.max(maxIdleMs, UNREACHABLE_MS);
+    let deadline = performance.now() + patienceMs;
+    let hasWarnedOfVersion = false;
     for (let shown = ""; !stop.aborted; await sleep(REGISTER_PAUSE_MS, stop).catch(() => {})) {
       const sentAt = clocks();
       try {
@@ -115,12 +125,17 @@ export class Worker {
           request,
           body,
         );
-        if (!(registered.machine_version >= MACHINE_VERSION_MIN)) {
-          await this.#request("DELETE", "");
-          throw new TaskquorumError("TypeScript agents need taskquorum 0.6 on every node. Upgrade the cluster");
+        if (registered.machine_version >= MACHINE_VERSION_MIN) {
+          console.error(`taskquorum: registered as ${id}; task types: ${body.task_types.join(", ")}`);
+          return [registered, sentAt];
         }
-        console.error(`taskquorum: registered as ${id}; task types: ${body.task_types.join(", ")}`);
-        return [registered, sentAt];
+        // The version may suffice soon, because nodes cache it for a second and a leader raises it after an upgrade.
+        if (!hasWarnedOfVersion) console.error(versionWarning(registered.machine_version));
+        hasWarnedOfVersion = true;
+        // Unregister, so that no task waits for this agent. The same request id would only return the ended registration.
+        await this.#request("DELETE", "");
+        body.request = randomId();
+        deadline = performance.now() + patienceMs;
       } catch (error) {
         const isProblem = error instanceof ProblemError && (isTemporary(error.status) || error.code === "agent_id_in_use");
         if (stop.aborted) break;
