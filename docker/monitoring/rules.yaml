@@ -52,6 +52,13 @@ groups:
           summary: "a node's log is on a slow disk. Run `taskquorum cluster status` to see which."
           runbook: docs/operations/alerts.md#slow_disk
 
+      - alert: upgrade_unfinished
+        expr: max by (job) (taskquorum_alert{name="upgrade_unfinished"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a member keeps the cluster at an old machine version. Run `taskquorum cluster status` to see which."
+          runbook: docs/operations/alerts.md#upgrade_unfinished
+
       - alert: cluster_moved
         expr: max by (job) (taskquorum_alert{name="cluster_moved"}) > 0
         labels: {severity: warning}

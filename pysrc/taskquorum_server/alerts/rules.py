@@ -526,6 +526,7 @@ _NODE_ALERTS: Final = (
     (re.compile(r"clock of "), "clock_skew", "warning"),
     (re.compile(r"slow disk: "), SLOW_DISK, "warning"),
     (re.compile(r"new addresses: "), CLUSTER_MOVED, "warning"),
+    (re.compile(r"unfinished upgrade: "), "upgrade_unfinished", "warning"),
     (re.compile(r"log released: "), LOG_RELEASED, "warning"),
     (re.compile(r".* runs twice, with copies"), NODE_TWIN, "critical"),
     (re.compile(r".* has fenced itself"), "node_fenced", "critical"),

@@ -9,7 +9,7 @@
 use prost::{Message, Oneof};
 use serde::Deserialize;
 
-use crate::document::DocumentKind;
+use crate::MACHINE_VERSION_FLOOR;
 
 mod agent;
 mod audit;
@@ -282,205 +282,16 @@ impl Body {
         deciding || membership || own || matches!(self, Self::FenceMember(_))
     }
 
-    /// Returns the lowest machine version that supports this command and all fields set in it. An older release would stop at an
-    /// unknown command or ignore unknown fields.
+    /// Returns the lowest machine version at which this command may be proposed, which is at least the floor. A command or field
+    /// that is newer than the floor must be declared here, because the previous release would stop at the command or ignore the
+    /// field.
     pub fn machine_version(&self) -> u32 {
-        let shares = |tasks: &[TaskSpec]| tasks.iter().any(|task| task.sharing.is_some());
-        let of_version_2 = match self {
-            Self::PutKey(put) => !put.lease.is_empty(),
-            Self::Submit(submit) => shares(&submit.tasks),
-            Self::Expand(expand) => shares(&expand.tasks),
-            Self::Plan(plan) => shares(&plan.tasks),
-            Self::FireSchedule(fire) => fire.submit.as_ref().is_some_and(|submit| shares(&submit.tasks)),
-            Self::GrantLease(_) | Self::RenewLease(_) | Self::RevokeLease(_) | Self::Txn(_) => true,
-            Self::AcquireLock(_) | Self::RenewLock(_) | Self::ReleaseLock(_) | Self::LeaveLock(_) => true,
-            Self::PutBudget(_) | Self::DeleteBudget(_) | Self::PutQuota(_) | Self::DeleteQuota(_) | Self::Spend(_) => true,
-            Self::ResolveConflict(_) | Self::PlaceBids(_) | Self::OfferDeadline(_) => true,
-            Self::Suspend(_) | Self::GiveInput(_) | Self::SendSignal(_) => true,
-            Self::Forecast(_) | Self::FenceMember(_) | Self::Audit(_) => true,
-            Self::PutDocument(put) => put.kind() == DocumentKind::Token,
-            Self::DeleteDocument(delete) => delete.kind() == DocumentKind::Token,
-            _ => false,
-        };
-        match () {
-            () if self.is_of_version_14() => 14,
-            () if self.is_of_version_13() => 13,
-            () if self.is_of_version_12() => 12,
-            () if self.is_of_version_11() => 11,
-            () if self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| !sharing.max_cost.is_empty())) => 9,
-            () if matches!(self, Self::ReportBlob(report) if report.copy() == BlobCopy::NotInBucket) => 8,
-            () if self.is_of_version_7() || self.has_fields_of_holds() => 7,
-            () if self.is_of_version_6() => 6,
-            () if self.has_fields_of_version_5() => 5,
-            () => 1 + u32::from(of_version_2),
-        }
+        MACHINE_VERSION_FLOOR
     }
 
-    fn is_of_version_14(&self) -> bool {
-        let is_new = match self {
-            Self::CallTasks(call) => {
-                call.is_graph || call.only_continues || call.entries.iter().any(|entry| !entry.effects_in_doubt.is_empty())
-            }
-            Self::Fail(fail) => fail.refuses_plan,
-            Self::Txn(txn) => txn.settles_reads,
-            Self::Assign(assign) => assign.direct.iter().any(DirectType::is_ranked),
-            Self::AcquireLock(acquire) => acquire.gives_way || !acquire.enclosing_owners.is_empty(),
-            _ => false,
-        };
-        is_new || self.has_task(|task| task.sharing.as_ref().is_some_and(|sharing| sharing.protects_claims.is_some()))
-    }
-
-    fn is_of_version_13(&self) -> bool {
-        let has_title = |submit: &Submit| submit.turn.as_ref().is_some_and(|turn| !turn.title.is_empty());
-        let is_new = match self {
-            Self::UpdateConversation(_) => true,
-            Self::DeleteConversation(delete) => delete.force,
-            Self::PutBudget(put) => put.split,
-            Self::Submit(submit) => has_title(submit),
-            Self::Txn(txn) => {
-                let mut operations = txn.then.iter().chain(&txn.otherwise);
-                operations.any(|operation| matches!(&operation.step, Some(TxnStep::Submit(submit)) if has_title(submit)))
-            }
-            _ => false,
-        };
-        is_new || self.has_task(|task| !task.warnings.is_empty() || task.resume_over_budget)
-    }
-
-    fn is_of_version_12(&self) -> bool {
-        match self {
-            Self::CallTasks(call) => call.entries.iter().any(|entry| entry.may_repeat),
-            Self::BeginStep(begin) => begin.share.is_some(),
-            Self::AwaitSteps(wait) => !wait.least_share.is_empty(),
-            Self::PutDocument(put) => put.paused.is_some(),
-            Self::FireSchedule(fire) => fire.is_extra,
-            Self::RegisterAgent(register) => !register.defaults.is_empty(),
-            Self::Submit(submit) => submit.turn.is_some(),
-            Self::Complete(complete) | Self::Plan(Plan { complete: Some(complete), .. }) => complete.session.is_some(),
-            Self::Txn(txn) => txn.then.iter().chain(&txn.otherwise).any(|operation| match &operation.step {
-                Some(TxnStep::Submit(submit)) => submit.turn.is_some(),
-                Some(TxnStep::Complete(complete)) => complete.session.is_some(),
-                _ => false,
-            }),
-            Self::Retention(retention) => !retention.conversations.is_empty(),
-            Self::DeleteConversation(_) => true,
-            Self::PutBudget(put) => !put.each.is_empty(),
-            Self::Audit(audit) => audit.commands.is_some() || !audit.person.is_empty(),
-            _ => false,
-        }
-    }
-
-    fn is_of_version_11(&self) -> bool {
-        match self {
-            Self::ConfirmStop(_) | Self::ResetBudget(_) | Self::DeleteTask(_) => true,
-            Self::AwaitSteps(wait) if wait.hand_back.is_some() => true,
-            Self::RecordSteps(record) => record.steps.iter().any(|step| step.state == StepState::Defer as i32),
-            Self::Txn(txn) => !txn.writer.is_empty(),
-            Self::PutBudget(put) => put.renewal.is_some(),
-            Self::BeginStep(BeginStep { ceiling, .. }) | Self::AwaitSteps(AwaitSteps { ceiling, .. }) => !ceiling.is_empty(),
-            Self::ForgetSteps(forget) => !forget.notes.is_empty(),
-            Self::Retry(Retry { replacement, .. }) | Self::Fork(Fork { replacement, .. }) => replacement.is_some(),
-            _ => false,
-        }
-    }
-
-    fn is_of_version_7(&self) -> bool {
-        match self {
-            Self::SignalTask(_) | Self::Fork(_) | Self::DeleteBlob(_) => true,
-            Self::RecordSteps(record) => {
-                let has_fields = !record.notes.is_empty() || !record.warnings.is_empty() || record.sequence > 0;
-                has_fields || record.steps.iter().any(StepRecord::needs_journal)
-            }
-            Self::CallTasks(call) => !call.entries.is_empty(),
-            Self::AwaitSteps(wait) => wait.seen_number.is_some() || !wait.notes.is_empty(),
-            Self::GiveInput(input) => input.question > 0,
-            Self::Retry(retry) => retry.from_step > 0,
-            _ => false,
-        }
-    }
-
-    /// Returns whether the command creates a task for which `test` is true.
-    fn has_task(&self, test: fn(&TaskSpec) -> bool) -> bool {
-        let any = |tasks: &[TaskSpec]| tasks.iter().any(test);
-        match self {
-            Self::Submit(Submit { tasks, .. }) | Self::Expand(Expand { tasks, .. }) => any(tasks),
-            Self::Plan(Plan { tasks, .. }) | Self::CallTasks(CallTasks { tasks, .. }) => any(tasks),
-            Self::FireSchedule(fire) => fire.submit.as_ref().is_some_and(|submit| any(&submit.tasks)),
-            Self::Txn(txn) => {
-                let mut steps = txn.then.iter().chain(&txn.otherwise).filter_map(|operation| operation.step.as_ref());
-                steps.any(|step| matches!(step, TxnStep::Submit(submit) if any(&submit.tasks)))
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns whether the command uses one of these features of machine version 7: releasing a task's resources while it is
-    /// suspended, keeping or waiting for a lock between attempts, or running a nested step within its outer step's quota.
-    fn has_fields_of_holds(&self) -> bool {
-        match self {
-            Self::AcquireLock(acquire) => acquire.keep() != LockKeep::Attempt || acquire.yields,
-            Self::ReleaseLock(release) => release.keep,
-            Self::BeginStep(begin) => begin.borrows,
-            _ => self.has_task(|task| task.releases_while_waiting),
-        }
-    }
-
-    fn is_of_version_6(&self) -> bool {
-        match self {
-            Self::RecordSteps(_) | Self::BeginStep(_) | Self::CallTasks(_) | Self::AwaitSteps(_) | Self::ForgetSteps(_) => true,
-            Self::AnswerBudget(_) | Self::SkipTime(_) | Self::BeginBlob(_) | Self::ReportBlob(_) => true,
-            Self::PutBudget(put) => put.asks,
-            Self::Retry(retry) => retry.payload.is_some() || !retry.limits.is_empty(),
-            _ => false,
-        }
-    }
-
-    fn has_fields_of_version_5(&self) -> bool {
-        match self {
-            Self::RegisterAgent(register) => !register.process.is_empty() || !register.request.is_empty(),
-            Self::Progress(progress) => progress.sequence > 0,
-            Self::Assign(assign) => !assign.direct.is_empty(),
-            Self::Expire(expire) => expire.tasks.iter().any(|task| task.reason() == ExpireReason::Isolation),
-            _ => false,
-        }
-    }
-
-    /// Removes optional fields that the given machine version does not support, so that newer agents and schedulers keep working
-    /// during a rolling upgrade.
-    pub fn adapt_to(&mut self, machine_version: u32) {
-        if let Self::AcquireLock(acquire) = self
-            && machine_version < 14
-        {
-            acquire.gives_way = false;
-            acquire.enclosing_owners.clear();
-        }
-        match self {
-            Self::AcquireLock(acquire) if machine_version < 7 => {
-                (acquire.keep, acquire.yields) = (LockKeep::Attempt as i32, false)
-            }
-            Self::Assign(assign) if machine_version < 14 => assign.direct.iter_mut().for_each(DirectType::keep_equals),
-            Self::Submit(submit) if machine_version < 13 => submit.tasks.iter_mut().for_each(|task| task.warnings.clear()),
-            Self::ReleaseLock(release) if machine_version < 7 => release.keep = false,
-            Self::BeginStep(begin) if machine_version < 7 => begin.borrows = false,
-            // Older versions do not know `NotInBucket`, so send a harmless report instead. It says that a node's copy is missing,
-            // which changes nothing, because no node copies are recorded for a blob that is in the bucket.
-            Self::ReportBlob(report) if machine_version < 8 && report.copy() == BlobCopy::NotInBucket => {
-                (report.copy, report.raft_id) = (BlobCopy::Missing as i32, 0);
-            }
-            _ => {}
-        }
-        if machine_version >= 5 {
-            return;
-        }
-        match self {
-            Self::RegisterAgent(register) => {
-                register.process.clear();
-                register.request.clear();
-            }
-            Self::Progress(progress) => progress.sequence = 0,
-            Self::Assign(assign) => assign.direct.clear(),
-            _ => {}
-        }
-    }
+    /// Removes the optional fields that the given machine version does not support, so that newer agents and schedulers keep
+    /// working during a rolling upgrade. The floor supports all fields that exist.
+    pub fn adapt_to(&mut self, _machine_version: u32) {}
 
     /// Returns the command's name as used in logs, metrics and `/cluster/raft-log`.
     pub fn name(&self) -> &'static str {

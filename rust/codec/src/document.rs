@@ -72,7 +72,8 @@ impl Default for Currency {
 
 impl Settings {
     /// Returns whether `json` is a settings document in which an operator has set `shares.budgets`. The default value does not
-    /// count beside `shares.automatic_budgets`, because settings that were read and written back contain all defaults.
+    /// count beside `shares.automatic_budgets`, because settings that were read and written back contain all defaults. Only
+    /// machine versions 13 and 14 use this.
     pub fn sets_share_of_budgets(json: &[u8]) -> bool {
         #[derive(Deserialize)]
         struct Given {

@@ -27,3 +27,7 @@ pub use frame::{DecodeError, Frame, FrameKind};
 pub use id::TaskId;
 pub use outcome::{KeptEffect, LockLink, LockOutcome, Outcome, Reason, Refusal, StepOutcome};
 pub use prost::Message;
+
+/// The machine version of the previous release. This release reads the data of every older version, but it connects to no peer
+/// that lacks the floor, and proposes no command until the cluster has reached it (invariants.md: version-gates-apply).
+pub const MACHINE_VERSION_FLOOR: u32 = 14;

@@ -152,6 +152,10 @@ pub struct Bootstrap {
     /// The backup that every member restored before forming the cluster, or `None` if the cluster starts empty.
     #[prost(message, optional, tag = "4")]
     pub seed: Option<Seed>,
+    /// The machine version of the cluster's first rows, with which the log must be replayed from its start. It is 0 if a release
+    /// before 0.9.0 created or forwarded this configuration.
+    #[prost(uint32, tag = "5")]
+    pub machine_version: u32,
 }
 
 /// Identifies a restored backup. All nodes must agree on it before they form a cluster from that backup.

@@ -37,7 +37,7 @@ pub use crate::core::proposer::ProposerLookup;
 pub use crate::core::signal::{EndCause, Signal};
 pub use crate::core::task_kind::TaskKind;
 pub use crate::core::usage::{Measure, StepMeasure, Usage};
-pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, JOURNAL_VERSION, MACHINE_VERSION};
+pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, MACHINE_VERSION};
 pub use crate::dispatch::load::LoadPath;
 pub use crate::dispatch::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
 pub use admission::key_places::{KeyPlaces, KeyUser};

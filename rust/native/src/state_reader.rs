@@ -204,10 +204,6 @@ impl StateReader {
         Ok(bytes(py, &json))
     }
 
-    fn has_journal(&self, py: Python<'_>) -> PyResult<bool> {
-        Ok(self.read(py, query::has_journal)?.1)
-    }
-
     fn has_new_inputs(&self, py: Python<'_>, task_id: &[u8], reopens_graph: bool) -> PyResult<bool> {
         let id = self::task_id(task_id)?;
         Ok(self.read(py, |rows| query::has_new_inputs(rows, id, reopens_graph))?.1)

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use codec::command::{Body, Command, OpenProposer};
-use codec::{Outcome, Refusal};
+use codec::{MACHINE_VERSION_FLOOR, Outcome, Refusal};
 
 use crate::effect::ProposalEnd;
 use crate::event::{Micros, Token};
@@ -103,9 +103,11 @@ impl Proposers {
     }
 
     /// Returns the commands to send to the leader now. Until the proposer is open, that is only the command that opens it.
-    pub fn take_commands(&mut self, now_us: Micros, node_id: &str) -> Vec<Command> {
+    ///
+    /// Commands wait while the cluster is below the floor. A node that joins empty accepts them before it knows the version.
+    pub fn take_commands(&mut self, now_us: Micros, node_id: &str, machine_version: u32) -> Vec<Command> {
         if self.open {
-            return self.take_unsent(now_us);
+            return if machine_version < MACHINE_VERSION_FLOOR { Vec::new() } else { self.take_unsent(now_us) };
         }
         if node_id.is_empty() || self.asked_us.is_some_and(|at| now_us < at + OPEN_AGAIN_US) {
             return Vec::new();
@@ -203,7 +205,7 @@ impl Proposers {
 #[cfg(test)]
 mod tests {
     use codec::command::{Body, Retry};
-    use codec::{Outcome, Refusal};
+    use codec::{MACHINE_VERSION_FLOOR, Outcome, Refusal};
 
     use super::{ProposalEnd, Proposers, WINDOW};
 
@@ -233,6 +235,15 @@ mod tests {
         assert_eq!(proposers.take_unsent(20)[0].sequence, 1);
         assert!(proposers.take_unsent(20).is_empty());
         assert_eq!(proposers.take_unsent(3_000_000)[0].sequence, 1, "the command must be resent after a timeout");
+    }
+
+    #[test]
+    fn commands_wait_until_the_cluster_has_reached_the_floor() {
+        let mut proposers = Proposers::new(7);
+        proposers.propose(1, vec![body()], 1_000);
+        proposers.set_open(true);
+        assert!(proposers.take_commands(0, "n1", MACHINE_VERSION_FLOOR - 1).is_empty());
+        assert_eq!(proposers.take_commands(0, "n1", MACHINE_VERSION_FLOOR)[0].body, Some(body()));
     }
 
     #[test]

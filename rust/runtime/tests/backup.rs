@@ -238,7 +238,8 @@ fn an_interrupted_first_start_after_a_restore_is_finished() {
         let mut opened = DataDirectory::open(&config.data_dir, "a", &RocksOptions::default()).expect("opens");
         let members = vec![BootstrapMember { node_id: "a".to_owned(), raft_id: 5, address: "127.0.0.1:1".to_owned() }];
         let seed = Some(Seed { digest: vec![1; 16], revision: manifest.revision, cluster_us: manifest.cluster_us, hash });
-        let bootstrap = Bootstrap { cluster_id: 77, members, wall_us: manifest.wall_us, seed };
+        let bootstrap =
+            Bootstrap { cluster_id: 77, members, wall_us: manifest.wall_us, seed, machine_version: machine::MACHINE_VERSION };
         let identity = codec::log::Identity {
             raft_id: 5,
             node_id: "a".to_owned(),

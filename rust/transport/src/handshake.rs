@@ -1,5 +1,6 @@
 //! The checks that two nodes apply to each other's `Hello` before they exchange other messages.
 
+use codec::MACHINE_VERSION_FLOOR;
 use codec::peer::{Hello, Lane};
 use thiserror::Error;
 
@@ -21,6 +22,11 @@ pub enum Refused {
          Upgrade that node"
     )]
     TooOld { node_id: String, theirs: u32 },
+    #[error(
+        "node {node_id} runs a release before 0.8.0: it supports machine version {theirs}, and this release needs \
+         {MACHINE_VERSION_FLOOR}. Upgrade every node to 0.8.0 first, or stop all nodes and upgrade them together"
+    )]
+    BelowFloor { node_id: String, theirs: u32 },
     #[error("expected node {expected} at this address, found {found}. Check the addresses in --cluster")]
     WrongNode { expected: String, found: String },
     #[error("the address leads to this node itself. Check the addresses in --cluster")]
@@ -82,6 +88,9 @@ pub fn check(ours: &Hello, theirs: &Hello, expected: Option<&str>) -> Result<Lan
     if theirs.node_id == ours.node_id {
         return Err(Refused::SameName { node_id: node_id(), raft_id: theirs.raft_id });
     }
+    if theirs.machine_version_max < MACHINE_VERSION_FLOOR {
+        return Err(Refused::BelowFloor { node_id: node_id(), theirs: theirs.machine_version_max });
+    }
     Ok(lane)
 }
 
@@ -90,7 +99,14 @@ mod tests {
     use super::*;
 
     fn hello(node_id: &str, raft_id: u64, cluster_id: u64) -> Hello {
-        Hello { node_id: node_id.to_owned(), raft_id, cluster_id, protocol_version: PROTOCOL_VERSION, ..Default::default() }
+        Hello {
+            node_id: node_id.to_owned(),
+            raft_id,
+            cluster_id,
+            protocol_version: PROTOCOL_VERSION,
+            machine_version_max: MACHINE_VERSION_FLOOR,
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -111,6 +127,7 @@ mod tests {
             (hello("c", 2, 7), "expected node b"),
             (hello("b", 1, 7), "itself"),
             (Hello { protocol_version: 0, ..hello("b", 2, 7) }, "older than"),
+            (Hello { machine_version_max: 13, ..hello("b", 2, 7) }, "Upgrade every node to 0.8.0 first"),
             (Hello { lane: 9, ..hello("b", 2, 7) }, "unknown lane"),
             (hello("b", 0, 7), "raft id 0"),
             (hello("", 2, 7), "node id"),

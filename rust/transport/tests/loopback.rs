@@ -35,7 +35,7 @@ impl Node {
 
     fn start_with(name: &str, raft_id: u64, cluster_id: u64, listen: &str, room: Option<usize>, duplex: bool) -> Self {
         let node_id = name.to_owned();
-        let hello = Hello { cluster_id, node_id, raft_id, incarnation: raft_id * 10, duplex, ..Default::default() };
+        let hello = Hello { cluster_id, node_id, raft_id, incarnation: raft_id * 10, duplex, ..of_this_release() };
         Self::start_as(hello, listen, room, None)
     }
 
@@ -43,7 +43,7 @@ impl Node {
     fn start_proved(name: &str, raft_id: u64, proof: &str) -> Self {
         let read = |file: &str| std::fs::read(format!("{}/testdata/{file}", env!("CARGO_MANIFEST_DIR"))).expect("a file");
         let tls = Tls::new(&read("ca.pem"), &read(&format!("{proof}.pem")), &read(&format!("{proof}.key"))).expect("they fit");
-        let hello = Hello { cluster_id: 7, node_id: name.to_owned(), raft_id, incarnation: raft_id * 10, ..Default::default() };
+        let hello = Hello { cluster_id: 7, node_id: name.to_owned(), raft_id, incarnation: raft_id * 10, ..of_this_release() };
         Self::start_as(hello, "127.0.0.1:0", None, Some(tls))
     }
 
@@ -109,6 +109,10 @@ impl Drop for Node {
     }
 }
 
+fn of_this_release() -> Hello {
+    Hello { machine_version_max: codec::MACHINE_VERSION_FLOOR, ..Hello::default() }
+}
+
 fn read_index(round: u64) -> PeerBody {
     PeerBody::ReadIndexRequest(ReadIndexRequest { round })
 }
@@ -165,6 +169,27 @@ fn a_foreign_cluster_is_refused_with_the_reason() {
     }
     assert!(!a.net.is_up(2) && !b.net.is_up(1));
     assert!(a.net.counters().refused.load(std::sync::atomic::Ordering::Relaxed) > 0);
+}
+
+/// The newer node reports the reason, whichever node has opened the connection.
+#[test]
+fn a_peer_that_offers_machine_version_13_is_refused_with_the_upgrade_step() {
+    for is_dialed in [true, false] {
+        let new = Node::start("new", 1, 7, "127.0.0.1:0");
+        let hello = Hello { cluster_id: 7, node_id: "old".into(), raft_id: 2, machine_version_max: 13, ..Hello::default() };
+        let old = Node::start_as(hello, "127.0.0.1:0", None, None);
+        if is_dialed {
+            new.peers(&[("old", old.address)]);
+        } else {
+            old.peers(&[("new", new.address)]);
+        }
+        assert_eq!(
+            new.wait_failure(),
+            "node old runs a release before 0.8.0: it supports machine version 13, and this release needs 14. Upgrade every \
+             node to 0.8.0 first, or stop all nodes and upgrade them together"
+        );
+        assert!(!new.net.is_up(2));
+    }
 }
 
 /// Two nodes connect before they belong to a cluster. When b joins one, a learns its cluster id on the existing connection.
@@ -278,7 +303,7 @@ fn duplicated_and_reordered_frames_are_delivered_or_close_the_stream() {
         incarnation: 20,
         protocol_version: transport::PROTOCOL_VERSION,
         lane: Lane::Control as u32,
-        ..Default::default()
+        ..of_this_release()
     };
     let frame = |body: PeerBody| transport::framing::encode(body);
     let say = |frames: &[Vec<u8>]| {
@@ -372,7 +397,7 @@ fn with_tls_both_ends_prove_who_they_are() {
 fn the_later_of_two_processes_with_one_raft_id_is_stopped() {
     let hub = Node::start("a", 1, 7, "127.0.0.1:0");
     let start = |incarnation| {
-        let hello = Hello { cluster_id: 7, node_id: "b".into(), raft_id: 2, incarnation, ..Default::default() };
+        let hello = Hello { cluster_id: 7, node_id: "b".into(), raft_id: 2, incarnation, ..of_this_release() };
         let node = Node::start_as(hello, "127.0.0.1:0", None, None);
         node.peers(&[("a", hub.address)]);
         node.wait_up("a");

@@ -3,7 +3,7 @@
 #![no_main]
 
 use codec::peer::{Hello, PeerBody};
-use codec::{Frame, FrameKind};
+use codec::{Frame, FrameKind, MACHINE_VERSION_FLOOR};
 use libfuzzer_sys::fuzz_target;
 use transport::PROTOCOL_VERSION;
 use transport::framing::FrameReader;
@@ -17,8 +17,14 @@ fuzz_target!(|payload: &[u8]| {
     reader.feed(&bytes);
     let Ok(Some(PeerBody::Hello(theirs))) = reader.take() else { return };
     for (cluster_id, dialed) in [(0, None), (7, None), (7, Some("b"))] {
-        let ours =
-            Hello { node_id: "a".to_owned(), raft_id: 1, cluster_id, protocol_version: PROTOCOL_VERSION, ..Hello::default() };
+        let ours = Hello {
+            node_id: "a".to_owned(),
+            raft_id: 1,
+            cluster_id,
+            protocol_version: PROTOCOL_VERSION,
+            machine_version_max: MACHINE_VERSION_FLOOR,
+            ..Hello::default()
+        };
         match check(&ours, &theirs, dialed) {
             Ok(lane) => {
                 assert_eq!(lane as u32, theirs.lane);

@@ -45,7 +45,7 @@ pub fn grounds(mutant: &str) -> &'static [Ground] {
         "answer-to-oldest-question" | "cancelled-wait-loses-signal" => &[(Steps, 3)],
         "blob-stored-on-one" | "blob-past-uncounted" => &[(Blobs, 3)],
         "retention-leaves-list-entry" | "reopened-stays-in-end-group" => &[(Retention, 3)],
-        "live-range-unmarked-early" | "old-status-row-kept" => &[(Retention, 3)],
+        "live-range-unmarked-early" => &[(Retention, 3)],
         "event-counts-skip-empty-revision" => &[(Steps, 3)],
         "agent-keeps-lost-task" | "view-sees-later-index" => &[(Agents, 3)],
         "row-change-renews-lease" => &[(Liveness, 3)],

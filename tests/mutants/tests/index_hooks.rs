@@ -6,10 +6,9 @@ mod common;
 mod support;
 
 use codec::TaskId;
-use codec::command::{Assign, Assignment, Body, Cancel, Fail, RaiseVersion, Retention, Retry};
+use codec::command::{Assign, Assignment, Body, Cancel, Fail, Retention, Retry};
 use codec::row::{self, Cf, Change, StateRead, Status, TaskRow, index};
 use common::{Cluster, id, register, spec, submit};
-use machine::GROUPS_VERSION;
 use store::StateStore;
 use store::memory::{MemoryDisk, MemoryState};
 use support::only_with;
@@ -89,17 +88,6 @@ fn live_range_unmarked_early_hides_a_live_task() {
         cluster.run(vec![submit(spec(id(1))), submit(spec(id(2)))]);
         cluster.run(vec![cancel(id(1))]);
         !has_keys(&cluster, &index::by_live(id(2)))
-    });
-}
-
-#[test]
-fn old_status_row_kept_lists_a_cancelled_task_as_ready() {
-    only_with("old-status-row-kept", || {
-        let mut cluster = Cluster::of_version(GROUPS_VERSION - 1);
-        cluster.run(vec![submit(spec(id(1)))]);
-        cluster.run(vec![Body::RaiseVersion(RaiseVersion { machine_version: GROUPS_VERSION })]);
-        cluster.run(vec![cancel(id(1))]);
-        cluster.rows.index_keys(&[index::BY_STATUS]).len() > 1
     });
 }
 

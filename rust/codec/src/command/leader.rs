@@ -44,23 +44,6 @@ pub struct DirectAgent {
     pub yields_to: u32,
 }
 
-impl DirectType {
-    pub(super) fn is_ranked(&self) -> bool {
-        self.agents.iter().any(|agent| agent.score > 0 || agent.full_cost > 0 || agent.yields_to > 0)
-    }
-
-    /// Reduces the list to the best agents, because machine versions before 14 compare only the agents' free slots.
-    pub(super) fn keep_equals(&mut self) {
-        self.agents.retain(|agent| agent.yields_to == 0);
-        let best = self.agents.iter().map(|agent| agent.score).max().unwrap_or(0);
-        self.agents.retain(|agent| best - agent.score <= agent.full_cost / 3);
-        for agent in &mut self.agents {
-            agent.score = 0;
-            agent.full_cost = 0;
-        }
-    }
-}
-
 #[derive(Clone, PartialEq, Message)]
 pub struct Assignment {
     #[prost(bytes = "vec", tag = "1")]

@@ -191,13 +191,13 @@ impl StateContext<'_> {
         self.check_share(stock, tenant, self.tallied(&tenant_key(kind, tenant)) + 1, self.tallied(&[kind]) + 1)
     }
 
-    /// Works like `check_one_more` for a budget. Automatic budgets have limits of their own, and count towards `shares.budgets`
-    /// only if an operator has set it.
+    /// Works like `check_one_more` for a budget. Automatic budgets have limits of their own. In machine versions 13 and 14,
+    /// they also count towards `shares.budgets` if an operator has set it.
     pub(crate) fn check_one_more_budget(&self, stock: Stock, tenant: &str) -> ApplyResult {
         if !self.counts_automatic_budgets_apart() {
             return self.check_one_more(Stock::Budgets, tenant);
         }
-        if self.machine.documents.sets_share_of_budgets(tenant) {
+        if !self.exempts_automatic_budgets() && self.machine.documents.sets_share_of_budgets(tenant) {
             self.check_share(Stock::Budgets, tenant, self.tallied(&tenant_key(SharedKind::Budget as u8, tenant)) + 1, 0)?;
         }
         match stock {

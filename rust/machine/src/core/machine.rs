@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use codec::TaskId;
 use codec::command::Expire;
 use codec::log::{Bootstrap, ConfState};
 use codec::row::{self, Cf, Change, DrainState, MemberRow, MetaRow, ReadError, StateRead, Status, row_hash};
+use codec::{MACHINE_VERSION_FLOOR, TaskId};
 
 use crate::admission::claims::Claims;
 use crate::admission::hold_index::HoldIndex;
@@ -20,7 +20,6 @@ use crate::core::decoded::Decoded;
 use crate::core::hash::HashSum;
 use crate::core::proposer::Proposers;
 use crate::core::timers::TimerQueue;
-use crate::core::version::MACHINE_VERSION;
 use crate::state::entities::EntityTables;
 use crate::tasks::task::LiveTask;
 
@@ -90,7 +89,8 @@ impl Machine {
             configuration: Some(ConfState { voters, ..ConfState::default() }),
             wall_us: bootstrap.wall_us,
             hash: hash.to_bytes().to_vec(),
-            machine_version: MACHINE_VERSION,
+            // The previous release does not name the version, and starts its clusters at the floor.
+            machine_version: if bootstrap.machine_version == 0 { MACHINE_VERSION_FLOOR } else { bootstrap.machine_version },
             cluster_id: bootstrap.cluster_id,
             events_first_revision: 1,
             tasks_by_status: vec![0; Status::ALL.len()],

@@ -10,8 +10,8 @@ use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 
-/// The newest machine version that this release supports. New clusters start at this version.
-pub const MACHINE_VERSION: u32 = 14;
+/// The newest machine version that this release supports. A new cluster starts at it, if all its nodes support it.
+pub const MACHINE_VERSION: u32 = 15;
 /// First machine version that keeps the history of overwritten and deleted keys for a while.
 pub(crate) const KEY_HISTORY_VERSION: u32 = 2;
 /// First machine version in which a schedule records why it last failed to submit, and can move back to an earlier due time.
@@ -24,7 +24,7 @@ const ATTEMPTS_VERSION: u32 = 5;
 pub(crate) const STEPS_VERSION: u32 = 6;
 /// First machine version that records a task's steps, sleeps, child tasks and questions in a single history, called the journal.
 /// It also adds warnings on tasks.
-pub const JOURNAL_VERSION: u32 = 7;
+const JOURNAL_VERSION: u32 = 7;
 /// First machine version that gives each tenant its own share of the cluster's limits. This version also limits the memory that
 /// one command may use, counts large stored values (blobs) toward the size limit on finished tasks, and accepts graphs that have
 /// no tasks.
@@ -58,6 +58,8 @@ const CUSTOMERS_VERSION: u32 = 13;
 /// It chooses a task's devices, moves no attempt during an effect, and counts a bidder's outstanding awards.
 /// A task can await a graph, a failed child's step names its root cause, and a planner repeats its last step after a refusal.
 const FLEET_VERSION: u32 = 14;
+/// First machine version in which `shares.budgets` never counts automatic budgets.
+const DEFAULTS_VERSION: u32 = 15;
 
 impl Machine {
     pub(crate) fn knows_protected_claims(&self) -> bool {
@@ -134,6 +136,10 @@ impl StateContext<'_> {
 
     pub(crate) fn counts_automatic_budgets_apart(&self) -> bool {
         self.machine.meta().machine_version >= CUSTOMERS_VERSION
+    }
+
+    pub(crate) fn exempts_automatic_budgets(&self) -> bool {
+        self.machine.meta().machine_version >= DEFAULTS_VERSION
     }
 
     pub(crate) fn bounds_sessions(&self) -> bool {

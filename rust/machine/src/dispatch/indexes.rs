@@ -100,7 +100,7 @@ impl Machine {
 
     /// Returns whether a stored task has a row in the index by status.
     fn has_status_row(&self, status: Status, is_old: bool) -> bool {
-        index::is_stored_status(status) || (is_old && !(self.writes_groups() && mutant::active("old-status-row-kept")))
+        index::is_stored_status(status) || is_old
     }
 
     /// Removes the marks of the ranges in which the log entry has ended the last live task.

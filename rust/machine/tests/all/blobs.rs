@@ -131,12 +131,6 @@ fn a_blob_that_is_gone_from_the_bucket_is_lost_until_it_is_uploaded_again() {
     reported(&mut cluster, 1, 1, BlobCopy::InBucket);
     cluster.run(vec![put("default", reference(1))]);
     let refer = || submit(TaskSpec { payload: reference(1), ..spec(id(1)) });
-    let mut during_upgrade = report(&cluster, 1, 1, BlobCopy::NotInBucket);
-    assert_eq!(during_upgrade.machine_version(), 8);
-    during_upgrade.adapt_to(7);
-    assert_eq!(during_upgrade.machine_version(), 6);
-    cluster.run(vec![during_upgrade]);
-    assert!(blob(&cluster, 1).expect("stored").in_bucket);
     reported(&mut cluster, 1, 1, BlobCopy::NotInBucket);
     assert_eq!(refusal(&mut cluster, refer()), Refusal::UnknownBlob);
     cluster.run(vec![begin(1, 10)]);

@@ -1,10 +1,11 @@
 //! Tests automatic budgets in numbers that one command cannot update, and the limits on their number.
 
 use codec::Refusal;
-use codec::command::Body;
+use codec::command::{Body, RaiseVersion};
 use codec::row::{BudgetRow, HeldBack, SharedKind, current_budget};
 use machine::limits::BUDGETS_PORTION;
 
+use crate::common::Cluster;
 use crate::common::budgets::{TENANT, rows_of};
 use crate::script::Scenario;
 
@@ -98,18 +99,33 @@ fn a_deleted_parent_takes_its_customers_along_even_if_it_is_created_again() {
 
 #[test]
 fn each_limit_on_the_number_of_customers_applies() {
-    for (document, has_room_for_own) in [
-        (r#"tenant default {"shares":{"automatic_budgets":2}}"#, true),
-        (r#"settings settings {"limits":{"automatic_budgets":2}}"#, true),
-        (r#"tenant default {"shares":{"budgets":3}}"#, false),
-        (r#"settings settings {"shares":{"budgets":3,"automatic_budgets":9}}"#, false),
-    ] {
+    for document in
+        [r#"tenant default {"shares":{"automatic_budgets":2}}"#, r#"settings settings {"limits":{"automatic_budgets":2}}"#]
+    {
         let mut scenario = Scenario::new();
         accept(&mut scenario, &format!("document {document} | budget plan tokens:9 each=tokens:1"));
         accept(&mut scenario, "submit a budget=plan/a | submit b budget=plan/b");
         assert!(!run(&mut scenario, "submit c budget=plan/c").is_accepted(), "{document}");
-        assert_eq!(run(&mut scenario, "budget own tokens:1").is_accepted(), has_room_for_own, "{document}");
-        accept(&mut scenario, "drop-budget plan/a | submit d budget=plan/d");
+        accept(&mut scenario, "budget own tokens:1 | drop-budget plan/a | submit d budget=plan/d");
+        scenario.cluster.check();
+    }
+}
+
+#[test]
+fn the_share_of_budgets_stops_counting_automatic_budgets_with_version_15() {
+    for document in
+        [r#"tenant default {"shares":{"budgets":3}}"#, r#"settings settings {"shares":{"budgets":3,"automatic_budgets":9}}"#]
+    {
+        let mut scenario = Scenario { cluster: Cluster::of_version(14), ..Scenario::new() };
+        accept(&mut scenario, &format!("document {document} | budget plan tokens:9 each=tokens:1"));
+        accept(&mut scenario, "submit a budget=plan/a | submit b budget=plan/b");
+        assert!(!run(&mut scenario, "submit c budget=plan/c").is_accepted(), "{document}");
+        assert!(!run(&mut scenario, "budget own tokens:1").is_accepted(), "{document}");
+
+        scenario.cluster.run(vec![Body::RaiseVersion(RaiseVersion { machine_version: 15 })]);
+        accept(&mut scenario, "submit d budget=plan/d | budget second tokens:1 | budget third tokens:1");
+        assert!(!run(&mut scenario, "budget fourth tokens:1").is_accepted(), "{document}");
+        accept(&mut scenario, "submit e budget=plan/e");
         scenario.cluster.check();
     }
 }

@@ -107,7 +107,13 @@ pub struct Cluster {
 
 pub fn first_rows() -> Rows {
     let member = |n: u64| BootstrapMember { node_id: format!("n{n}"), raft_id: n, address: format!("host:{n}") };
-    let bootstrap = Bootstrap { cluster_id: 99, members: (1..=3).map(member).collect(), wall_us: START_WALL_US, seed: None };
+    let bootstrap = Bootstrap {
+        cluster_id: 99,
+        members: (1..=3).map(member).collect(),
+        wall_us: START_WALL_US,
+        seed: None,
+        machine_version: machine::MACHINE_VERSION,
+    };
     let mut rows = Rows::default();
     rows.write(&Machine::bootstrap_rows(&bootstrap));
     rows
@@ -504,7 +510,8 @@ fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, meta: &row::MetaRow, id: T
 pub fn seeded(old: &Cluster) -> Cluster {
     let member = |n: u64| BootstrapMember { node_id: format!("m{n}"), raft_id: 70 + n, address: format!("host:{n}") };
     let members = (1..=2).map(member).collect();
-    let bootstrap = Bootstrap { cluster_id: 7, members, wall_us: old.wall_us + 5, seed: None };
+    let bootstrap =
+        Bootstrap { cluster_id: 7, members, wall_us: old.wall_us + 5, seed: None, machine_version: machine::MACHINE_VERSION };
     let mut rows = Rows(old.rows.0.clone());
     rows.write(&Machine::seed_rows(&old.rows, &bootstrap).expect("the rows load"));
     let machine = Machine::load(&rows).expect("the new rows load");

@@ -112,7 +112,13 @@ pub struct Run {
 impl Run {
     pub fn new(machine_version: u32) -> Self {
         let member = BootstrapMember { node_id: "n1".into(), raft_id: 1, address: "localhost:1".into() };
-        let bootstrap = Bootstrap { cluster_id: 1, members: vec![member], wall_us: START_WALL_US, seed: None };
+        let bootstrap = Bootstrap {
+            cluster_id: 1,
+            members: vec![member],
+            wall_us: START_WALL_US,
+            seed: None,
+            machine_version: machine::MACHINE_VERSION,
+        };
         let mut rows = Rows::default();
         for Change { cf, key, value } in Machine::bootstrap_rows(&bootstrap) {
             rows.0[cf as usize].insert(key, value.unwrap_or_default());

@@ -134,6 +134,7 @@ impl EmptyPeers {
             return None;
         }
         let mut members = vec![BootstrapMember { node_id: config.node_id.clone(), raft_id, address: config.address.clone() }];
+        let mut machine_version = machine::MACHINE_VERSION;
         for name in names.iter().filter(|n| **n != config.node_id) {
             let hello = self.peers.get(name)?;
             // A node that gave up an earlier identity after disk damage used to belong to a cluster. Forming a new cluster with
@@ -143,10 +144,11 @@ impl EmptyPeers {
             }
             let address = config.expected_nodes.iter().find(|(n, _)| n == name).map(|(_, a)| a.clone())?;
             members.push(BootstrapMember { node_id: name.clone(), raft_id: hello.raft_id, address });
+            machine_version = machine_version.min(hello.machine_version_max);
         }
         // Both inputs are random. The id must not be 0, which means "no cluster".
         let cluster_id = (config.incarnation.rotate_left(17) ^ raft_id).max(1);
-        Some(Bootstrap { cluster_id, members, wall_us, seed: config.seed.clone() })
+        Some(Bootstrap { cluster_id, members, wall_us, seed: config.seed.clone(), machine_version })
     }
 }
 
@@ -287,7 +289,14 @@ mod tests {
     }
 
     fn hello(name: &str, raft_id: u64, cluster_id: u64) -> Hello {
-        Hello { node_id: name.into(), raft_id, cluster_id, expected_nodes: names(&config("n1")), ..Hello::default() }
+        Hello {
+            node_id: name.into(),
+            raft_id,
+            cluster_id,
+            expected_nodes: names(&config("n1")),
+            machine_version_max: machine::MACHINE_VERSION,
+            ..Hello::default()
+        }
     }
 
     #[test]
@@ -299,6 +308,16 @@ mod tests {
         assert_eq!(empty_peers.bootstrap(&config("n2"), 2, 0), None, "n2 is not the lowest name");
         let bootstrap = empty_peers.bootstrap(&config("n1"), 1, 0).expect("all nodes are connected");
         assert_eq!(bootstrap.members.iter().map(|m| m.raft_id).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(bootstrap.machine_version, machine::MACHINE_VERSION);
+    }
+
+    #[test]
+    fn a_cluster_with_a_node_of_the_previous_release_starts_at_the_floor() {
+        let mut empty_peers = EmptyPeers::default();
+        empty_peers.peer_up(&Hello { machine_version_max: codec::MACHINE_VERSION_FLOOR, ..hello("n2", 2, 0) });
+        empty_peers.peer_up(&hello("n3", 3, 0));
+        let bootstrap = empty_peers.bootstrap(&config("n1"), 1, 0).expect("all nodes are connected");
+        assert_eq!(bootstrap.machine_version, codec::MACHINE_VERSION_FLOOR);
     }
 
     /// Nodes whose directories were damaged look empty, but they must not form a new cluster.

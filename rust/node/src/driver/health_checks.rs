@@ -138,7 +138,6 @@ impl Driver {
     }
 }
 
-/// Returns `None` for the report of a release that does not measure its writes.
 fn pace_of(report: &NodeReport) -> Option<Pace> {
     let NodePace { slowest_sync_us, slowest_apply_us } = report.pace?;
     Some(Pace { applied_index: report.applied_index, slowest_sync_us, slowest_apply_us })

@@ -2,7 +2,7 @@
 
 use codec::command::{Body, Command, Expire, Retention};
 use codec::peer::{Beat, BeatAnswer, BeatAnswers, Lane, PeerBody, ReadIndexAnswer};
-use codec::{EntryPayload, Message};
+use codec::{EntryPayload, MACHINE_VERSION_FLOOR, Message};
 
 use crate::compaction::retention_pacer::RetentionPacer;
 use crate::driver::Driver;
@@ -51,8 +51,8 @@ pub struct Leader {
     salt: u64,
     /// The earliest time at which a slow leader tries to hand over again.
     pub(super) next_transfer_us: Micros,
-    /// True if this leader has already proposed raising the cluster's state machine version.
-    pub(crate) version_asked: bool,
+    /// The earliest time at which this leader proposes raising the cluster's state machine version again.
+    pub(crate) next_raise_us: Micros,
 }
 
 impl Leader {
@@ -96,9 +96,11 @@ impl Driver {
     /// Queues a decision of the scheduling policy. A decision from another term is dropped, because the state machine would
     /// reject it. So is a decision that the cluster's state machine version does not support.
     pub(super) fn decided(&mut self, term: u64, mut body: Body) {
-        body.adapt_to(self.node.machine_version);
+        // A leader that starts below the floor has queued the raise before its first decision.
+        let machine_version = self.node.machine_version.max(MACHINE_VERSION_FLOOR);
+        body.adapt_to(machine_version);
         let current = self.node.consensus.as_ref().is_some_and(|c| c.term() == term) && self.is_leader();
-        if current && self.leader.established && body.machine_version() <= self.node.machine_version {
+        if current && self.leader.established && body.machine_version() <= machine_version {
             self.leader.push(body);
         }
     }
@@ -115,6 +117,7 @@ impl Driver {
             }
             return;
         }
+        self.leader.raise_version(&self.node, &self.observers);
         let lease_us = self.node.config.lease_ms * 1_000;
         self.leases.excuse_stall(self.node.now_us, lease_us, self.node.config.tick_us);
         if self.leases.is_any_due(self.node.now_us) && !mutant::active("held-heartbeat-expires") {
@@ -131,7 +134,6 @@ impl Driver {
         self.answer_waiting_beats();
         self.scan_for_due();
         self.membership_handler().lead();
-        self.leader.raise_version(&self.node, &self.observers);
         self.integrity_handler().check_hashes();
         self.integrity_handler().propose_fences();
     }

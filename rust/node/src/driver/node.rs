@@ -101,7 +101,7 @@ impl Node {
         blank && self.applied_index == 0 && consensus::begins_at_first_entry(message)
     }
 
-    /// Describes the progress of a member's membership change, for operators.
+    /// Describes the progress of a member's membership change, as far as the log shows it.
     pub(crate) fn progress_of(&self, member: &Member) -> String {
         let configuration = self.consensus.as_ref().map(|c| c.configuration().clone()).unwrap_or_default();
         let (name, role) = (member.role.name(), member.state);

@@ -130,7 +130,7 @@ impl Driver {
         if leader == 0 || self.integrity.is_shut() {
             return;
         }
-        let commands = self.proposers.take_commands(self.node.now_us, &self.node.config.node_id);
+        let commands = self.proposers.take_commands(self.node.now_us, &self.node.config.node_id, self.node.machine_version);
         if leader == self.node.identity.raft_id {
             self.commands_arrived(commands);
             self.pack();

@@ -9,6 +9,7 @@ use crate::health::slow_syncs;
 use crate::integrity::verification::VerifyRound;
 use crate::membership::moves;
 use crate::membership::peers::reachable_status;
+use crate::version;
 
 /// The API name of the observer role.
 pub const OBSERVER: &str = "observer";
@@ -208,6 +209,7 @@ impl Driver {
             member.new_address = moved.get(&member.node_id).cloned().unwrap_or_default();
         }
         view.alerts.extend(moves::alert(&moved));
+        view.alerts.extend(version::alert(&self.node, &self.observers));
         view
     }
 
@@ -222,7 +224,7 @@ impl Driver {
         view.learner_names = names(&configuration.learners);
         view.outgoing_names = names(&configuration.voters_outgoing);
         let waits = self.node.peers.members().iter().filter(|m| m.state != MemberState::Active);
-        view.changes = waits.map(|m| (m.node_id.clone(), self.node.progress_of(m))).collect();
+        view.changes = waits.map(|m| (m.node_id.clone(), self.membership.progress_of(m, &self.node))).collect();
     }
 
     fn verify_view(&self) -> Option<VerifyView> {

@@ -234,9 +234,8 @@ impl IntegrityHandler<'_> {
         if news.is_empty() || (*told == news && self.node.now_us < *again_us) || self.integrity.fence.is_some() {
             return;
         }
-        let bodies = news.iter().cloned().map(|(node_id, reason)| Body::FenceMember(FenceMember { node_id, reason }));
-        for body in bodies.filter(|body| body.machine_version() <= self.node.machine_version) {
-            self.leader.push(body);
+        for (node_id, reason) in news.iter().cloned() {
+            self.leader.push(Body::FenceMember(FenceMember { node_id, reason }));
         }
         self.integrity.fences_proposed = (news, self.node.now_us + CHECK_US);
     }

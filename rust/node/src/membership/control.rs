@@ -46,12 +46,17 @@ impl MembershipHandler<'_> {
         }
     }
 
-    /// Makes sure that new members of a restored cluster start from a snapshot, because they cannot build the restored rows from
-    /// the log. To force that, the first log entry is truncated. Returns true while this is still in progress.
+    /// Makes sure that new members start from a snapshot if they cannot build the state from the whole log. To force that, the
+    /// first log entry is truncated. Returns true while this is still in progress.
+    ///
+    /// The rows of a restored backup are not in the log. If the cluster's first machine version is unknown, a member would replay
+    /// the log with the wrong rules (invariants.md: version-gates-apply).
     fn begins_with_a_snapshot(&mut self) -> bool {
-        let restored = self.node.identity.bootstrap.as_ref().is_some_and(|b| b.seed.is_some());
+        let needs_snapshot = self.node.identity.bootstrap.as_ref().is_some_and(|b| b.seed.is_some() || b.machine_version == 0);
         let joins = self.node.peers.members().iter().any(|m| m.state == MemberState::Joining && m.raft_id != 0);
-        let Some(consensus) = self.node.consensus.as_mut().filter(|c| restored && joins && c.base().0 == 0) else { return false };
+        let Some(consensus) = self.node.consensus.as_mut().filter(|c| needs_snapshot && joins && c.base().0 == 0) else {
+            return false;
+        };
         if self.compaction.flushed_index() >= 1 && consensus.last_index() > 1 {
             consensus.truncate_prefix(1);
             self.compaction.truncated(1);
@@ -102,6 +107,9 @@ impl MembershipHandler<'_> {
         let known = if self.membership.strangers.is_empty() { BTreeSet::new() } else { ids(members) };
         for member in members {
             let Some(stranger) = self.membership.strangers.get(&member.node_id) else { continue };
+            if stranger.is_too_old(self.node) {
+                continue;
+            }
             let invited = member.state == MemberState::Joining && member.raft_id == 0;
             // `retired` lists the Raft ids that the node had before its data directory was damaged. An id of 0 means that the old
             // id was unreadable, and the node is then matched by name only.

@@ -85,6 +85,14 @@ struct Stranger {
     raft_id: u64,
     /// The peer's earlier Raft ids, whose data directories were lost.
     retired: Vec<u64>,
+    machine_version_max: u32,
+}
+
+impl Stranger {
+    /// Returns true if the peer's release cannot apply the cluster's log. As a voter, it could cost the cluster its majority.
+    fn is_too_old(&self, node: &Node) -> bool {
+        self.machine_version_max < node.machine_version
+    }
 }
 
 impl Membership {
@@ -120,11 +128,27 @@ impl Membership {
 
     fn met(&mut self, hello: &Hello) {
         if hello.cluster_id == 0 && (self.strangers.len() < STRANGERS_MAX || self.strangers.contains_key(&hello.node_id)) {
-            let stranger = Stranger { raft_id: hello.raft_id, retired: hello.retired.clone() };
+            let stranger = Stranger {
+                raft_id: hello.raft_id,
+                retired: hello.retired.clone(),
+                machine_version_max: hello.machine_version_max,
+            };
             self.strangers.insert(hello.node_id.clone(), stranger);
         } else {
             self.gone(hello.raft_id);
         }
+    }
+
+    /// Describes the progress of a member's membership change, for operators.
+    pub(crate) fn progress_of(&self, member: &Member, node: &Node) -> String {
+        let awaits_a_node = member.raft_id == 0 || member.state == MemberState::Replacing;
+        if awaits_a_node && self.strangers.get(&member.node_id).is_some_and(|stranger| stranger.is_too_old(node)) {
+            return format!(
+                "waiting for the node to be upgraded, because it does not support machine version {}",
+                node.machine_version
+            );
+        }
+        node.progress_of(member)
     }
 
     pub fn gone(&mut self, raft_id: u64) {
@@ -318,7 +342,7 @@ impl MembershipHandler<'_> {
             let row = self.node.peers.members().iter().find(|m| m.node_id == waiter.node_id);
             let (done, detail) = match row {
                 None => (true, "removed".to_owned()),
-                Some(row) => (row.state == MemberState::Active, self.node.progress_of(row)),
+                Some(row) => (row.state == MemberState::Active, self.membership.progress_of(row, self.node)),
             };
             if done || (expire && self.node.now_us >= waiter.deadline_us) {
                 self.node.complete_task(waiter.token, done, detail);

@@ -70,10 +70,9 @@ impl Peers {
         report.map(|r| r.http_address.clone()).unwrap_or_default()
     }
 
-    /// Returns the highest state machine version that the member supports, or 0 if it has not reported yet.
-    pub fn machine_version_max(&self, raft_id: u64) -> u32 {
-        let report = self.peers.get(&raft_id).and_then(|p| p.report.as_ref());
-        report.map_or(0, |r| r.machine_version_max)
+    /// Returns the highest state machine version that the member supports, or `None` if it has not reported yet.
+    pub fn machine_version_max(&self, raft_id: u64) -> Option<u32> {
+        Some(self.peers.get(&raft_id)?.report.as_ref()?.machine_version_max)
     }
 
     /// Returns this node's state hash after an entry, if it is still kept.
@@ -149,8 +148,7 @@ impl Peers {
     /// Returns the names of the voters from which this node receives nothing, although another voter does.
     pub fn unheard_but_alive(&self, voters: &[u64], own: u64, now_us: Micros) -> Vec<String> {
         let reports = || voters.iter().filter_map(|id| self.recent_report(*id, now_us));
-        // The releases that report no pace do not list their silent peers either.
-        let is_alive = |id: &u64| reports().any(|report| report.pace.is_some() && !report.silent.contains(id));
+        let is_alive = |id: &u64| reports().any(|report| !report.silent.contains(id));
         // `fresh` would not do, because a peer also answers the handshake of a connection that this node has opened.
         let unheard = voters.iter().filter(|id| **id != own && self.recent_report(**id, now_us).is_none());
         unheard.filter(|id| is_alive(id)).filter_map(|id| self.node_id(*id)).map(str::to_owned).collect()

@@ -118,9 +118,11 @@ impl Observers {
         self.tail.end_all(TailReason::Left);
     }
 
-    /// Returns the highest state machine version that each observer supports, according to its recent reports.
-    pub(super) fn machine_versions(&self) -> BTreeMap<u64, u32> {
-        self.tail.machine_versions()
+    /// Returns the highest state machine version that an observer supports, according to the report that the leader last
+    /// published.
+    pub(super) fn machine_version_max(&self, raft_id: u64) -> Option<u32> {
+        let placed = self.placement.as_ref()?.observers.iter().find(|observer| observer.raft_id == raft_id)?;
+        Some(placed.report.as_ref()?.machine_version_max)
     }
 
     /// Returns when the observers that follow this node next need entries or a heartbeat, assuming that no event arrives.

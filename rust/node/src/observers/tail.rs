@@ -280,11 +280,6 @@ impl Tail {
         self.reports.values().map(aged).collect()
     }
 
-    /// Returns the highest machine version that each observer below this node supports.
-    pub fn machine_versions(&self) -> BTreeMap<u64, u32> {
-        self.reports.iter().map(|(raft_id, (report, _))| (*raft_id, report.machine_version_max)).collect()
-    }
-
     // ---- results of effects ------------------------------------------------------------------
 
     /// Handles the entries read from the log for a lagging observer. If the log was truncated in the meantime, the observer gets

@@ -114,6 +114,7 @@ impl Cluster {
                 node_id: name.clone(),
                 raft_id: to,
                 expected_nodes: node::expected_names(&config(to, &[1, 2, 3], 1)),
+                machine_version_max: machine::MACHINE_VERSION,
                 you_were_removed,
                 retired: links.retired.get(&to).cloned().unwrap_or_default(),
                 ..Hello::default()

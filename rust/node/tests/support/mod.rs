@@ -271,6 +271,7 @@ impl Cluster {
             node_id: format!("n{of}"),
             raft_id: of,
             expected_nodes: node::expected_names(&config(of, &names, 1)),
+            machine_version_max: machine::MACHINE_VERSION,
             ..Hello::default()
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use codec::MACHINE_VERSION_FLOOR;
 use codec::command::{Assign, Assignment, BlobId, Body, DirectType, Forecast, LateTask, Revocation, Revoke};
 use codec::peer::{Beat, BlobChunk};
 use crossbeam_channel::{Sender, TrySendError};
@@ -173,15 +174,16 @@ impl Handle {
     /// Panics if `bodies` is empty.
     pub fn propose(&self, mut bodies: Vec<Body>, timeout: Duration) -> Result<Token, Busy> {
         assert!(!bodies.is_empty(), "a group of proposals must contain at least one command");
-        let machine_version = self.inside.shared.view.lock().machine_version;
+        // A node that has no state yet assumes the floor. It sends the commands only once the cluster has reached that version.
+        let known = Some(self.inside.shared.view.lock().machine_version).filter(|version| *version > 0);
+        let machine_version = known.unwrap_or(MACHINE_VERSION_FLOOR);
         bodies.iter_mut().for_each(|body| body.adapt_to(machine_version));
-        let (commands, bytes) = (bodies.len(), bodies.iter().map(|b| b.encoded_len()).sum());
-        let needed = bodies.iter().map(Body::machine_version).max().unwrap_or_default();
-        // Skip this check while the cluster's state machine version is 0, which means that no entry has been applied yet.
-        if needed > 1 && (1..needed).contains(&machine_version) {
-            return self
-                .busy("some nodes run an earlier release that does not support this command. Upgrade all nodes, then try again");
+        if bodies.iter().any(|body| body.machine_version() > machine_version) {
+            return self.busy(
+                "the cluster's machine version does not support this request yet. Finish upgrading all nodes, then try again",
+            );
         }
+        let (commands, bytes) = (bodies.len(), bodies.iter().map(|b| b.encoded_len()).sum());
         let shared = &self.inside.shared;
         if shared.pending.fetch_add(commands, Ordering::Relaxed) + commands > self.inside.proposals_max {
             shared.pending.fetch_sub(commands, Ordering::Relaxed);

@@ -98,7 +98,7 @@ pub fn agents(rows: &dyn StateRead, query: &AgentQuery) -> Result<Page> {
     let now_us = super::meta(rows)?.cluster_us;
     let limit = query.limit.clamp(1, limits::PAGE_ITEMS_MAX);
     let bytes_max = if query.types_for.is_some() { limits::INLINE_BYTES_MAX } else { limits::PAGE_BYTES_MAX };
-    let start = query.cursor.as_deref().map(|cursor| after_agent(rows, cursor)).transpose()?.unwrap_or_default();
+    let start = query.cursor.as_deref().map(after_agent).transpose()?.unwrap_or_default();
     let (mut items, mut taken, mut scanned) = (vec![b'['], 0, 0);
     let (mut last, mut more, mut written) = (Vec::new(), false, Ok(()));
     rows.scan(Cf::Agent, b"", &start, &mut |key, value| {
@@ -133,11 +133,10 @@ pub fn agents(rows: &dyn StateRead, query: &AgentQuery) -> Result<Page> {
     Ok(Page { items, next_cursor, count: if query.count { Some(count(rows, query, now_us)?) } else { None } })
 }
 
-/// Returns the first key after a cursor. Also accepts cursors of earlier releases, which lack [`CURSOR_END`].
-fn after_agent(rows: &dyn StateRead, cursor: &str) -> Result<Vec<u8>> {
+/// Returns the first key after a cursor.
+fn after_agent(cursor: &str) -> Result<Vec<u8>> {
     let start = after_cursor(cursor, b"")?;
-    let key = &start[..start.len() - 1];
-    if key.ends_with(CURSOR_END) || rows.get(Cf::Agent, key)?.is_some() { Ok(start) } else { Err(foreign_cursor()) }
+    if start[..start.len() - 1].ends_with(CURSOR_END) { Ok(start) } else { Err(foreign_cursor()) }
 }
 
 /// Whether the agent may run tasks of the tenant: it belongs to that tenant or is shared by all.

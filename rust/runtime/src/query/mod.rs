@@ -81,7 +81,7 @@ pub use raft_log::{LogRows, log_rows};
 pub use result::{TaskResult, completed, task_result, unsettled};
 pub use search::{TaskQuery, searched_until_us};
 pub use status::status;
-pub use step::{has_journal, task_steps};
+pub use step::task_steps;
 pub use stranded::stranded_task_types;
 pub use task::{Include, has_idempotency_key, task, task_events, task_logs, task_status};
 pub use troubles::{tenant_unless_cancelled, troubles};

@@ -255,8 +255,3 @@ pub(super) fn fork(object: &mut Object<'_>, c: &command::Fork) {
     object.id("fork_id", &c.fork_id);
     object.number("from_step", c.from_step.into());
 }
-
-/// Returns true if the cluster's state machine version supports the journal, the ordered record of a task's steps.
-pub fn has_journal(rows: &dyn StateRead) -> Result<bool> {
-    Ok(meta(rows)?.machine_version >= machine::JOURNAL_VERSION)
-}

@@ -29,8 +29,7 @@ use crate::telemetry::Metrics;
 const CHUNK_BYTES: usize = 256 << 10;
 /// A transfer fails if the receiver accepts no chunk for this long.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time allowed for the receiver to check the files it already has. A receiver on a release that cannot resume never responds,
-/// and gets the whole snapshot after this timeout.
+/// Time allowed for the receiver to check the files it already has. Without a response, it gets the whole snapshot.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for the receiver to verify and install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);

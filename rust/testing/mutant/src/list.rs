@@ -97,7 +97,6 @@ pub const ALL: &[Mutant] = &[
     mutant("retention-leaves-list-entry", "machine", "a deleted task stays in its group of the index by time"),
     mutant("reopened-stays-in-end-group", "machine", "a reopened task stays in its group of the index of ended tasks"),
     mutant("live-range-unmarked-early", "machine", "a range of ids loses its mark while it still has live tasks"),
-    mutant("old-status-row-kept", "machine", "the status row that a task got before machine version 10 is never deleted"),
     mutant("event-counts-skip-empty-revision", "machine", "a row of events does not count the revisions that have no events"),
     mutant("agent-keeps-lost-task", "store", "a task that leaves its agent without ending stays in the agent's index"),
     mutant("view-sees-later-index", "store", "a view shows changes to the in-memory indexes that its rows do not have yet"),

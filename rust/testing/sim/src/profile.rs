@@ -37,8 +37,8 @@ pub enum Profile {
     Steps,
     /// Network partitions or crashes, with a workload that uploads blobs and refers to them from keys and tasks.
     Blobs,
-    /// The faults of `Everything` and a short log, while retention deletes ended tasks and events. The cluster starts at machine
-    /// version 9 and is upgraded during the faults.
+    /// The faults of `Everything` and a short log, while retention deletes ended tasks and events. The cluster starts at the previous
+    /// release's machine version and is upgraded during the faults.
     Retention,
     /// Agents that die for good or crash in a loop, and tasks that crash them. The tasks must finish without an operator's help.
     Liveness,
@@ -151,7 +151,7 @@ pub struct Budget {
     pub support: bool,
     /// Whether clients set short retention limits. See [`Profile::Retention`].
     pub forgets: bool,
-    /// The time until which the nodes report that they support only machine version 9, or 0 to start at the newest version.
+    /// The time until which the nodes report that they support only the floor, or 0 to start at the newest machine version.
     pub upgrade_us: u64,
     /// Whether some tasks crash every agent that runs them, and attempts save checkpoints.
     pub crashes: bool,

@@ -17,9 +17,6 @@ pub fn node_id(at: usize) -> String {
     format!("n{:03}", at + 1)
 }
 
-/// The machine version at which a run with an upgrade starts.
-const OLD_MACHINE_VERSION: u32 = 9;
-
 /// Loads a node's state machine. Returns `None` if the node does not belong to a cluster yet.
 fn load_rows(rows: &MemoryState, identity: &Identity, incarnation: u64) -> Result<Option<ApplyDriver>, ApplyError> {
     if identity.cluster_id == 0 {
@@ -266,15 +263,18 @@ impl World {
                 self.transfer_news(to, SnapshotNews::Answer { from, answer });
             }
             mut body => {
-                if let PeerBody::NodeReport(report) = &mut body
-                    && self.now < self.budget.upgrade_us
-                {
-                    report.machine_version_max = OLD_MACHINE_VERSION;
+                if let PeerBody::NodeReport(report) = &mut body {
+                    report.machine_version_max = self.machine_version_max();
                 }
                 let from = self.hosts[from].raft_id;
                 self.notify(to, Event::Received { from, body });
             }
         }
+    }
+
+    /// Returns the highest machine version that the nodes claim to support now.
+    fn machine_version_max(&self) -> u32 {
+        if self.now < self.budget.upgrade_us { codec::MACHINE_VERSION_FLOOR } else { MACHINE_VERSION }
     }
 
     /// Sets up an existing cluster. All voters and observers are members, and start with the same state after the first log
@@ -287,7 +287,8 @@ impl World {
         let member = |h: &Host| BootstrapMember { node_id: h.node_id.clone(), raft_id: h.raft_id, address: address(h) };
         let voters = self.hosts.iter().filter(|h| !h.observer && h.part == Part::Member);
         let members = voters.map(member).collect();
-        let bootstrap = Bootstrap { cluster_id: 7, members, wall_us: crate::clock::WALL_US, seed: None };
+        let machine_version = self.machine_version_max();
+        let bootstrap = Bootstrap { cluster_id: 7, members, wall_us: crate::clock::WALL_US, seed: None, machine_version };
         let mut rows = Machine::bootstrap_rows(&bootstrap);
         for host in self.hosts.iter().filter(|h| h.observer) {
             let row = MemberRow {
@@ -303,9 +304,6 @@ impl World {
             let mut meta: MetaRow = row::decode(change.value.as_deref().unwrap_or_default()).expect("the meta row should decode");
             (meta.applied_index, meta.applied_term, meta.hash) = (1, 1, hash.to_vec());
             meta.cluster_us = bootstrap.wall_us;
-            if self.budget.upgrade_us > 0 {
-                meta.machine_version = OLD_MACHINE_VERSION;
-            }
             change.value = Some(row::encode(&meta));
         }
         self.invariants.formed(&rows);

@@ -89,7 +89,8 @@ impl Run {
     fn apply(&mut self, line: String) {
         let body = self.scenario.line(&line);
         let cluster = &mut self.scenario.cluster;
-        let is_supported = body.machine_version() <= cluster.machine.meta().machine_version;
+        let confirms_stops = cluster.machine.meta().machine_version >= machine::CONSTRAINTS_VERSION;
+        let is_supported = confirms_stops || !matches!(body, Body::ConfirmStop(_));
         let outcome = if is_supported { cluster.run(vec![body]).outcomes.remove(0) } else { codec::Outcome::default() };
         if outcome.refusal == Refusal::InternalInvariant as i32 {
             self.observer.broken.entry(Promise::NoInternalError).or_insert(outcome.detail);

@@ -56,7 +56,7 @@ impl ObserverDriver {
             return;
         }
         let Some(leader) = self.leader_link() else { return };
-        let commands = self.proposers.take_commands(self.now_us, &self.config.node_id);
+        let commands = self.proposers.take_commands(self.now_us, &self.config.node_id, self.machine_version);
         if !commands.is_empty() {
             self.send(leader, Lane::Forward, PeerBody::Forward(Forward { commands }));
         }
