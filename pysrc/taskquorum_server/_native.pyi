@@ -213,7 +213,7 @@ class NativeError(Exception):
     """The node cannot be opened, started or kept running. The message gives the cause and the remedy."""
 
 class Busy(Exception):
-    """A bounded queue is full, so the call had no effect. Retry after a pause."""
+    """A bounded queue is full or an upgrade is unfinished, so the call had no effect. Retry after a pause."""
 
 class LongRead(Exception):
     """This thread's reads have exceeded the limit set with `limit_reads`."""
@@ -458,8 +458,6 @@ class StateReader:
         """Lists the tasks that may have a question for a person as (creation time, id), in that order, from the given pair on."""
     def usage(self, tenant: str | None) -> bytes:
         """Returns the totals by task type as JSON: those for Prometheus, or one tenant's totals of the day."""
-    def has_journal(self) -> bool:
-        """Returns whether the cluster can record steps, which needs state machine version 7 or later."""
     def has_new_inputs(self, task_id: bytes, reopens_graph: bool) -> bool:
         """Returns whether a retried dependency makes the task's steps outdated."""
 

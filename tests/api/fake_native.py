@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from taskquorum.common.ids import uuid_bytes, uuid_text
-from taskquorum.common.protocol import SETTLED_STATUSES, STATUSES
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR, SETTLED_STATUSES, STATUSES
 from taskquorum_server._native import Busy
 from taskquorum_server.features.schedules.runner import SCHEDULES_FIRED_MAX
 from tests.support.waiting import TIMEOUT_S
@@ -76,7 +76,6 @@ class FakeNative:
         self.work: tuple[bytes, bytes] = (b"[]", b"[]")
         self.called = b"[]"
         self.streams: list[FakeAgentStream] = []
-        self.machine_version = 7
         self.questions: dict[bytes, bytes] = {}
         self.held_seen: list[Any] = []
         self.watched: dict[Any, int] = {}
@@ -85,6 +84,7 @@ class FakeNative:
         self.queries: list[Any] = []
         self.log = [b'{"log_index":%d,"command_data":{"a":\n1}}' % index for index in range(3, 6)]
         self.view: dict[str, Any] = {"leader": "node-1", "commit_index": 5, "applied_index": 5, "nodes": [{"node_id": "node-1"}]}
+        self.view["machine_version"] = MACHINE_VERSION_FLOOR
         self.transfers: list[str | None] = []
         self.awaited: list[tuple[str, int]] = []
         self.member_end = (True, "voter")
@@ -325,9 +325,6 @@ class FakeNative:
 
     def usage(self, tenant: str | None) -> bytes:
         return b'{"bounds_ms":[],"tenants":{}}' if tenant is None else b'{"day":0,"is_partial":false,"types":{}}'
-
-    def has_journal(self) -> bool:
-        return self.machine_version >= 7
 
     def negotiation(self, task_id: bytes) -> tuple[int, bytes | None]:
         shown = contract.filled("Negotiation", {"state": "bidding"})

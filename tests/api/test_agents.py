@@ -39,7 +39,7 @@ async def test_registration_returns_the_lease_and_heartbeat_interval(api: Api) -
             "heartbeat_ms": 500,
             "revision": 7,
             "stream": True,
-            "machine_version": 0,
+            "machine_version": 14,
         },
     )
     fields = api.native.proposed[0][1]

@@ -76,7 +76,6 @@ async def test_an_attempt_reserves_more_budget_with_an_idempotency_key(api: Api)
     ("refusal", "status", "code"),
     [
         (55, 409, "budget_exhausted"),
-        (56, 400, "cost_estimate_needed"),
         (57, 422, "unknown_budget"),
         (58, 422, "unknown_quota"),
     ],

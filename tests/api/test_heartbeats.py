@@ -27,7 +27,7 @@ async def test_an_idle_agent_gets_a_longer_heartbeat_interval(api: Api) -> None:
         "lease_ms": 4000,
         "heartbeat_ms": 1375,
         "stopping": [],
-        "machine_version": 0,
+        "machine_version": 14,
     }
     now = 7.25
     assert (await api.call("POST", "/agents/a/heartbeat", {"agent_epoch": 3})).json["heartbeat_ms"] == 1500

@@ -1,6 +1,6 @@
 """Tests that a retry is recognised regardless of its field order, even if an earlier version stored its idempotency key."""
 
-import hashlib
+import contextlib
 import json
 import re
 from collections.abc import AsyncIterator
@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from taskquorum.common.ids import new_task_id
 from taskquorum_server.features.tasks.idempotency import body_hash
+from tests.support.old_hashes import hashing_bytes
 
-from .fake import Api
 from .real_node import Life, real_node
 
 SUBMIT = "/tasks/distributed"
@@ -48,12 +48,6 @@ def test_values_that_only_swap_places_have_different_hashes() -> None:
 
 def test_the_stored_hash_never_changes() -> None:
     assert body_hash('{"a":[1,2.5,null],"é":{"b":true}}'.encode(), b"fork ") == "5d7442cb37852a1d6e2deb9a18757198"
-
-
-async def test_a_cluster_with_older_nodes_gets_the_hash_that_they_compute(api: Api) -> None:
-    body = b'{"task_type":"t"}'
-    await api.call("POST", SUBMIT, body, idempotency_key="k")
-    assert api.native.proposed[0][1]["body_hash"] == hashlib.blake2b(body, digest_size=16).hexdigest()
 
 
 @pytest.fixture
@@ -94,15 +88,12 @@ def ids_in(answer: Any) -> list[str]:
     return re.findall(r'"id": "([^"]+)"', json.dumps(answer))
 
 
-@pytest.mark.parametrize(("first_is_new", "retry_is_new"), [(True, True), (False, True), (True, False)])
-async def test_every_route_recognises_a_retry(
-    node: Life, monkeypatch: pytest.MonkeyPatch, first_is_new: bool, retry_is_new: bool
-) -> None:
+@pytest.mark.parametrize("is_row_old", [False, True])
+async def test_every_route_recognises_a_retry(node: Life, is_row_old: bool) -> None:
     for path, body, headers in await keyed_requests(node):
-        monkeypatch.setattr(node.api.node, "has_machine_version", lambda _: first_is_new)
-        first = await node.ok("POST", path, body, **headers)
-        monkeypatch.setattr(node.api.node, "has_machine_version", lambda _: retry_is_new)
-        again = await node.ok("POST", path, reordered(body) if first_is_new else body, **headers)
+        with hashing_bytes() if is_row_old else contextlib.nullcontext():
+            first = await node.ok("POST", path, body, **headers)
+        again = await node.ok("POST", path, body if is_row_old else reordered(body), **headers)
         assert ids_in(first) and ids_in(again) == ids_in(first), (path, first, again)
 
 

@@ -11,7 +11,6 @@ import pytest
 
 from taskquorum.common.protocol import JOURNAL_LABEL, STEPS_LABEL
 
-from .fake import Api
 from .real_node import Life, real_node
 
 
@@ -334,35 +333,3 @@ async def test_a_fork_belongs_to_the_originals_tenant_and_counts_against_its_lim
 
 ID = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 HOLDER = {"agent_id": "a", "epoch": 1}
-
-
-@pytest.mark.parametrize(
-    ("path", "body"),
-    [
-        ("steps", HOLDER | {"steps": []}),
-        ("steps", HOLDER | {"steps": [step("s")]}),
-        ("steps", HOLDER | {"steps": [{"name": "s", "status": "cancel"}]}),
-        ("steps", HOLDER | {"steps": [{"name": "s", "advances": True}]}),
-        ("steps", HOLDER | {"steps": [{"name": "s", "status": "sleeping", "until": "2030-01-01T00:00:00Z"}]}),
-        ("steps", HOLDER | {"steps": [{"name": "s", "status": "failed", "error": {"code": "c", "details": None}}]}),
-        ("steps", HOLDER | {"steps": [{"name": "s"}], "sequence": 1}),
-        ("steps", HOLDER | {"steps": [{"name": "s"}], "notes": {}}),
-        ("steps", HOLDER | {"steps": [{"name": "s"}], "warnings": [{"code": "c"}]}),
-        ("steps/call", HOLDER | {"calls": [{"name": "c", "kind": "child", "task": {"task_type": "t"}}]}),
-        ("steps/await", HOLDER | {"seen_number": 0}),
-        ("signals/vote", 1),
-        ("retry", {"from_step": 1}),
-        ("fork", {"from_step": 1}),
-    ],
-)
-async def test_nothing_new_is_proposed_while_the_cluster_has_version_6(api: Api, path: str, body: Any) -> None:
-    api.native.machine_version = 6
-    response = await api.call("POST", f"/tasks/{ID}/{path}", body)
-    assert (response.status, response.json["code"], api.native.proposed) == (409, "journal_unsupported", [])
-
-
-async def test_the_older_requests_are_proposed_while_the_cluster_has_version_6(api: Api) -> None:
-    api.native.machine_version = 6
-    await api.call("POST", f"/tasks/{ID}/steps/await", HOLDER | {"calls_ended": 1})
-    await api.call("POST", f"/tasks/{ID}/retry", {})
-    assert api.native.proposed == [("await_steps", {"task_id": ID, **HOLDER, "calls_ended": 1}), ("retry", {"task_id": ID})]

@@ -1,5 +1,6 @@
 """Tests that an array of tasks without options gives the same commands whether or not their objects are created."""
 
+import contextlib
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.plain_arrays import BYTES_MAX, PlainArray
 from taskquorum_server.node.commands import encode_all
 from tests.api.real_node import real_node
+from tests.support.old_hashes import hashing_bytes
 
 names = st.text('ab%"\\é\n', min_size=1, max_size=4)
 data = st.none() | st.integers(-9, 9) | names | st.dictionaries(names, st.lists(names, max_size=2), max_size=2)
@@ -55,17 +57,13 @@ def test_an_array_with_any_other_item_is_left_to_the_general_conversion(body: by
     assert PlainArray.decode([b'{"task_type":"t"}', body], None) is None
 
 
-@pytest.mark.parametrize(("first_is_new", "retry_is_new"), [(True, True), (False, True), (True, False)])
-async def test_new_retried_and_conflicting_items_each_get_their_own_response(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_is_new: bool, retry_is_new: bool
-) -> None:
-    """The two flags say whether all nodes hash a body by its JSON value when the first and the second array arrive."""
+@pytest.mark.parametrize("are_rows_old", [False, True])
+async def test_new_retried_and_conflicting_items_each_get_their_own_response(tmp_path: Path, are_rows_old: bool) -> None:
     retried, changed, new = ({"task_type": "t", "id": new_task_id(), "task_data": at} for at in range(3))
     async with real_node(tmp_path) as node:
         await node.join()
-        monkeypatch.setattr(node.api.node, "has_machine_version", lambda _: first_is_new)
-        first = await node.ok("POST", "/tasks/distributed", [retried, changed])
-        monkeypatch.setattr(node.api.node, "has_machine_version", lambda _: retry_is_new)
+        with hashing_bytes() if are_rows_old else contextlib.nullcontext():
+            first = await node.ok("POST", "/tasks/distributed", [retried, changed])
         second = await node.ok("POST", "/tasks/distributed", [retried, changed | {"task_data": "other"}, new])
         stored = await node.ok("GET", f"/tasks/distributed/{changed['id']}")
     last = stored["revision"]

@@ -20,6 +20,7 @@ from taskquorum.integrations.models.refusals import Objection
 from taskquorum.integrations.openai import durable
 from taskquorum.testing import TaskEnvironment
 from tests.integrations.fake_provider import TEXT, limit_of, longest_reply
+from tests.integrations.isolated_calls import call_ten_times
 from tests.integrations.test_transparency import LIBRARIES, ask
 from tests.integrations.wire_formats import Reply
 from tests.support.fleet import agent_in_thread
@@ -99,6 +100,17 @@ def needing(request):
 def test_parallel_calls_share_the_budget(provider, run):
     in_groups_of(provider, 10)
     assert run(lambda: asyncio.gather(*(gpt5(str(number)) for number in range(10))), 1_000_000) == ["ok"] * 10
+    assert all(9_900 < limit < 10_000 for limit in limits(provider))
+
+
+def test_parallel_calls_of_an_isolated_task_share_the_budget(provider, cluster):
+    in_groups_of(provider, 10)
+    agent = Agent(cluster.url)
+    agent.add("isolated_calls", call_ten_times, isolation="process")
+    with agent_in_thread(agent), Client(cluster.url) as client:
+        task = client.submit(Task("isolated_calls", max_cost=1_000_000), wait=True, timeout_s=90)
+        machine_version = client.cluster_status()["machine_version"]
+    assert task.result == {"replies": ["ok"] * 10, "machine_version": machine_version}
     assert all(9_900 < limit < 10_000 for limit in limits(provider))
 
 

@@ -19,7 +19,7 @@ from taskquorum.agent.replay import execution
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.runtime.callers import spawn
 from taskquorum.client.long_polls import LongPolls
-from taskquorum.common.protocol import CONSTRAINTS_VERSION
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
 TaskFunction = Callable[[Any, Any], Any]
@@ -207,7 +207,7 @@ class CurrentSdk(Sdk):
         )
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
-        calls.machine_version, calls.has_stream = CONSTRAINTS_VERSION, False
+        calls.machine_version, calls.has_stream = MACHINE_VERSION_FLOOR, False
         calls.steps = _RecordSender(link, self.modules.errors) if self.has_record_sender else None
         calls.emit = lambda *event: None  # Steps report their waits to followers.
         context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")

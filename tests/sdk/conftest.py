@@ -50,11 +50,11 @@ async def client(url: str) -> AsyncIterator[AsyncClient]:
 
 @pytest.fixture(params=["stream", "poll"])
 async def any_url(request: pytest.FixtureRequest, url: str) -> AsyncIterator[str]:
-    """Runs a test twice: with the shared node, and with a fake of an older server, which agents must poll."""
+    """Runs a test twice: with the shared node, and with a fake that lacks the routes of streams, which agents must poll."""
     if request.param == "stream":
         yield url
     else:
-        async with fake_servers(is_old=True) as (_, [server]):
+        async with fake_servers(has_streams=False) as (_, [server]):
             yield server.url
 
 

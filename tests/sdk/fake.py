@@ -1,8 +1,9 @@
 """A scripted server for the SDK tests that a real node cannot serve. All other tests use the fixtures in conftest.py.
 
-Use it only to imitate an older release, to send responses that a real node does not send on demand (such as unreadable data, a
-duplicate assignment or a lease that is not renewed), or to count calls exactly. It is no model of the node: it has no journal,
-blobs, dependencies or retries, it ignores slots, and it assigns each ready task to any agent that supports the task's type.
+Use it only to imitate a proxy that lacks some routes, to send responses that a real node does not send on demand (such as
+unreadable data, a duplicate assignment or a lease that is not renewed), or to count calls exactly. It is no model of the node: it
+has no journal, blobs, dependencies or retries, it ignores slots, and it assigns each ready task to any agent that supports the
+task's type.
 """
 
 from __future__ import annotations
@@ -22,11 +23,10 @@ from .proxy import problem
 class FakeServer(FakeAgentRoutes):
     """One HTTP server of the fake cluster."""
 
-    def __init__(self, cluster: FakeCluster) -> None:
+    def __init__(self, cluster: FakeCluster, *, has_streams: bool = True) -> None:
         self.cluster = cluster
+        self._has_streams = has_streams
         self.token = ""
-        self.waits_singly = False
-        """If true, behaves like a server of commit `eb07f9e`, which can only wait for one task per request."""
         self.requests: list[str] = []
         self.url = ""
         self._runner: web.AppRunner | None = None
@@ -41,10 +41,8 @@ class FakeServer(FakeAgentRoutes):
         app.router.add_get(f"{prefix}/agents", self.agents)
         app.router.add_post(f"{prefix}/tasks/{{id}}/progress", self.tell)
         app.router.add_post(f"{prefix}/tasks/{{id}}/start", self.start_one)
-        app.router.add_post(f"{prefix}/tasks/{{id}}/suspend", self.suspend)
-        app.router.add_post(f"{prefix}/tasks/{{id}}/input", self.give_input)
         app.router.add_post(f"{prefix}/agents/{{id}}/poll", self.poll)
-        if not self.cluster.is_old:
+        if self._has_streams:
             app.router.add_post(f"{prefix}/agents/{{id}}/stream", self.stream)
             app.router.add_post(f"{prefix}/agents/{{id}}/report", self.report)
         app.router.add_post(f"{prefix}/agents/{{id}}/heartbeat", self.beat)
@@ -68,8 +66,8 @@ class FakeServer(FakeAgentRoutes):
         await self.cluster.nudge()
         if self.token and request.headers.get("Authorization") != f"Bearer {self.token}":
             return problem(401, "invalid_token")
-        # Like a node of commit `eb07f9e`, this server has no routes for journals or blobs. Its 404 needs a problem document, or
-        # the SDK would assume that it came from a proxy.
+        # This server has no routes for journals or blobs. Its 404 needs a problem document, or the SDK would assume that it
+        # came from a proxy.
         if request.match_info.http_exception is not None and request.match_info.http_exception.status == 404:
             return problem(404, "not_found")
         response: web.StreamResponse = await handler(request)
@@ -108,8 +106,6 @@ class FakeServer(FakeAgentRoutes):
         return {key: value for key, value in task.items() if key != "finished"}
 
     async def wait_many(self, request: web.Request) -> web.StreamResponse:
-        if self.waits_singly:
-            return problem(404, "not_found")
         body, tasks, settled = await request.json(), self.cluster.tasks, ENDED | {"parked"}
         known = [task_id for task_id in body["ids"] if task_id in tasks]
         with suppress(TimeoutError):
@@ -128,23 +124,6 @@ class FakeServer(FakeAgentRoutes):
             return problem(422, "invalid")
         self.cluster.tell({"task_id": request.match_info["id"], **body})
         return web.json_response({})
-
-    async def suspend(self, request: web.Request) -> web.StreamResponse:
-        task, body = self.cluster.tasks[request.match_info["id"]], await request.json()
-        if (task["assigned_agent_id"], task["epoch"]) != (body.pop("agent_id"), body.pop("epoch")):
-            return problem(409, "stale_epoch")
-        task["epoch"] += 1
-        task["assigned_agent_id"], task["checkpoint"] = None, body.pop("checkpoint", None)
-        task["waits_for"] = body
-        await self.cluster.touch(task, "input_required")
-        return web.json_response({"id": task["id"], "status": task["status"]})
-
-    async def give_input(self, request: web.Request) -> web.StreamResponse:
-        task = self.cluster.tasks[request.match_info["id"]]
-        answer = {"name": task["waits_for"]["name"], "from": "input", "value": await request.json()}
-        task["answers"] = [*task.get("answers", []), answer]
-        await self.cluster.touch(task, "ready")
-        return web.json_response({"id": task["id"], "status": task["status"]})
 
     async def agents(self, request: web.Request) -> web.StreamResponse:
         items = [{"agent_id": name, "status": "up"} for name in self.cluster.agents]
@@ -166,10 +145,10 @@ class FakeServer(FakeAgentRoutes):
 
 
 @asynccontextmanager
-async def fake_servers(count: int = 1, *, is_old: bool = False) -> AsyncIterator[tuple[FakeCluster, list[FakeServer]]]:
-    """Starts a fake cluster with `count` servers. With `is_old`, agents can only poll, because the stream routes are missing."""
-    cluster = FakeCluster(is_old)
-    servers = [FakeServer(cluster) for _ in range(count)]
+async def fake_servers(count: int = 1, *, has_streams: bool = True) -> AsyncIterator[tuple[FakeCluster, list[FakeServer]]]:
+    """Starts a fake cluster with `count` servers. Without `has_streams`, agents can only poll."""
+    cluster = FakeCluster()
+    servers = [FakeServer(cluster, has_streams=has_streams) for _ in range(count)]
     for server in servers:
         await server.start()
     try:

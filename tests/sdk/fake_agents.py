@@ -1,4 +1,4 @@
-"""The fake server's routes for agents: registration, heartbeats, streams, reports, and the polls that older servers use."""
+"""The fake server's routes for agents: registration, heartbeats, streams, reports, and polls."""
 
 from __future__ import annotations
 
@@ -21,10 +21,8 @@ class FakeAgentRoutes:
 
     async def register(self, request: web.Request) -> web.StreamResponse:
         body, agents = await request.json(), self.cluster.agents
-        if self.cluster.is_old and "process" in body:
-            return problem(422, "unknown_field", field="/process")
         known = agents.get(body["id"], {})
-        epoch = known.get("epoch", 0) + (known.get("request") != body.get("request") or "request" not in body)
+        epoch = known.get("epoch", 0) + (known.get("request") != body["request"])
         agents[body["id"]] = {**body, "epoch": epoch}
         await self.cluster.nudge()
         answer = {
@@ -32,8 +30,9 @@ class FakeAgentRoutes:
             "agent_epoch": epoch,
             "lease_ms": self.cluster.lease_ms,
             "heartbeat_ms": self.cluster.heartbeat_ms,
+            "machine_version": self.cluster.machine_version,
         }
-        return web.json_response(answer if self.cluster.is_old else answer | {"stream": True}, status=201)
+        return web.json_response(answer, status=201)
 
     def _agent(self, request: web.Request, body: dict[str, Any]) -> web.Response | str:
         agent_id = request.match_info["id"]
@@ -159,9 +158,10 @@ class FakeAgentRoutes:
             and (task := cluster.tasks[item["task_id"]])["epoch"] == item["epoch"]
             and task["assigned_agent_id"] == agent_id
         ]
-        if not cluster.is_old:
-            for item in body["held"]:
-                await cluster.start(agent_id, item)
+        for item in body["held"]:
+            await cluster.start(agent_id, item)
         commands, cluster.commands = cluster.commands, []
         lease_ms = 0 if cluster.mute_beats else self.cluster.lease_ms
-        return web.json_response({"held": held, "commands": commands, "lease_ms": lease_ms})
+        return web.json_response(
+            {"held": held, "commands": commands, "lease_ms": lease_ms, "machine_version": cluster.machine_version}
+        )

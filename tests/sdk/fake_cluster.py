@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any
 from uuid import uuid4
 
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from tests.support.waiting import TIMEOUT_S
 
 REFUSED = "no server takes this"
@@ -17,8 +18,8 @@ ENDED = {"completed", "failed", "skipped", "cancelled"}
 class FakeCluster:
     """State shared by any number of fake servers."""
 
-    def __init__(self, is_old: bool = False) -> None:
-        self.is_old = is_old
+    def __init__(self) -> None:
+        self.machine_version = MACHINE_VERSION_FLOOR
         self.tasks: dict[str, dict[str, Any]] = {}
         self.agents: dict[str, dict[str, Any]] = {}
         self.polls: list[dict[str, Any]] = []
@@ -94,7 +95,7 @@ class FakeCluster:
                 )
             if mine and (task["id"], task["epoch"]) not in known:
                 shown = {"task_id": task["id"], "attempt": 1, "inputs": {}}
-                shown |= {key: task.get(key) for key in ("epoch", "task_type", "task_data", "checkpoint", "answers")}
+                shown |= {key: task.get(key) for key in ("epoch", "task_type", "task_data", "checkpoint")}
                 shown["run_ms"] = task.get("timeouts", {}).get("run_ms", 0)
                 if self.confirm_start:
                     shown["confirm_start"] = True

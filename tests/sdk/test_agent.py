@@ -411,7 +411,7 @@ async def test_a_prefetched_task_starts_as_soon_as_a_slot_is_free() -> None:
 
     The other starts before the server has received the first task's result, and its start is reported together with that result.
     """
-    async with fake_servers(is_old=True) as (cluster, servers), AsyncClient(servers[0].url) as client:
+    async with fake_servers(has_streams=False) as (cluster, servers), AsyncClient(servers[0].url) as client:
         cluster.ahead_type = "next"
         agent, release, ran = Agent(servers[0].url), asyncio.Event(), []
 

@@ -62,14 +62,14 @@ async def test_a_result_is_reported_without_delay(monkeypatch: pytest.MonkeyPatc
             assert (await client.submit(Task("echo", number), wait=True, timeout_s=30)).result == number
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_the_start_of_a_function_that_blocks_the_loop_is_still_reported(is_old: bool) -> None:
+@pytest.mark.parametrize("has_streams", [True, False], ids=["stream", "poll"])
+async def test_the_start_of_a_function_that_blocks_the_loop_is_still_reported(has_streams: bool) -> None:
     """A function may block at first while it imports a library or loads a model.
 
     The heartbeat thread reports the start, even if the agent was idle and its heartbeat interval is long.
     """
-    async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
-        cluster.heartbeat_ms = 200 if is_old else 60_000
+    async with fake_servers(has_streams=has_streams) as (cluster, servers), AsyncClient(servers[0].url) as client:
+        cluster.heartbeat_ms = 60_000
         agent, known = Agent(servers[0].url), []
 
         @agent.task
@@ -139,20 +139,36 @@ async def test_an_agent_falls_back_to_polling_behind_a_buffering_proxy(
     assert sum("a proxy appears to buffer the event stream" in record.message for record in caplog.records) == 1
 
 
-async def test_in_a_rolling_upgrade_older_servers_are_polled() -> None:
-    """The agent registers with a node that supports streams. That node stops, and the next node only supports polling."""
-    async with fake_servers() as (cluster, [new]):
-        cluster.is_old, old = True, FakeServer(cluster)
-        await old.start()
-        cluster.is_old = False
-        agent = echoing(new.url)
-        agent.config.servers = [new.url, old.url]
-        async with AsyncClient(old.url) as client, running(agent):
+async def test_a_server_that_lacks_the_routes_of_streams_is_polled() -> None:
+    """The agent registers with a server that supports streams. That server stops, and the next one only supports polling."""
+    async with fake_servers() as (cluster, [streaming]):
+        polled = FakeServer(cluster, has_streams=False)
+        await polled.start()
+        agent = echoing(streaming.url)
+        agent.config.servers = [streaming.url, polled.url]
+        async with AsyncClient(polled.url) as client, running(agent):
             await cluster.until(lambda: cluster.streams)
-            await new.stop()
-            cluster.is_old = True
+            await streaming.stop()
             assert (await client.submit(Task("echo", 7), wait=True, timeout_s=10)).result == 7
-        await old.stop()
+        await polled.stop()
+
+
+async def test_an_agent_warns_once_and_takes_no_task_until_the_cluster_is_upgraded(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(registration, "UPGRADE_CHECK_S", 0.01)
+    async with fake_servers() as (cluster, [server]), AsyncClient(server.url) as client:
+        cluster.machine_version = 13
+        submitted = await client.submit(Task("echo", 7))
+        async with running(echoing(server.url, id="worker")):
+            await cluster.until(lambda: server.requests.count("DELETE /api/v1/agents/worker") >= 3)
+            assert cluster.tasks[submitted.id]["status"] == "ready"
+            cluster.machine_version = 14
+            assert (await client.wait(submitted.id, timeout_s=30)).result == 7
+    assert [record.message for record in caplog.records if "machine version" in record.message] == [
+        "the cluster has machine version 13, but this agent needs 14. Upgrade all nodes to release 0.8.0 or newer. The agent "
+        "takes no tasks until then."
+    ]
 
 
 async def test_a_second_process_with_the_same_id_logs_a_warning_and_waits(
@@ -178,7 +194,7 @@ async def test_a_second_process_with_the_same_id_logs_a_warning_and_waits(
 
 
 async def test_processes_that_compete_for_an_agent_id_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An older server gives the id to whichever process registered last, so each new registration waits longer."""
+    """Something keeps replacing the agent's registration, so each new registration waits longer."""
     pauses: list[float] = []
     slept = asyncio.sleep
 
@@ -187,7 +203,7 @@ async def test_processes_that_compete_for_an_agent_id_back_off(monkeypatch: pyte
         return await slept(0, result)
 
     monkeypatch.setattr(registration.asyncio, "sleep", sleep)
-    async with fake_servers(is_old=True) as (cluster, servers):
+    async with fake_servers(has_streams=False) as (cluster, servers):
         async with running(echoing(servers[0].url, id="worker")):
             for number in range(1, 6):
                 await cluster.until(lambda number=number: cluster.agents.get("worker", {}).get("epoch") == 2 * number - 1)

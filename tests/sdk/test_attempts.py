@@ -101,9 +101,9 @@ FAILURES: dict[str, tuple[Any, Any, str, str]] = {
 }
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_a_failure_affects_only_its_own_attempt_and_has_a_reason(is_old: bool) -> None:
-    async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
+@pytest.mark.parametrize("has_streams", [True, False], ids=["stream", "poll"])
+async def test_a_failure_affects_only_its_own_attempt_and_has_a_reason(has_streams: bool) -> None:
+    async with fake_servers(has_streams=has_streams) as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent = Agent(servers[0].url, slots=len(FAILURES) + 1)
         for name, (function, _, _, _) in FAILURES.items():
             agent.add(name, function)
@@ -306,10 +306,10 @@ async def test_an_attempt_fails_when_its_run_timeout_expires() -> None:
         assert [error and error["code"] for error in errors] == ["timeout", "timeout"]
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["stream", "poll"])
-async def test_an_awaited_checkpoint_is_stored_in_the_cluster(is_old: bool) -> None:
+@pytest.mark.parametrize("has_streams", [True, False], ids=["stream", "poll"])
+async def test_an_awaited_checkpoint_is_stored_in_the_cluster(has_streams: bool) -> None:
     """The stored value is the one at the time of the call, even if the object is changed afterwards."""
-    async with fake_servers(is_old=is_old) as (cluster, servers), AsyncClient(servers[0].url) as client:
+    async with fake_servers(has_streams=has_streams) as (cluster, servers), AsyncClient(servers[0].url) as client:
         agent, seen = Agent(servers[0].url, slots=3), []
 
         @agent.task

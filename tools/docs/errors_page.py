@@ -101,10 +101,6 @@ MEANINGS: Final = {
         "The [conflict policy](../guides/conflicts.md) rejected the request, because a deadline cannot be met or a key "
         "changed after it was read. Retry with current values, or use another `conflict_policy`."
     ),
-    "cost_estimate_needed": (
-        "The task's budget limits a unit that is missing from `cost_estimate`, and the cluster has not yet been upgraded to "
-        "machine version 9. Add an estimate for each unit of the budget."
-    ),
     "cost_too_high": (
         "The estimated cost of the graph exceeds its limit for the unit named in `limit`. Make the graph cheaper, or raise "
         "the limit."
@@ -152,12 +148,10 @@ MEANINGS: Final = {
     "internal_invariant": (
         "The command was not applied, because it would have made the cluster's state inconsistent. Report this as a bug."
     ),
-    "graphs_unsupported": "A task has awaited a graph while some nodes run an older release. Upgrade all nodes.",
     "invalid": "A value is out of range, has the wrong type or contradicts another value. Correct it as `detail` describes.",
     "invalid_token": "The token is unknown, expired or revoked, or the JWT was rejected. Get a new token.",
     "journal_unsupported": (
-        "The request needs a newer release: the cluster has not reached state machine version 7, or the agent lacks the "
-        "capability `taskquorum.journal`. Upgrade all nodes and the agent."
+        "The agent sent a journal entry, but did not register with the label `taskquorum.journal`. Register it with that label."
     ),
     "key_too_large": "The key is longer than 1,024 bytes. Use a shorter key.",
     "lagging": "The node does not [follow the current log](../operations/administration.md#health-checks). Use another node.",
@@ -203,6 +197,10 @@ MEANINGS: Final = {
     "not_transferred": "No other node took over as leader. Check that the target node is healthy, then retry.",
     "nul_character": "A name or the URL contains the NUL character (U+0000). Remove it.",
     "number_out_of_range": "An integer needs more than 64 bits, or a number exceeds 1.7 × 10³⁰⁸. Send it as a string.",
+    "old_machine_version": (
+        "The cluster is below the machine version that this node needs. Transfer leadership to an upgraded node, or remove the "
+        "members that no longer exist."
+    ),
     "outcome_unknown": (
         "The change may or may not take effect. Retry with the same task id or idempotency key, so that it is applied only once."
     ),
@@ -375,7 +373,6 @@ TASK_ERRORS: Final = {
     ),
     "deadline_exceeded": ("no", "The task exceeded its `queue_ms`, `total_ms` or `deadline`. Allow more time, or add agents."),
     "dependency_failed": ("no", "A task that this task depends on did not complete. Fix that task's problem, then retry."),
-    "graphs_unsupported": ("no", "The task has awaited a graph on nodes of an older release. Upgrade them, then retry the task."),
     "input_timeout": (
         "no",
         "Nobody answered the task's [question](../guides/approvals.md) in time. Retry the task to ask again.",
@@ -470,7 +467,7 @@ TASK_ERRORS: Final = {
     ),
     "steps_unsupported": (
         "yes",
-        "A step could not be recorded, because the node is too old or the task was deleted. Upgrade the cluster.",
+        "A step could not be recorded, because the task was deleted or a proxy does not forward the route. Check the proxy.",
     ),
     "step_not_stored": (
         "no",

@@ -79,7 +79,7 @@ CREATED_BY_SDK: Final = {
 """Classes that programs receive but never create. Their constructors are not shown."""
 INTERNAL: Final = re.compile(r"\(the (?:agent|client) (?:reads|calls) this\)")
 """Marks the docstring of a member that programs should not use."""
-UNMARKED_INTERNAL: Final = {"from_wire", "is_from_node", "saved_checkpoint", "submit_raw", "to_wire", "validate"}
+UNMARKED_INTERNAL: Final = {"from_wire", "is_from_node", "submit_raw", "to_wire", "validate"}
 OPTIONS: Final[Any] = {
     **griffe2md.default_config,
     "filters": ["!."],

@@ -1150,15 +1150,15 @@ export interface components {
             warnings?: components["schemas"]["TaskWarning"][];
             /** @description On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it. */
             replacement?: unknown;
-            /** @description The version of the agent that recorded the last step. It is missing before machine version 11. */
+            /** @description The version of the agent that recorded the last step. */
             version?: string;
-            /** @description Present after a retry or fork from a step, from machine version 14 on. It is the number of the last step before the checkpoint that the task had then, or 0. */
+            /** @description Present after a retry or fork from a step. It is the number of the last step before the checkpoint that the task had then, or 0. */
             rewound_after?: number;
             /** @description For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key. */
             written_revisions?: {
                 [key: string]: number;
             };
-            /** @description The keys on which the steps rest, from machine version 14 on. */
+            /** @description The keys on which the steps rest. */
             reads?: {
                 [key: string]: components["schemas"]["TrackedRead"];
             };
@@ -1296,14 +1296,14 @@ export interface components {
             wait_ms: number;
             calls_ended: number;
             cluster_us: number;
-            /** @description The number of the task's newest step record. It is 0 before machine version 7. */
+            /** @description The number of the task's newest step record. */
             last_number: number;
             revision: number;
-            /** @description The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored. */
+            /** @description The amounts that a step with a `ceiling` has reserved. */
             reserved?: {
                 [key: string]: number;
             };
-            /** @description True if the step got only a part of the budget, and could have reserved more by waiting. Never true before machine version 12. */
+            /** @description True if the step got only a part of the budget, and could have reserved more by waiting. */
             is_share?: boolean;
         };
         /**

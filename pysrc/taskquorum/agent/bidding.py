@@ -73,10 +73,9 @@ class Bid:
     valid_ms: int = 60_000
     """How long the offer remains valid, in milliseconds."""
 
-    def to_wire(self, has_fractions: bool = False) -> dict[str, Any]:
-        amounts = {"p90_ms": self.p90_ms, "cost": self.cost, "start_ms": self.start_ms, "valid_ms": self.valid_ms}
-        wire: dict[str, Any] = {name: max(0, round(amount)) for name, amount in amounts.items()}
-        return wire | {"cost": max(0.0, float(self.cost))} if has_fractions else wire
+    def to_wire(self) -> dict[str, Any]:
+        times = {"p90_ms": self.p90_ms, "start_ms": self.start_ms, "valid_ms": self.valid_ms}
+        return {name: max(0, round(time_ms)) for name, time_ms in times.items()} | {"cost": max(0.0, float(self.cost))}
 
 
 BidFunction = Callable[[Call], "Bid | str | Awaitable[Bid | str | None] | None"]
@@ -89,9 +88,6 @@ def _refusal(reason: str) -> dict[str, str]:
 
 class Bidding:
     """Responds to each call for bids once, and keeps the bids until they have been sent in a report."""
-
-    has_fractions = False
-    """Whether the cluster accepts prices that are not whole numbers."""
 
     def __init__(self, functions: Mapping[str, BidFunction], wake: Callable[[], None]) -> None:
         self._functions = functions
@@ -120,7 +116,7 @@ class Bidding:
                 # Run a plain function in a thread, so that a slow one does not block the event loop.
                 given = function(call) if inspect.iscoroutinefunction(function) else await asyncio.to_thread(function, call)
                 bid = await given if inspect.isawaitable(given) else given
-                answer = bid.to_wire(self.has_fractions) if isinstance(bid, Bid) else _refusal(str(bid or "no reason given"))
+                answer = bid.to_wire() if isinstance(bid, Bid) else _refusal(str(bid or "no reason given"))
             except asyncio.CancelledError:
                 raise
             except BaseException as error:

@@ -86,8 +86,6 @@ class Context:
     The return annotations describe async functions. To type-check a plain function, annotate its `ctx` as `SyncContext`.
     """
 
-    _own_devices: list[int] | None = None
-
     def __init__(
         self,
         assignment: Mapping[str, Any],
@@ -148,11 +146,6 @@ class Context:
         return unwrapped(self._state.checkpoints.read(self._state.assignment.get("checkpoint")))
 
     @property
-    def saved_checkpoint(self) -> bytes | None:
-        """The last checkpoint saved by this attempt, encoded as JSON, or None if this attempt has saved none."""
-        return self._state.checkpoints.saved
-
-    @property
     def deadline(self) -> str | None:
         """The task's deadline as an RFC 3339 time, or None. The task fails if it has not finished by then."""
         deadline = self._state.assignment.get("deadline")
@@ -191,17 +184,10 @@ class Context:
 
         They can change after any wait, so read them inside a step's function instead of passing them as an argument.
         """
-        if self._own_devices is not None:
-            return self._own_devices
         devices = devices_of(self._state.assignment)
         if devices:
             self._state.note_use_of_attempt()
         return devices
-
-    @devices.setter
-    def devices(self, devices: list[int]) -> None:
-        """Programs that are older than this property may keep a value of their own under its name."""
-        self._own_devices = devices
 
     @property
     def budget_units(self) -> frozenset[str]:
@@ -953,18 +939,10 @@ class Context:
         Returns:
             True if the signal is now closed, or False if the task has to receive one with `wait_for_signal` first.
         """
-
-        def checked(is_closed: Any, _: str) -> Any:
-            if is_closed is None:  # An older cluster has let the wait expire.
-                raise TaskFailed(
-                    "steps_unsupported", "ctx.close_signal needs a newer cluster. Upgrade its nodes.", retryable=False
-                )
-            return is_closed
-
         call = entries.draw(self._state, "signal", name, "close", None, None)
         call.request = {"question": {"name": name, "signal": CLOSE_SIGNAL, "deadline": "2000-01-01T00:00:00Z", "otherwise": None}}
         call.extra_notes["closes"] = True
-        return entries.perform_one(self._state, call, checked)  # type: ignore[no-any-return]
+        return entries.perform_one(self._state, call)  # type: ignore[no-any-return]
 
     @property
     def input(self) -> Any:

@@ -65,12 +65,8 @@ WARNINGS_HEADER: Final = "Taskquorum-Warnings"
 """Carries the warnings that a client attaches to the tasks that it submits."""
 SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
 """The labels that the SDK adds to every agent, most important first."""
-CONSTRAINTS_VERSION: Final = 11
-"""The first machine version that tracks stopping attempts and the keys behind a checkpoint (`machine::CONSTRAINTS_VERSION`)."""
-DOUBTS_VERSION: Final = 12
-"""The first machine version that remembers the effects of discarded work, and divides a budget among parallel steps."""
-FLEET_VERSION: Final = 14
-"""The first machine version that can protect claims and settle reads."""
+MACHINE_VERSION_FLOOR: Final = 14
+"""The oldest machine version that nodes and agents of this release work with (`codec::MACHINE_VERSION_FLOOR`)."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
 

@@ -25,7 +25,7 @@ from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import DOUBTS_VERSION
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing import memory_session
@@ -89,7 +89,7 @@ class MemoryAttempt:
         self._lock = threading.Lock()
         inputs = as_json(self.environment.inputs, "inputs")
         strict = self.environment.strict_replay or self.environment.fail_on_warnings
-        self.machine_version = DOUBTS_VERSION
+        self.machine_version = MACHINE_VERSION_FLOOR
         self.has_stream = False
         self.steps = None
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)

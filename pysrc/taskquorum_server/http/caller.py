@@ -16,7 +16,6 @@ from asyncio import AbstractEventLoop, Task
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from taskquorum.common.protocol import DOUBTS_VERSION
 from taskquorum.errors import ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.access import UNRESTRICTED, Permission
@@ -208,11 +207,8 @@ class Caller(ABC):
         `commands` is the number of other commands that the request proposes. Propose the audit command directly after them, in
         the same batch.
         """
-        record = cmd.Audit(tenant, self.principal.id, action, subject=subject, detail=detail)
-        if self.node.has_machine_version(DOUBTS_VERSION):
-            record.person = self.principal.person
-            record.commands = commands
-        return record
+        principal = self.principal
+        return cmd.Audit(tenant, principal.id, action, subject=subject, detail=detail, person=principal.person, commands=commands)
 
     def call_later(self, delay_s: float, then: Callable[[], None]) -> Callable[[], None]:
         """Calls `then` after a delay, and returns a function that cancels the timer. The request ends early if its token becomes

@@ -295,7 +295,7 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             )
         case Refusal.LOCK_HELD | Refusal.STALE_TOKEN | Refusal.DEADLOCK:
             return _lock_refused(outcome, detail, where)
-        case Refusal.BUDGET_EXHAUSTED | Refusal.COST_ESTIMATE_NEEDED | Refusal.UNKNOWN_BUDGET | Refusal.UNKNOWN_QUOTA:
+        case Refusal.BUDGET_EXHAUSTED | Refusal.UNKNOWN_BUDGET | Refusal.UNKNOWN_QUOTA:
             return _cost_refused(outcome, detail, where)
         case Refusal.CONVERSATION if reason is not None:
             return _session_refused(*reason, detail, where)
@@ -344,12 +344,6 @@ def _cost_refused(outcome: Outcome, detail: str, field: str | None) -> ProblemEr
         case Refusal.BUDGET_EXHAUSTED:
             return ConflictError(
                 detail or "the budget is exhausted. Raise its limits, or use another budget", code="budget_exhausted", field=field
-            )
-        case Refusal.COST_ESTIMATE_NEEDED:
-            return MalformedError(
-                detail or "cost_estimate is missing. Set it for every unit that the task's budget limits",
-                code="cost_estimate_needed",
-                field=field,
             )
         case Refusal.UNKNOWN_BUDGET:
             return InvalidError(

@@ -37,7 +37,7 @@ _ADD_STANDARD_ENTRIES: Final = _ADD_ENTRIES.format(data="coalesce(command_data, 
 
 _PUT: Final = (
     "status", "assigned_agent_id", "started_at", "completed_at", "priority", "retry_count", "created_at", "parent_task_id",
-    "task_type", "dependencies", "session", "tenant",
+    "task_type", "dependencies", "session", "tenant", "budget",
 )  # fmt: skip
 
 
@@ -56,13 +56,10 @@ INSERT INTO tasks (id, parent_task_id, task_type, task_data, status, assigned_ag
                  tenant, session, budget)
 ON CONFLICT (id) DO UPDATE SET
     ({", ".join(_PUT)}) = ROW ({_columns("excluded", _PUT)}),
-    -- A node of an earlier release leaves the budget out of its stream of changes.
-    budget = coalesce(excluded.budget, CASE WHEN tasks.created_at = excluded.created_at THEN tasks.budget END),
     -- Keep the stored value if it is equal, so that large data is not written again.
     task_data = CASE WHEN tasks.task_data = excluded.task_data THEN tasks.task_data ELSE excluded.task_data END
 WHERE ({_columns("tasks", _PUT)}) IS DISTINCT FROM ({_columns("excluded", _PUT)})
-    OR tasks.task_data IS DISTINCT FROM excluded.task_data
-    OR (tasks.budget IS NULL AND excluded.budget IS NOT NULL)"""
+    OR tasks.task_data IS DISTINCT FROM excluded.task_data"""
 
 _PUT_FORGOTTEN: Final = """
 INSERT INTO tasks (id, parent_task_id, task_type, status, assigned_agent_id, completed_at, tenant)

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from taskquorum.errors import BusyError, OutcomeUnknownError, ProblemError, UnavailableError
 from taskquorum_server._native import Busy, Notice, ProposalEnd
 from taskquorum_server._native import Node as NativeNode
@@ -128,7 +129,6 @@ class Node:
         self._is_slow = False
         self._is_stalled = False
         self._has_just_sent_away = False
-        self._has_journal = False
         self._machine_version = 0
         self._version_read_at = float("-inf")
         self._proposals: list[_Proposal] = []
@@ -175,17 +175,11 @@ class Node:
 
     def machine_version(self) -> int:
         """Returns the cluster's machine version. An upgrade is detected within `VERSION_CHECK_S`."""
-        if self._now() >= self._version_read_at + VERSION_CHECK_S:
+        # A version below the floor is not cached, because it would make an agent that has just registered leave again.
+        if self._machine_version < MACHINE_VERSION_FLOOR or self._now() >= self._version_read_at + VERSION_CHECK_S:
             self._machine_version = msgspec.json.decode(self.native.status()).get("machine_version", 0)
             self._version_read_at = self._now()
         return self._machine_version
-
-    def has_journal(self) -> bool:
-        """Returns whether this node has applied the upgrade to machine version 7. True is cached, since
-        versions never decrease.
-        """
-        self._has_journal = self._has_journal or self.native.has_journal()
-        return self._has_journal
 
     def await_read_index(self, then: Callable[[], None], failed: Failed) -> None:
         """Calls `then` when the local state includes all writes acknowledged so far. Fails immediately if no
@@ -307,9 +301,9 @@ class Node:
     def _await_outcomes(self, group: list[_Proposal], count: int, get_token: Callable[[], int]) -> None:
         try:
             token = get_token()
-        except Busy:
+        except Busy as busy:
             for proposal in group:
-                proposal.failed(_busy())
+                proposal.failed(BusyError(f"nothing was done, because {busy}.", retry_after_s=1))
         except ValueError:
             if len(group) > 1:  # Propose them separately, so that one invalid command does not fail the others.
                 for proposal in group:

@@ -100,16 +100,16 @@ def test_turns_that_were_ready_wait_once_the_sessions_are_too_large(site):
         assert all(site.finish(turn.id).succeeded for turn in turns)
 
 
-def test_an_operator_can_unset_the_limit_on_both_kinds_of_budgets(site):
+def test_an_operator_can_set_and_unset_the_limit_on_automatic_budgets(site):
     client = site.client
     budget = site.prefix + "plan"
     client.put_budget(budget, {"tokens": 9}, each={"tokens": 1})
-    run_command(site, "settings", "set", "shares.budgets=0", "shares.locks=2000")
+    run_command(site, "settings", "set", "shares.automatic_budgets=0", "shares.budgets=0", "shares.locks=2000")
     try:
         # A client retries this refusal until its timeout.
-        with Client(site.cluster.url, timeout_s=3) as impatient, pytest.raises(ProblemError, match=r"shares\.budgets"):
+        with Client(site.cluster.url, timeout_s=3) as impatient, pytest.raises(ProblemError, match=r"shares\.automatic_budgets"):
             impatient.submit(Task("nobody", budget=f"{budget}/ann"))
-        run_command(site, "settings", "unset", "shares.budgets")
+        run_command(site, "settings", "unset", "shares.automatic_budgets")
         assert client.document("settings")["shares"]["locks"] == 2000
         client.cancel(client.submit(Task("nobody", budget=f"{budget}/ann")).id)
         with pytest.raises(ValueError, match="expected a setting"):

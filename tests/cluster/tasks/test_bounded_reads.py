@@ -93,9 +93,6 @@ def test_each_list_refuses_the_cursors_of_all_others(node: Node) -> None:
         answer = node.call("GET", f"{target}?cursor={cursors[source]}")
         assert (answer.status, answer.body.get("field")) == (422, "cursor"), (source, target)
     assert all(node.call("GET", f"{path}?cursor={cursor}").body["items"] for path, cursor in cursors.items())
-    assert node.call("GET", f"/agents?limit=1&cursor={b'one'.hex()}").body["items"][0]["agent_id"] == "two", (
-        "a cursor from an earlier release must still work"
-    )
 
 
 def test_a_rust_panic_is_an_ordinary_exception() -> None:

@@ -49,7 +49,7 @@ class Report:
     waiting: list[Future[None]] = field(default_factory=list)
     """Futures that complete when a majority of the nodes has stored this report."""
     is_saved: bool = False
-    """True if an older server has already accepted this report through a separate request."""
+    """True if a server has already accepted this report through a separate request, which an agent makes while it polls."""
 
     @property
     def size(self) -> int:

@@ -29,7 +29,7 @@ from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import BlobAccess, load, offload_tasks
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR, PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import state_path
 from taskquorum.errors import NotFoundError, ProblemError, StaleEpochError
 
@@ -45,8 +45,8 @@ class AgentRequests:
     Each request is retried through outages, and raises LeaseLost once the agent no longer holds the attempt.
     """
 
-    machine_version: int = CONSTRAINTS_VERSION
-    """The cluster's machine version. A child process keeps this default, because its agent removes unsupported fields."""
+    machine_version: int = MACHINE_VERSION_FLOOR
+    """The cluster's machine version. Check it before sending a field that the floor lacks."""
     has_stream = False
     """True while the agent holds a stream, through which it learns of answers and finished children."""
 

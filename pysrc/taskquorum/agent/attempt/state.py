@@ -31,7 +31,6 @@ from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key, Lease
 from taskquorum.common.offloading import BlobAccess
-from taskquorum.common.protocol import CONSTRAINTS_VERSION
 
 if TYPE_CHECKING:
     from taskquorum.agent.replay.call import DurableCall
@@ -218,7 +217,7 @@ class AttemptState:
         self.main_thread = threading.current_thread()
         return function(*arguments)
 
-    def release(self, *, keeps_checkpoint: bool) -> None:
+    def release(self) -> None:
         """Drops the large values of a function that has finished, if this state is part of a reference cycle (see release.py)."""
         self.keep = None  # The callback refers to the attempt.
         if self.replay is not None or self._emitter is not None:
@@ -227,7 +226,7 @@ class AttemptState:
                 small.pop(name, None)
             self.assignment = self._first_assignment = small
             self.session_changes = None
-            if self.checkpoints.saved is not None and not keeps_checkpoint:
+            if self.checkpoints.saved is not None:
                 self.checkpoints.saved = b"null"
         if self.replay is not None:
             release_steps(self.replay)
@@ -368,7 +367,7 @@ class AttemptState:
 
     def save_checkpoint(self, checkpoint: bytes) -> Future[None]:
         self.checkpoints.note_saved(checkpoint)
-        reads = self.hold.reads.copy() if self.hold.reads and self.requests.machine_version >= CONSTRAINTS_VERSION else None
+        reads = self.hold.reads.copy() if self.hold.reads else None
         self.hold.unconfirmed_report = report = self.progress.save(checkpoint, reads)
         return report
 

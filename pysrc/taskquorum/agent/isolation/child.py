@@ -149,7 +149,9 @@ class _Child:
             show_warnings()
         return loaded
 
-    def run(self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool) -> None:
+    def run(
+        self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool, machine_version: int
+    ) -> None:
         from taskquorum.agent.attempt.outbox import OutboxItem
         from taskquorum.agent.context import Context
         from taskquorum.agent.runner.executor import Executor, TaskType
@@ -157,6 +159,7 @@ class _Child:
         from taskquorum.agent.runner.running_attempt import Attempt
 
         self._requests.has_free_slot = lambda: has_free_slot
+        self._requests.machine_version = machine_version
         context = Context(assignment, inputs, self._lease, self._wake, self._requests, self._strict_replay)
         self._apply_settings(context)
         key = context._state.key

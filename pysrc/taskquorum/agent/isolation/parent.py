@@ -258,9 +258,16 @@ class ChildProcess:
         try:
             assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
             inputs = dict(attempt.context.inputs)
-            has_free_slot = attempt.context._state.requests.has_free_slot()
+            requests = attempt.context._state.requests
             assignment["times_out_at"] = attempt.context._state.times_out_at
-            self._send("run", function=function, assignment=assignment, inputs=inputs, has_free_slot=has_free_slot)
+            self._send(
+                "run",
+                function=function,
+                assignment=assignment,
+                inputs=inputs,
+                has_free_slot=requests.has_free_slot(),
+                machine_version=requests.machine_version,
+            )
             if attempt.stop is not None:
                 self._interrupt(attempt.stop)
             while True:

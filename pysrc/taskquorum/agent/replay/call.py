@@ -88,7 +88,7 @@ class ElasticEstimate(dict[str, int]):
     ceiling: Mapping[str, int] | None = None
     """The most that the step can cost. It reserves as much of this as the budget allows, and at least its estimate."""
     reserved: Mapping[str, int] | None = None
-    """The amounts that the step has reserved. It is None without a ceiling, and on a cluster before machine version 11."""
+    """The amounts that the step has reserved. It is None without a ceiling."""
     least_share: Mapping[str, int] | None = None
     """The smallest reservation that the step accepts when parallel steps divide the budget. If less is free, the step waits."""
     is_share = False
@@ -343,10 +343,7 @@ class DurableCall:
         self.extra_notes[name] = self.extra_notes.get(name, 0) + amount
 
     def to_wire(self, status: Status | Mark) -> dict[str, Any]:
-        """Returns the journal record that sets the call's entry to `status`.
-
-        `kind` comes first, so that an older server rejects the record with an "unknown field" error for that field.
-        """
+        """Returns the journal record that sets the call's entry to `status`."""
         assert self.id is not None
         name, key, n = self.id
         wire = {

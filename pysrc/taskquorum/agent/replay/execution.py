@@ -302,7 +302,7 @@ class Execution:
 
     def _note_changes(self, call: DurableCall, runs: int) -> None:
         ledger = self._ledger
-        if call.watched and ledger.journal.stores_notes and (row := self._watching.finish(call)) is not None:
+        if call.watched and (row := self._watching.finish(call)) is not None:
             call.extra_notes["patch"] = [self._recording.write_details(call, "changes", row), ledger.delivered]
         self._changes.after_run(call, runs, ledger.delivered)
 
@@ -445,7 +445,7 @@ class Execution:
         elif not isinstance(self._ledger.ending, LeaseLost):
             assert call.id is not None
             wire = {**call.id.to_wire(), "status": "abandoned", "round": round_, "cost": cost, "retry_after_ms": pause_ms}
-            if cost and "model" in call.extra_notes and self._ledger.journal.stores_notes:
+            if cost and "model" in call.extra_notes:
                 wire["notes"] = {"model": call.extra_notes["model"]}
             # Ignore a failed write. The quota and budget that the step reserved are then released when the attempt finishes.
             self._ledger.journal.write(wire).add_done_callback(lambda done: done.exception())

@@ -118,7 +118,7 @@ class History:
         self.written_revisions: Mapping[str, int] = {}
         """The revision of the task's own last write to each key."""
         self.tracked_reads: Mapping[str, Mapping[str, Any]] = {}
-        """The cluster's record of the latest read of each key. It is empty before machine version 14."""
+        """The cluster's record of the latest read of each key."""
         self.stale_rollbacks = 0
         self.notes: TaskNotes = {}
         self.last_number = 0

@@ -20,10 +20,9 @@ from typing import Any, Final, Unpack
 
 import orjson
 
-from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, Suspended, TaskFailed
+from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, TaskFailed
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.host import Holding, Requests
-from taskquorum.agent.replay.legacy.servers import OlderServer, is_refusal_of_older_server
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runtime.callers import EngineFuture, spawn
 from taskquorum.agent.runtime.memory_waits import resume_time_us
@@ -31,7 +30,7 @@ from taskquorum.agent.runtime.persistence import persist
 from taskquorum.client.body_limits import is_too_large_for_proxy, send_fitted, shrink
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import BlobAccess, offload
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, DOUBTS_VERSION, PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.errors import ProblemError, ServerUnreachableError, StaleEpochError
 
@@ -46,7 +45,6 @@ _LASTING: Final = ("completed", "begun", "sleeping", "called")
 """Journal rows with these statuses are kept when the task is retried."""
 _PREDICTABLE: Final = frozenset({*_LASTING, "failed", "open", "abandoned"})
 """For records with these statuses, the agent knows which journal row the cluster will store, so it need not read the row back."""
-_GRAPHS_UNSUPPORTED: Final = "a task can await a graph only on nodes of release 0.8 or later. Upgrade all nodes."
 _RESPONSE_FIELDS: Final = {"replayed", "last_number", "cluster_us"}
 _ENCODED: Final = attrgetter("encoded")
 
@@ -100,13 +98,9 @@ class Journal:
         replaced, which makes this run invalid.
         """
         self.history = History()
-        self._older_server: OlderServer | None = None
-        """Set if the cluster runs an older release whose journal format needs translation."""
         self.is_tenant_full = False
         self.announced = 0
         """The number of the newest row, if the cluster has announced it since the last `refresh`."""
-        self.has_ceilings = True
-        """False if a node of an older release has rejected the field `ceiling`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
         """Receives the errors of requests that no caller waits for."""
         self.hold = hold
@@ -150,7 +144,7 @@ class Journal:
         self._sequence = max(self._sequence, self._stored_sequence) + SEQUENCE_GAP
 
     def keep_history(self) -> None:
-        if self._requests.histories is not None and self.history.last_number and self._older_server is None and not self.is_busy:
+        if self._requests.histories is not None and self.history.last_number and not self.is_busy:
             self._requests.histories.keep(self.hold.key[0], self.history)
 
     def write(self, wire: Mapping[str, Any], result: bytes | None = None) -> asyncio.Future[None]:
@@ -214,44 +208,19 @@ class Journal:
     def blobs(self) -> BlobAccess:
         return self._requests.blobs(self.hold.tenant)
 
-    # ---- what the cluster's release supports ----------------------------------------------------
-
-    @property
-    def stores_notes(self) -> bool:
-        """Whether the cluster stores everything that the engine records.
-
-        A cluster that runs an older release does not store notes, step inputs or questions in the journal.
-        """
-        return self._older_server is None
-
     @property
     def is_announced(self) -> bool:
         """Whether the cluster announces new rows on the agent's stream, so that polling for them can be rare."""
-        return self._requests.has_stream and self._requests.machine_version >= CONSTRAINTS_VERSION
-
-    @property
-    def has_shares(self) -> bool:
-        return self._requests.machine_version >= DOUBTS_VERSION
-
-    def fitted(self, suspension: Suspended) -> Suspended:
-        """Returns the suspension in a form that the cluster accepts."""
-        return suspension if self._older_server is None else self._older_server.fitted(suspension)
+        return self._requests.has_stream
 
     # ---- requests that bypass the queue ---------------------------------------------------------
 
     async def begin(self, fields: Mapping[str, Any], wait_ms: int) -> Mapping[str, Any]:
         """Reserves quota capacity and budget for a step. This adds no journal row, so it does not wait for queued writes."""
         await self._prepare()
-        if not self.has_ceilings:
-            fields = {name: one for name, one in fields.items() if name not in ("ceiling", "enclosing")}
         try:
             return await self._post("/begin", fields, {"wait_ms": str(wait_ms)})
         except ProblemError as error:
-            if "ceiling" in fields and is_refusal_of_older_server(error):
-                self.has_ceilings = False
-                return await self.begin(fields, wait_ms)
-            if "borrows" in fields and is_refusal_of_older_server(error):
-                return await self.begin({name: one for name, one in fields.items() if name != "borrows"}, wait_ms)
             raise for_function(error) from error
 
     async def forget(self, checkpoint: bytes, notes: TaskNotes) -> None:
@@ -262,22 +231,16 @@ class Journal:
             stored = checkpoint
             if len(checkpoint) > PAYLOAD_BYTES_MAX:
                 stored = await persist(self.hold, lambda: offload(self.blobs, checkpoint, "checkpoint"))
-            kept = {"notes": notes} if notes and self._requests.machine_version >= CONSTRAINTS_VERSION else {}
+            kept = {"notes": notes} if notes else {}
             send = partial(self._post, "/forget")
             fields = {"checkpoint": orjson.Fragment(stored), **kept}
             await persist(self.hold, lambda: send_fitted(send, fields, lambda: self.blobs))
         except ProblemError as error:
-            if kept and error.code == "unknown_field":  # An isolated process does not know the cluster's version.
-                await self.forget(checkpoint, {})
-                return self.note(**notes)
             raise for_function(error) from error
         self.history = History()
         self._reads_sent = set()
         self.is_tenant_full = False
-        self._older_server = self._older_server and OlderServer()
         await self._read(is_first=True)
-        if notes and not self.history.notes and self._older_server is None:
-            self.note(**notes)  # The cluster is too old to store them together with the checkpoint.
 
     # ---- sending --------------------------------------------------------------------------------
 
@@ -285,7 +248,7 @@ class Journal:
         if not self.is_busy:
             self.is_busy = True
             sender = self._requests.steps
-            if sender is not None and self._unsent and not self._unsent[0].is_child and self._older_server is None:
+            if sender is not None and self._unsent and not self._unsent[0].is_child:
                 sender.add(self)
             else:
                 spawn(self._loop, self._send())
@@ -370,17 +333,10 @@ class Journal:
         try:
             if batch.body is None:
                 await self._prepare()
-            if self._older_server is None or batch.is_graph:
-                await self._send_current(batch)
-            else:
-                await self._send_older(self._older_server, writes)
+            await self._record(batch)
         except Exception as error:  # noqa: BLE001 — each caller receives it.
             is_refusal = isinstance(error, ProblemError) and not isinstance(error, StaleEpochError)
-            if batch.is_graph and is_refusal_of_older_server(error):
-                writes[0].done.set_exception(TaskFailed("graphs_unsupported", _GRAPHS_UNSUPPORTED, retryable=False))
-            elif self._falls_back(error):
-                await self._send_batch(batch)
-            elif is_refusal and len(writes) > 1 and (not are_children or getattr(error, "status", 0) == 413):
+            if is_refusal and len(writes) > 1 and (not are_children or getattr(error, "status", 0) == 413):
                 # Split the batch and retry, so that one rejected record does not fail the others. A batch of child tasks must be
                 # added atomically, so it is split only if it is too large.
                 await self._send_batch(Batch(writes[: len(writes) // 2], are_children, batch.extras))
@@ -404,17 +360,7 @@ class Journal:
             return None
         return None if wire is None else Write(wire, None, _encode_record(wire, None), child.done, is_child=True)
 
-    def _falls_back(self, error: Exception) -> bool:
-        if (
-            self._older_server
-            or not is_refusal_of_older_server(error)
-            or any(not one.is_legacy for one in self.history.entries.values())
-        ):
-            return False
-        self._older_server = OlderServer()
-        return True
-
-    async def _send_current(self, batch: Batch) -> None:
+    async def _record(self, batch: Batch) -> None:
         if await self._store(batch) is None:
             return
         # An earlier run of this attempt has used the request's number, although the journal did not show that when it was loaded.
@@ -489,25 +435,12 @@ class Journal:
         newest = {StepId.from_wire(wire): wire["status"] for wire in rows}
         return next((step for step, status in newest.items() if not self.history.shows(step, status)), None)
 
-    async def _send_older(self, server: OlderServer, batch: Sequence[Write]) -> None:
-        for are_children, items in server.translate([(write.wire, write.result) for write in batch]):
-            fields: dict[str, Any] = {"calls" if are_children else "steps": orjson.Fragment(b"[%b]" % b",".join(items))}
-            reads = {key: one for key, one in self.hold.reads.copy().items() if key not in self._reads_sent}
-            response = await self._post("/call" if are_children else "", fields | ({"read_revisions": reads} if reads else {}))
-            self._wants_page |= response["replayed"] or response["calls_ended"] > self.history.calls_ended
-        rows = [write for write in batch if write.wire["status"] in (*_LASTING, "failed", "open", "asked")]
-        changed = [self._apply(write, server.next_number(), self._cluster_us) for write in rows]
-        if self._wants_page or any("until" in write.wire for write in rows):
-            await self._read()
-        self._on_change(changed)
-
     def _apply(self, write: Write, number: int, cluster_us: int) -> Entry:
         """Applies an accepted record to the local history, producing the same row as the cluster did."""
         wire = write.wire
         history = self.history
         entry = history.entry(StepId(wire["name"], wire["key"], wire["n"]))
-        if self._older_server is None:
-            entry.describe(wire)
+        entry.describe(wire)
         entry.number = number
         entry.status = wire["status"]
         entry.epoch = self.hold.key[1]
@@ -542,7 +475,7 @@ class Journal:
                     self._restart()
                 return None
             changed += self.history.add(page)
-            self._stored_sequence = page.get("last_sequence", 0)
+            self._stored_sequence = page["last_sequence"]
             if page["next_after"] is None:
                 break
         if is_first:
@@ -615,8 +548,8 @@ def for_function(error: Exception) -> Exception:
     elif error.status == 404:
         raised = TaskFailed(
             "steps_unsupported",
-            f"the step could not be recorded, because the server is too old or the task was deleted ({error}). Upgrade the "
-            "cluster if the task still exists.",
+            f"the step could not be recorded ({error}). Check whether the task was deleted, and that any proxy in front of the "
+            "cluster forwards all routes.",
         )
     elif error.code == "proxy_too_large":
         raised = ProxyLimitError("payload_too_large", error.detail)

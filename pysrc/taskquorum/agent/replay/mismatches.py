@@ -43,8 +43,7 @@ class Mismatch(NamedTuple):
             while kept and len(orjson.dumps(note)) > NOTE_BYTES_MAX:
                 kept.pop()
             note["has_more"] = len(kept) < len(found)
-        if journal.stores_notes:
-            journal.note(mismatch=note)
+        journal.note(mismatch=note)
 
     async def note_large_input(self, journal: Journal, requests: Requests) -> None:
         """Fetches a large recorded input and adds its differences to the note. A replay keeps only small inputs in memory."""

@@ -155,7 +155,7 @@ class Recording:
 
     def _write_input(self, call: DurableCall) -> None:
         """Queues the extra row with a step's input, which is then sent in the same request as the step's own record."""
-        if call.input is None or call.id is None or not self._ledger.journal.stores_notes:
+        if call.input is None or call.id is None:
             return
         text = call.input.text
         call.input = None
@@ -166,7 +166,7 @@ class Recording:
     async def record_whole_error(self, call: DurableCall, error: Exception) -> None:
         """Notes which parts of an error cannot be stored. Details that are too large for the step's row get an extra row."""
         journal, (whole, lost) = self._ledger.journal, describe_whole(error)
-        if len(whole) > DETAILS_BYTES_MAX and call.id is not None and journal.stores_notes:
+        if len(whole) > DETAILS_BYTES_MAX and call.id is not None:
             key = call.extra_notes["error_key"] = blake2b(repr(call.id).encode() + whole, digest_size=16).hexdigest()
             wire = _extra_row(call, "error", key, len(whole))
             call.activity = Activity.RECORDING
@@ -184,13 +184,13 @@ class Recording:
     def charge_later(self, step: StepId, key: str, cost: Mapping[str, int]) -> None:
         """Charges a further cost of a recorded step. The cost has a row of its own, so it is charged once for each key."""
         journal = self._ledger.journal
-        if key not in journal.history.input_rows and journal.stores_notes:
+        if key not in journal.history.input_rows:
             journal.history.input_rows[key] = 0
             call = DurableCall("step", step.name, step.key, id=step, called_after=journal.history.entries[step].called_after)
             journal.mark(_extra_row(call, "cost", key, 0) | {"cost": cost})
 
     def note_unfinished_stream(self, call: DurableCall, function: object) -> None:
-        if isinstance(function, ModelWork) and self._ledger.journal.stores_notes and (row := function.unfinished()):
+        if isinstance(function, ModelWork) and (row := function.unfinished()):
             if len(row) <= PAYLOAD_BYTES_MAX:
                 call.extra_notes["stream_key"] = self.write_details(call, "stream", row)
             else:

@@ -142,11 +142,11 @@ class Reservations:
             del self._waiting[call]
 
     def _least_share(self, estimate: Mapping[str, int] | None) -> Mapping[str, int] | None:
-        return estimate.least_share if isinstance(estimate, ElasticEstimate) and self._journal.has_shares else None
+        return estimate.least_share if isinstance(estimate, ElasticEstimate) else None
 
     def needs(self, estimate: Mapping[str, int]) -> dict[str, Any]:
         """Returns the conditions of a suspension that lasts until the budget has room for the estimate."""
-        ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) and self._journal.has_ceilings else None
+        ceiling = estimate.ceiling if isinstance(estimate, ElasticEstimate) else None
         optional = {"ceiling": ceiling, "least_share": self._least_share(estimate)}
         return {"needs": dict(estimate)} | {name: one for name, one in optional.items() if one}
 

@@ -38,7 +38,7 @@ KEEP_FROM_ENTRIES = 16
 """With at least this many journal entries, a waiting function is kept in memory, because replaying it would cost more."""
 
 _STATUS: Final[dict[str, Status]] = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
-_UNRECORDED_CODES: Final = ("too_many_steps", "steps_unsupported", "graphs_unsupported")
+_UNRECORDED_CODES: Final = ("too_many_steps", "steps_unsupported")
 
 
 class _Engine(Protocol):
@@ -161,8 +161,7 @@ class Waits:
             self._state.deliver_cancel()
             if not self._state.watches_cancel:
                 return
-        is_recordable = status != "failed" and self._ledger.journal.stores_notes
-        if is_recordable and isinstance(error, TaskFailed) and error.code not in _UNRECORDED_CODES:
+        if status != "failed" and isinstance(error, TaskFailed) and error.code not in _UNRECORDED_CODES:
             call.raised = error
             self._write(call, self._ledger.record_of(call, "failed") | {"error": failures.encode_error(error)})
         else:
@@ -335,7 +334,7 @@ class Waits:
             reason = f"an asyncio timeout around {name} starts again after the suspension, so it can take twice as long"
             self._warnings.warn("timeout_not_durable", f"{reason}. Use `async with ctx.timeout(seconds)` instead")
         elif limit_s is not None:
-            if ledger.journal.stores_notes and (timeout := self._pace.only_timeout()) is not None:
+            if (timeout := self._pace.only_timeout()) is not None:
                 if (due_us := self._timeout_due_us(limit_s)) <= ledger.journal.cluster_us():
                     del ledger.history.notes["timeout_due"]
                     return self._pace.expire_timeout(timeout)
@@ -361,7 +360,7 @@ class Waits:
             conditions["calls_ended"] = ledger.history.calls_ended + min(waiter.left for waiter in waiters)
         suspension = self.suspension(conditions)
         has_timers = any(one.patience_s > UNCLEAR_S or one.wakes_at or one.expires_at for one in blocked)
-        is_worth_keeping = len(ledger.history.entries) >= KEEP_FROM_ENTRIES and ledger.journal.stores_notes
+        is_worth_keeping = len(ledger.history.entries) >= KEEP_FROM_ENTRIES
         if not (is_worth_keeping and not has_timers and not ledger.running and self._state.try_to_keep(suspension)):
             self._engine.end(suspension)
 
@@ -381,9 +380,7 @@ class Waits:
         notes = {**ledger.history.notes, "cost_counted_until": ledger.cost_counted_until}
         if ledger.phase is Phase.LIVE:
             notes.setdefault("newer_apis", True)
-        return ledger.journal.fitted(
-            Suspended({"await": {**conditions, "seen_number": ledger.history.last_number, "notes": notes}})
-        )
+        return Suspended({"await": {**conditions, "seen_number": ledger.history.last_number, "notes": notes}})
 
     def pass_or_suspend(self, call: DurableCall) -> None:
         """Handles a question that is used as a bare statement without `await`.

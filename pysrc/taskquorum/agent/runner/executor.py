@@ -260,8 +260,7 @@ class Executor:
             if (retry := self._retries.get(context.task_type)) is not None and run.attempt.stop is None:
                 apply_retry(ended, error, retry)
             release_frames([error])
-        # A question outside the journal is sent together with the checkpoint.
-        context._state.release(keeps_checkpoint=ended.question is not None and "await" not in ended.question)
+        context._state.release()
         if not run.attempt.ended:
             self._end_after_threads(run.attempt, ended, calls)
 

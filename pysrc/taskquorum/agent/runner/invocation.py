@@ -147,7 +147,6 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
         return
     if isinstance(ending, Suspended):
         replay.journal.keep_history()
-        ending = replay.journal.fitted(ending)
     raise ending
 
 
@@ -201,7 +200,7 @@ async def _check_result(state: AttemptState, replay: Replay) -> None:
         replay.warn_about_lossy_errors()
         replay.ledger.go_live()
         replay.check_reached(None, with_threads=True)
-        if state.costs.own and replay.history.entries and replay.journal.stores_notes:
+        if state.costs.own and replay.history.entries:
             # Record how far the cost has been charged. If the task is later forked or retried from a step, its replay then does
             # not charge that cost again.
             replay.journal.note(cost_counted_until=replay.ledger.cost_counted_until)
@@ -248,7 +247,7 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
     history = replay.history
     journal = replay.journal
     shown = ended_by(error).wire.get("error")
-    if shown is None or not journal.stores_notes or not history.entries:
+    if shown is None or not history.entries:
         return
     is_retried = shown["retryable"]
     despite_cleanup = not state.strict_replay or reopening.passes_by_itself(error)

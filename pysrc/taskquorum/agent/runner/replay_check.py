@@ -45,7 +45,7 @@ async def invoke_and_check(context: Context, function: Callable[..., Any], data:
     began_at = context._state.requests.loop.time()
     fresh_data, inputs, checkpoint = copy.deepcopy((data, context.inputs, state.assignment.get("checkpoint")))
     result = await invoke(context, function, data, is_coroutine)
-    if state.replay is None or not state.replay.history.entries or not state.replay.journal.stores_notes or state.is_interrupted:
+    if state.replay is None or not state.replay.history.entries or state.is_interrupted:
         return result
     check = _Check(state, inputs, checkpoint if state.forgotten_at is None else decode(state.forgotten_at))
     for found in await check.run(function, fresh_data, result, state.requests.loop.time() - began_at + SLACK_S):

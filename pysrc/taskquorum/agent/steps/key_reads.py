@@ -23,7 +23,7 @@ from taskquorum.agent.runtime.callers import await_from
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import load
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, READS_MAX
+from taskquorum.common.protocol import READS_MAX
 from taskquorum.common.urls import state_path
 from taskquorum.errors import GoneError, NotFoundError
 
@@ -74,8 +74,7 @@ async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[str | No
     if state.step is not None:
         # A step's thread can outlive its attempt. The next attempt would read the result of this write, and update it again.
         state.hold.check_held()
-    if state.requests.machine_version >= CONSTRAINTS_VERSION:
-        await await_from(state.requests.loop, _record(state, keys, state.step.id if state.step else None))
+    await await_from(state.requests.loop, _record(state, keys, state.step.id if state.step else None))
     yield state.key[0]
     if state.replay is not None and not keys.isdisjoint(state.replay.history.tracked_reads):
         await await_from(state.requests.loop, _drop_settled(state, keys))
@@ -163,7 +162,7 @@ async def _record(state: AttemptState, keys: set[str], writer: StepId | None) ->
     replay = state.ensure_replay()
     reads = state.key_reads
     unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
-    for wire, value in () if replay.ledger.life is Life.CLOSED or not replay.journal.stores_notes else unsaved:
+    for wire, value in () if replay.ledger.life is Life.CLOSED else unsaved:
         wire["notes"]["writer"] = writer and writer.to_wire()
         write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.recording.record_offloaded
         await write(wire, value)

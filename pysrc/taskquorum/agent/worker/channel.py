@@ -1,7 +1,7 @@
 """The channels that carry assignments to an agent and its reports to the cluster (see docs/reference/api.md).
 
 `StreamChannel` keeps one request open and receives assignments in its streamed response. It sends reports as separate requests.
-`PollChannel` polls instead. It is used with servers that do not support streams, and behind proxies that buffer responses.
+`PollChannel` polls instead. It is used behind proxies that buffer responses or do not forward the routes of streams.
 
 Every stream and every poll starts by listing the attempts that the agent holds, so the server resends any assignment that was
 lost with an earlier connection.
@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import logging
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum
 from typing import Any, NamedTuple, Protocol
@@ -98,7 +98,7 @@ class StreamFailure(Enum):
 
     UNREGISTERED = "the registration has ended"
     BUFFERED = "a proxy buffers streams"
-    UNSUPPORTED = "the server is too old to support streams"
+    UNSUPPORTED = "a proxy does not forward the routes of streams"
 
 
 class StreamChannel:
@@ -234,8 +234,8 @@ class StreamChannel:
                 self._is_unsupported = True
                 self._reopen.set()
                 raise ServerUnreachableError(
-                    f"{server} runs an older release that does not accept reports, so the agent falls back to polling. No "
-                    "action is needed"
+                    f"{server} does not accept reports, so the agent falls back to polling. Check that the proxy in front of "
+                    "the cluster forwards all routes"
                 ) from error
             raise
         return Answers(answer.body.get("begun"), answer.body.get("progress"), answer.body.get("results"))
@@ -300,16 +300,12 @@ async def _whole_lines(content: aiohttp.StreamReader) -> AsyncIterator[bytes]:
 class PollChannel:
     """Uses long polls to wait for assignments and short polls to send reports."""
 
-    def __init__(
-        self, link: Link, agent_id: str, agent_epoch: int, handler: EventHandler, on_starts_reported: Callable[[list[Key]], None]
-    ) -> None:
-        """`on_starts_reported` is called with the attempts that a server now knows to have started."""
+    def __init__(self, link: Link, agent_id: str, agent_epoch: int, handler: EventHandler) -> None:
         self._link = link
         self._agent_id = agent_id
         self._path = f"/agents/{segment(agent_id)}/poll"
         self._agent_epoch = agent_epoch
         self._handler = handler
-        self._on_starts_reported = on_starts_reported
         self._seq = 0
         self._duplicates = 0
 
@@ -405,7 +401,6 @@ class PollChannel:
         except Exception:
             self._link.next_server(server)
             raise
-        self._on_starts_reported(held)
         if not answer.body.lstrip().startswith(b"{"):
             raise ServerUnreachableError(f"{server} did not respond with JSON. Check the proxy in front of the cluster.")
         taken = decode(answer.body)

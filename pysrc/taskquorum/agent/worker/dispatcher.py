@@ -35,7 +35,6 @@ from taskquorum.agent.context import Context
 from taskquorum.agent.exceptions import LeaseLost
 from taskquorum.agent.isolation.parent import Processes
 from taskquorum.agent.replay import effect_threads
-from taskquorum.agent.replay.legacy.servers import is_refusal_of_older_server, without_journal
 from taskquorum.agent.runner.executor import Executor, TaskType
 from taskquorum.agent.runner.outcome import Ended, Stop, failure
 from taskquorum.agent.runner.running_attempt import Attempt
@@ -50,7 +49,6 @@ from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key, Lease, lease_clock
-from taskquorum.common.protocol import CONSTRAINTS_VERSION
 from taskquorum.errors import ProblemError, StaleEpochError
 
 REPORT_START_S = 0.05
@@ -112,10 +110,6 @@ class Dispatcher:
     def running(self) -> Collection[Attempt]:
         """A live view of the running attempts."""
         return self._attempts.values()
-
-    def running_keys(self) -> list[Key]:
-        """Returns the keys of the running attempts. Thread-safe."""
-        return list(self._attempts)
 
     def begin_registration(self, machine_version: int, on_start: Callable[[], None]) -> Reporter:
         """Prepares for a new registration, and returns its reporter. `on_start` is called whenever an attempt starts."""
@@ -226,11 +220,10 @@ class Dispatcher:
 
     def on_calls(self, calls: Sequence[Mapping[str, Any]]) -> None:
         if calls:
-            self._bidding.has_fractions = self._requests.machine_version >= CONSTRAINTS_VERSION
             self._bidding.on_calls(calls)
 
     def on_heartbeat(self, reply: Mapping[str, Any]) -> None:
-        self._requests.machine_version = max(self._requests.machine_version, reply.get("machine_version", 0))
+        self._requests.machine_version = max(self._requests.machine_version, reply["machine_version"])
         for command in reply.get("commands") or ():
             self.on_command(command)
         for item in reply.get("stopping", ()):
@@ -279,7 +272,7 @@ class Dispatcher:
         self._note_idle()
 
     def _confirm_stop(self, key: Key) -> None:
-        if self._is_registered and self._requests.machine_version >= CONSTRAINTS_VERSION:
+        if self._is_registered:
             self._stops.add(key)
 
     # ---- attempts -------------------------------------------------------------------------------
@@ -457,15 +450,11 @@ class Dispatcher:
             log.warning("%s failed: %s", _title(attempt), ended.reason)
 
     async def _suspend(self, attempt: Attempt, question: dict[str, Any]) -> None:
-        """Suspends the attempt with its question or wake-up conditions. The attempt fails if the request is rejected."""
+        """Suspends the attempt with its wake-up conditions. The attempt fails if the request is rejected."""
         context = attempt.context
-        is_question = "await" not in question
-        path = f"/tasks/{attempt.key[0]}/{'suspend' if is_question else 'steps/await'}"
         body = {"agent_id": self._config.id, "epoch": attempt.key[1], **question.get("await", question)}
         if context.cost:
             body["cost"] = context.cost
-        if is_question and context.saved_checkpoint is not None:
-            body["checkpoint"] = orjson.Fragment(context.saved_checkpoint)
         try:
             if flushed := self._outbox.flush(attempt.entry):
                 self._wake()
@@ -473,7 +462,7 @@ class Dispatcher:
                     await asyncio.wrap_future(flushed)
             if self._attempts.get(attempt.key) is not attempt:
                 return
-            send = functools.partial(self._send_suspension, attempt, path)
+            send = functools.partial(self._send_suspension, attempt)
             await persist(context._state.hold, lambda: send_fitted(send, body, lambda: context._state.blobs))
         except (StaleEpochError, LeaseLost) as error:
             context._state.evict()
@@ -488,14 +477,10 @@ class Dispatcher:
             self._start_prefetched()
             self._note_idle()
 
-    async def _send_suspension(self, attempt: Attempt, path: str, body: Mapping[str, Any]) -> None:
+    async def _send_suspension(self, attempt: Attempt, body: Mapping[str, Any]) -> None:
         attempt.is_suspending = True
         try:
-            await self._link.call("POST", path, body=encode(body, "question"), safe=True)
-        except ProblemError as problem:
-            if "seen_number" not in body or not is_refusal_of_older_server(problem):
-                raise
-            await self._link.call("POST", path, body=encode(without_journal(body), "question"), safe=True)
+            await self._link.call("POST", f"/tasks/{attempt.key[0]}/steps/await", body=encode(body, "question"), safe=True)
         finally:
             attempt.is_suspending = False
 

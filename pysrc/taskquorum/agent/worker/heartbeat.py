@@ -57,7 +57,6 @@ class HeartbeatThread:
         lease: Lease,
         *,
         proxies: Mapping[str, ForwardProxy | None],
-        running: Callable[[], Sequence[Key]],
         on_reply: Callable[[Mapping[str, Any]], None],
         on_lost: Callable[[Sequence[Key]], None],
         on_unregistered: Callable[[ProblemError], None],
@@ -83,14 +82,6 @@ class HeartbeatThread:
         self._on_lost = on_lost
         self._on_unregistered = on_unregistered
         self._on_failure = on_failure
-        self._running = running
-        self.reports_starts = False
-        """Whether this thread reports the start of attempts, in case a task function is blocking the event loop.
-
-        Older servers need this, because they only learn about starts from polls. Newer servers learn about them from heartbeats.
-        """
-        self._reported: set[Key] = set()
-        self._seen: set[Key] = set()
         self._load = Load()
         self._stop = threading.Event()
         self._woken = threading.Event()
@@ -167,11 +158,9 @@ class HeartbeatThread:
         self._close()
 
     def _beat(self) -> bool:
-        """Sends a heartbeat and the reports that follow it. Returns False if the next server should be tried."""
+        """Sends a heartbeat. Returns False if the next server should be tried."""
         try:
             is_accepted = self._send()
-            if is_accepted and self.reports_starts:
-                self._report_starts()
         except Exception:  # Top-level handler: without this thread, the agent would lose every task that it gets.
             if not self._has_logged_error:
                 self._has_logged_error = True
@@ -179,21 +168,6 @@ class HeartbeatThread:
             return False
         self._has_logged_error = False
         return is_accepted
-
-    def note_reported(self, keys: Sequence[Key]) -> None:
-        """Notes that a poll has reported the start of these attempts."""
-        self._reported.update(keys)
-
-    def _report_starts(self) -> None:
-        """Reports the start of attempts that have been running since the previous heartbeat and that no poll has reported."""
-        running = set(self._running())
-        self._reported &= running
-        for task_id, epoch in (running & self._seen) - self._reported:
-            body = orjson.dumps({"agent_id": self._agent_id, "epoch": epoch})
-            with contextlib.suppress(OSError, http.client.HTTPException, orjson.JSONDecodeError):
-                self._post(body, f"{API_BASE}/tasks/{task_id}/start")
-                self._reported.add((task_id, epoch))
-        self._seen = running
 
     def _read_load(self) -> dict[str, float] | None:
         """Returns the machine's load, or None if it cannot be read. Heartbeats must continue without free file descriptors."""
@@ -235,10 +209,10 @@ class HeartbeatThread:
             self._interval_s = int(reply["heartbeat_ms"]) / 1000
         return lease_ms > 0
 
-    def _post(self, body: bytes, path: str = "") -> tuple[int, dict[str, Any]]:
+    def _post(self, body: bytes) -> tuple[int, dict[str, Any]]:
         if self._connection is None:
             self._connection = self._connect(self._servers[0])
-        self._connection.request("POST", self._base + (path or self._path), body, self._headers | self._route_headers)
+        self._connection.request("POST", self._base + self._path, body, self._headers | self._route_headers)
         response = self._connection.getresponse()
         raw = response.read(ANSWER_BYTES_MAX)
         answer = orjson.loads(raw) if raw else {}

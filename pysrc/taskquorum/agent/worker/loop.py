@@ -34,8 +34,8 @@ from taskquorum.common.lease import Key, Lease
 from taskquorum.common.urls import parse_servers, without_userinfo
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
-OLD_SERVER_S = 30.0
-"""Seconds for which the agent polls after reaching a server without stream support, before it tries streams again."""
+POLLING_S = 30.0
+"""Seconds for which the agent polls after the routes of streams were not found, before it tries streams again."""
 DISRUPTED_S = 3.0
 """Seconds for a task function that has cancelled the agent's own asyncio tasks to finish, and for its outcome to be reported."""
 
@@ -146,7 +146,7 @@ class AgentLoop:
         reporter = self._dispatcher.begin_registration(granted.machine_version, heartbeats.send_soon)
         heartbeats.start()
         try:
-            await self._work(granted, reporter, heartbeats, stopping)
+            await self._work(granted, reporter, stopping)
         finally:
             # The thread would otherwise keep renewing the lease. It is asked to stop first, because the wait can be cancelled.
             heartbeats.request_stop()
@@ -157,10 +157,8 @@ class AgentLoop:
         if self._refusal is not None:
             raise self._refusal
 
-    async def _work(
-        self, granted: Registered, reporter: Reporter, heartbeats: HeartbeatThread, stopping: asyncio.Task[bool]
-    ) -> None:
-        listening = asyncio.create_task(self._listen(granted, reporter, heartbeats))
+    async def _work(self, granted: Registered, reporter: Reporter, stopping: asyncio.Task[bool]) -> None:
+        listening = asyncio.create_task(self._listen(granted, reporter))
         unregistered = asyncio.create_task(self._unregistered.wait())
         warning = asyncio.create_task(self._registration.warn_if_cordoned())
         retiring = asyncio.create_task(self._departure.retire())
@@ -201,18 +199,17 @@ class AgentLoop:
             granted.heartbeat_ms,
             self._lease,
             proxies=self._link.proxies,
-            running=self._dispatcher.running_keys,
             on_reply=call(self._dispatcher.on_heartbeat),
             on_lost=call(self._on_lost),
             on_unregistered=call(self._on_unregistered),
             on_failure=call(self._on_heartbeat_failure),
         )
 
-    async def _listen(self, granted: Registered, reporter: Reporter, heartbeats: HeartbeatThread) -> None:
+    async def _listen(self, granted: Registered, reporter: Reporter) -> None:
         """Receives assignments through event streams if they work, and by polling otherwise."""
-        poll = PollChannel(self._link, self._config.id, granted.agent_epoch, self._dispatcher, heartbeats.note_reported)
+        poll = PollChannel(self._link, self._config.id, granted.agent_epoch, self._dispatcher)
         stream = StreamChannel(self._link, self._config.id, granted.agent_epoch, self._dispatcher)
-        while granted.has_streams:
+        while True:
             self._channel = reporter.channel = stream
             reporter.wake()
             failure = await stream.listen()
@@ -225,15 +222,12 @@ class AgentLoop:
                     "a proxy appears to buffer the event stream, so the agent is falling back to polling, which is "
                     "slower. Turn off response buffering in the proxy."
                 )
-                break
-            # The agent has reached a node with an older release during a rolling upgrade. Poll for a while, then try streams
-            # again.
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(poll.listen(), OLD_SERVER_S)
+                await poll.listen()
                 return
-        self._channel = reporter.channel = poll
-        heartbeats.reports_starts = not granted.has_streams
-        await poll.listen()
+            # A proxy does not forward the routes of streams. Poll for a while, and then try them again.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(poll.listen(), POLLING_S)
+                return
 
     def _on_disruption(self, culprit: Context) -> None:
         """Called when a function cancels every asyncio task. Abandons the other attempts, so that they do not fail."""

@@ -16,12 +16,10 @@ from taskquorum.agent.runner.executor import TaskType
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import LABELS_MAX, PIN_LABEL, SDK_LABELS, VERSION_LABEL
+from taskquorum.common.protocol import LABELS_MAX, MACHINE_VERSION_FLOOR, PIN_LABEL, SDK_LABELS, VERSION_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
-DEFAULT_LEASE_MS = 4_000
-DEFAULT_HEARTBEAT_MS = 500
 IN_USE_FIRST_S, IN_USE_MAX_S = 1.0, 5.0
 """First and longest retry delay while another process is using the agent's id. That process's lease expires 4 s after it dies."""
 AGAIN_FIRST_S, AGAIN_MAX_S = 0.5, 30.0
@@ -29,6 +27,8 @@ AGAIN_FIRST_S, AGAIN_MAX_S = 0.5, 30.0
 
 The delay keeps two processes with the same id from replacing each other in a tight loop.
 """
+UPGRADE_CHECK_S = 1.0
+"""Delay before registering again with a cluster whose machine version is too low. Nodes cache the version for this long."""
 STABLE_S = 60.0
 """If a registration lasted at least this many seconds, the agent registers again without a delay."""
 
@@ -54,10 +54,7 @@ class Registered:
     """The time at which the registration request was sent. The lease is measured from this time."""
     lease_ms: int
     heartbeat_ms: int
-    has_streams: bool
-    """Whether the servers support event streams and reports. If not, the agent polls."""
     machine_version: int
-    """The cluster's machine version, or 0 if the server is too old to report it."""
 
 
 def cordoned(agent_id: str, left_ms: int) -> str:
@@ -103,19 +100,35 @@ class Registration:
     async def register(self) -> Registered:
         """Retries until a server has registered the agent. Raises ProblemError if the registration is rejected permanently."""
         await self._pause()
-        own = {"process": process_id(), "request": os.urandom(16).hex()}
+        registered = await self._request()
+        if registered.machine_version < MACHINE_VERSION_FLOOR:
+            log.warning(
+                "the cluster has machine version %s, but this agent needs %d. Upgrade all nodes to release 0.8.0 or newer. The "
+                "agent takes no tasks until then.",
+                registered.machine_version or "unknown",
+                MACHINE_VERSION_FLOOR,
+            )
+        while registered.machine_version < MACHINE_VERSION_FLOOR:
+            # Deregister, so that no task waits for this agent.
+            with contextlib.suppress(TaskquorumError):
+                await self._link.call("DELETE", f"/agents/{segment(self._id)}", safe=True)
+            await asyncio.sleep(UPGRADE_CHECK_S)
+            registered = await self._request()
+        self._at = lease_clock()
+        return registered
+
+    async def _request(self) -> Registered:
+        body = self._body | {"process": process_id(), "request": os.urandom(16).hex()}
         in_use = 0
         while True:
             sent_at = lease_clock()
             try:
-                answer = (await self._link.call("POST", "/agents", json=self._body | own, safe=True)).body
+                answer = (await self._link.call("POST", "/agents", json=body, safe=True)).body
             except ServerUnreachableError as error:
                 log.warning("the agent could not register and will keep retrying: %s", error)
                 await asyncio.sleep(AGAIN_FIRST_S)
             except ProblemError as problem:
-                if own and _is_unknown_field(problem):
-                    own = {}  # Older servers do not know these fields.
-                elif problem.code == "agent_id_in_use":
+                if problem.code == "agent_id_in_use":
                     in_use += 1
                     await self._wait_for_id(problem, in_use)
                 elif self._link.is_outage(problem):
@@ -124,15 +137,8 @@ class Registration:
                 else:
                     raise
             else:
-                self._at = lease_clock()
-                return Registered(
-                    int(answer["agent_epoch"]),
-                    sent_at,
-                    int(answer.get("lease_ms") or DEFAULT_LEASE_MS),
-                    int(answer.get("heartbeat_ms") or DEFAULT_HEARTBEAT_MS),
-                    bool(answer.get("stream")),
-                    int(answer.get("machine_version", 0)),
-                )
+                machine_version = answer.get("machine_version", 0)
+                return Registered(answer["agent_epoch"], sent_at, answer["lease_ms"], answer["heartbeat_ms"], machine_version)
 
     async def warn_if_cordoned(self) -> None:
         """Logs a warning if the agent is cordoned because it has lost too many leases."""
@@ -177,12 +183,6 @@ def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
         own |= {PIN_LABEL: "true"} if config.pin else {}
     added = [item for item in own.items() if item[0] not in labels]
     return {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
-
-
-def _is_unknown_field(problem: ProblemError) -> bool:
-    return problem.status in (400, 422) and (
-        problem.code == "unknown_field" or (problem.field or "").strip("/") in ("process", "request")
-    )
 
 
 def _is_pod_of_a_pool(config: AgentConfig) -> bool:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, TENANT_LABEL
+from taskquorum.common.protocol import TENANT_LABEL
 from taskquorum.errors import ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import complete_command, fail_command, progress_command
@@ -90,10 +90,7 @@ def stopped(call: Call) -> None:
                 raise problems.from_outcome(outcome)
         call.object({"agent_id": agent_id})
 
-    if call.node.has_machine_version(CONSTRAINTS_VERSION):
-        call.propose_all([cmd.ConfirmStop(one.task_id, one.epoch, agent_id) for one in body.attempts], on_applied, call.fail)
-    else:
-        on_applied(())
+    call.propose_all([cmd.ConfirmStop(one.task_id, one.epoch, agent_id) for one in body.attempts], on_applied, call.fail)
 
 
 def listing(call: Call) -> None:

@@ -1,14 +1,7 @@
 """Handles polls. A poll combines a heartbeat, a report and one read of the agent's stream in a single request.
 
-Polls are used by agents of older releases and by agents behind a proxy that buffers streams. A poll with results gets its
-response as soon as they are applied. A poll without results waits up to `wait_ms` for an assignment, a command or a new call for
-bids.
-
-Invariants:
-* Each agent has at most one waiting poll per node. A poll with a higher `poll_seq` ends the previous poll.
-* Assignments are read from the state when the response is written, so the next poll resends the content of a lost response
-  (invariants.md: assignments-from-state).
-* Unlike a report, a poll is rejected as a whole if one of its items is malformed.
+Polls are used by agents without an SDK, and by agents behind a proxy that buffers streams. A poll with results gets its response
+as soon as they are applied. A poll without results waits up to `wait_ms` for an assignment, a command or a new call for bids.
 """
 
 from __future__ import annotations

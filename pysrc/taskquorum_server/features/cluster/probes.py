@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from taskquorum.errors import UnavailableError
 from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.http.call import Call
@@ -42,6 +43,13 @@ def readyz(call: Call, policy: PolicyQueries, disk: Disk, first_readiness: First
         )
     if reason := status.get("lagging"):
         raise UnavailableError(f"this node is not ready, because {reason}. Use another node meanwhile", code="lagging")
+    if status["machine_version"] < MACHINE_VERSION_FLOOR:
+        raise UnavailableError(
+            f"this node is not ready, because the cluster is at machine version {status['machine_version']} and this release "
+            f"needs {MACHINE_VERSION_FLOOR}. A leader of this release raises the version at once. If the leader still runs "
+            f"0.8.0, run `taskquorum cluster transfer {call.node.node_id}`, or remove the members that no longer exist",
+            code="old_machine_version",
+        )
     first_readiness.check(status.get("unreached_by", ()))
     free = disk.free_share()
     # A node with a full disk still serves reads and accepts results, so it stays ready and only reports the problem.

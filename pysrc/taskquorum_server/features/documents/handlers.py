@@ -15,8 +15,7 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.money import DEFAULT_CURRENCY
-from taskquorum.common.protocol import DOUBTS_VERSION, FLEET_VERSION
-from taskquorum.errors import ConflictError, InvalidError, NotFoundError, ProblemError
+from taskquorum.errors import InvalidError, NotFoundError, ProblemError
 from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents import schema, templates
 from taskquorum_server.features.documents.schema import (
@@ -75,13 +74,9 @@ class Documents:
         command = cmd.PutDocument(
             self.kind, body, tenant=tenant, name=name, next_wall_us=self.check(body, tenant), condition=condition(call)
         )
-        if isinstance(body, Settings) and _protects_claims(body) and not call.node.has_machine_version(FLEET_VERSION):
-            raise ConflictError("claims cannot be protected while some nodes run an older release. Upgrade all nodes first")
-        if isinstance(body, Schedule):
-            # Move `paused` from the document to the command, because the state machine stores it separately. Omit `paused=False`
-            # on an older machine version, where no schedule can be paused.
-            if body.paused is True or (body.paused is False and call.node.has_machine_version(DOUBTS_VERSION)):
-                command.paused = body.paused
+        if isinstance(body, Schedule) and body.paused is not UNSET:
+            # Move `paused` from the document to the command, because the state machine stores it separately.
+            command.paused = body.paused
             body.paused = UNSET
 
         def applied(outcome: Outcome) -> None:
@@ -124,11 +119,6 @@ class Documents:
         """Lists the documents of this kind, ordered by name."""
         tenant = call.query.get("tenant", DEFAULT_TENANT) if self.scoped else ""
         lists.answer(call, call.state.documents, {"kind": self.kind, "tenant": tenant})
-
-
-def _protects_claims(settings: Settings) -> bool:
-    conflicts = settings.conflicts
-    return conflicts is not UNSET and bool(conflicts.protected_keys or conflicts.protected_task_types)
 
 
 def _keep_currency(state: StateReader, planning: NodeContext, body: Settings, tenant: str) -> None:

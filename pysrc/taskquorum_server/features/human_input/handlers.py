@@ -18,7 +18,6 @@ from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.transitions import change, show_state
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.disk import Disk
-from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 from taskquorum_server.node.units import wall_us
@@ -57,7 +56,7 @@ def signal_task(call: Call, disk: Disk) -> None:
     disk.check()
     command = cmd.SignalTask(task_id, name, value, idempotency_key=key)
     hashed = idempotency.Hashed(command, msgspec.json.encode(["signal", task_id, name, value]))
-    when_supported(call, True, lambda: idempotency.propose(call, hashed, lambda outcome: show_state(call, task_id, outcome)))
+    idempotency.propose(call, hashed, lambda outcome: show_state(call, task_id, outcome))
 
 
 def signal(call: Call) -> None:

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from taskquorum.common.protocol import DOUBTS_VERSION
-from taskquorum.errors import ConflictError, NotFoundError, ProblemError
+from taskquorum.errors import NotFoundError, ProblemError
 from taskquorum_server.auth import access
 from taskquorum_server.features.sign_in.gate import SignInGate
 from taskquorum_server.features.sign_in.people import Person, person_of
@@ -45,8 +44,6 @@ async def finish(call: Call, gate: SignInGate) -> None:
     code = call.decode(_code)
     provider = gate.admit()
     await call.catch_up()  # A code works only once, so it is not redeemed unless the cluster has a quorum.
-    if not call.node.has_machine_version(DOUBTS_VERSION):
-        raise ConflictError("sign-in is not possible while some nodes run an older release. Upgrade all nodes, then sign in")
     person = await call.in_task(_logged(_person(provider, code)))
 
     (name, token), now, tenant = access.new_token(), datetime.now(UTC), person.tenant_for(code.tenant)

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, FLEET_VERSION, SETTLE_HEADER, STATUSES, WRITER_HEADER
+from taskquorum.common.protocol import SETTLE_HEADER, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.backlog.room import Room
@@ -244,11 +244,9 @@ def _transact(
         then=[cmd.step_of(step.command) for step in sides["then"]],
         otherwise=[cmd.step_of(step.command) for step in sides["else"]],
     )
-    if (writer := call.request.headers.get(WRITER_HEADER.lower())) and call.node.has_machine_version(CONSTRAINTS_VERSION):
+    if writer := call.request.headers.get(WRITER_HEADER.lower()):
         command.writer = checked_task_id(writer)
-        command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true" and call.node.has_machine_version(
-            FLEET_VERSION
-        )
+        command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true"
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key = key
@@ -264,7 +262,7 @@ def _transact(
         answers = [step.show(one) for step, one in zip(paced(steps), results, strict=True)]
         call.object({"succeeded": succeeded, "results": answers, "revision": outcome.revision}, outcome.revision)
 
-    with_both_hashes(call.node, call.propose_all, lambda _: hashed)((command,), applied, call.fail)
+    with_both_hashes(call.propose_all, lambda _: hashed)((command,), applied, call.fail)
 
 
 def _refused(outcome: Outcome, sides: dict[str, list[Step]]) -> ProblemError:

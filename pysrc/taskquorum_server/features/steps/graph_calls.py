@@ -13,8 +13,7 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import FLEET_VERSION
-from taskquorum.errors import ConflictError, ProblemError
+from taskquorum.errors import ProblemError
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.steps import records
 from taskquorum_server.features.steps.handlers import show_change
@@ -38,9 +37,6 @@ async def call_graph(call: Call, planning: NodeContext, room: Room) -> None:
     task_id = call.task_id()
     body = call.decode(_body)
     await call.catch_up()
-    if not call.node.has_machine_version(FLEET_VERSION):
-        detail = "a task can await a graph only once all nodes run this release. Upgrade all nodes, then retry"
-        raise ConflictError(detail, code="graphs_unsupported")
     request = _GraphCall(call, planning, task_id, body)
     try:
         dag = decode(_graph, bytes(body.call.graph), "", planning.currency)
@@ -70,7 +66,7 @@ class _GraphCall:
         self._task_id = task_id
         self._body = body
         self._step = cmd.StepId(body.call.name, key=body.call.key, n=body.call.n)
-        self._entry = records.call_entry(body.call, "/call", tracks_effects=True)
+        self._entry = records.call_entry(body.call, "/call")
 
     async def start(self, dag: DagSubmit) -> Outcome:
         """Adds the graph, or records why it is refused."""

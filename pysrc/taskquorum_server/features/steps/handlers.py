@@ -10,13 +10,12 @@ import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id, uuid_bytes
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, CONSTRAINTS_VERSION, DOUBTS_VERSION
+from taskquorum.common.protocol import BATCH_ITEMS_MAX
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.steps import records
-from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.steps.schema import (
     AwaitBody,
@@ -37,7 +36,6 @@ from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
 from taskquorum_server.http import problems, reads
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome, StepOutcome
 from taskquorum_server.process.turns import paced
@@ -98,17 +96,17 @@ def record(call: Call) -> None:
             raise problems.from_outcome(outcomes[0])
         show_change(call, outcomes[0])
 
-    if call.node.has_journal() and (usual := records.UsualRecords.of(call.request.body, task_id)) is not None:
+    if (usual := records.UsualRecords.of(call.request.body, task_id)) is not None:
         call.propose_all(usual, on_applied, call.fail)
         return
     command = records.command_of(task_id, call.decode(_record))
-    when_supported(call, records.needs_journal(command), lambda: call.propose_all((command,), on_applied, call.fail))
+    call.propose_all((command,), on_applied, call.fail)
 
 
 def record_many(call: Call) -> None:
     """Records the steps of several of an agent's tasks in one proposal."""
     usual = records.UsualRecords.of(call.request.body, None)
-    if usual is None or usual.agent_id != call.name("id") or not call.node.has_journal():
+    if usual is None or usual.agent_id != call.name("id"):
         _record_each(call)
         return
 
@@ -147,7 +145,7 @@ def _record_each(call: Call) -> None:
         else:
             answer(())
 
-    when_supported(call, True, lambda: tenancy.authorize_commands(call, list(commands.values()), propose))
+    tenancy.authorize_commands(call, list(commands.values()), propose)
 
 
 def begin(call: Call, quota_waits: QuotaWaits) -> None:
@@ -167,10 +165,10 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
         estimate=body.estimate,
         borrows=body.borrows,
     )
-    if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
+    if body.ceiling:
         command.ceiling = body.ceiling
         command.enclosing = body.enclosing
-    if body.least_share and call.node.has_machine_version(DOUBTS_VERSION):
+    if body.least_share:
         command.share = cmd.BudgetShare(body.least_share, body.siblings, body.spared)
     until = call.loop.time() + call.query.get("wait_ms", 0) / 1000
 
@@ -199,15 +197,10 @@ async def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     tasks = estimator.with_estimates([one.task for one in body.calls])
     Allowance().charge_requirements("/calls", tasks)
     specs = [_child(task, f"/calls/{position}/task") for position, task in enumerate(paced(tasks))]
-    check_inherited_labels(call, task_id, specs, "/calls")
     steps = [cmd.StepId(one.name, key=one.key, n=one.n) for one in body.calls]
     command = cmd.CallTasks(task_id, body.epoch, body.agent_id, body.generation, steps, specs, reads=body.read_revisions)
     if any(records.entry_of(one, f"/calls/{position}") is not None for position, one in enumerate(body.calls)):
-        tracks_effects = call.node.has_machine_version(DOUBTS_VERSION)
-        command.entries = [
-            records.call_entry(one, f"/calls/{position}", tracks_effects=tracks_effects)
-            for position, one in enumerate(paced(body.calls))
-        ]
+        command.entries = [records.call_entry(one, f"/calls/{position}") for position, one in enumerate(paced(body.calls))]
 
     def on_applied(outcomes: Sequence[Outcome]) -> None:
         [outcome] = outcomes
@@ -216,7 +209,7 @@ async def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
             raise problems.from_outcome(outcome, field or None)
         show_change(call, outcome)
 
-    when_supported(call, bool(command.entries), lambda: call.propose_all((command,), on_applied, call.fail))
+    call.propose_all((command,), on_applied, call.fail)
 
 
 def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
@@ -232,19 +225,17 @@ def await_steps(call: Call) -> None:
     command.until_cluster_us = body.until_cluster_us
     command.seen_number = None if body.seen_number is UNSET else body.seen_number
     command.notes = records.task_notes(body.notes)
-    if body.ceiling and call.node.has_machine_version(CONSTRAINTS_VERSION):
-        command.ceiling = body.ceiling
-    if call.node.has_machine_version(DOUBTS_VERSION):
-        command.least_share = body.least_share
+    command.ceiling = body.ceiling
+    command.least_share = body.least_share
     if body.hand_back is not UNSET:
         command.hand_back = cmd.HandBack(body.hand_back.code, body.hand_back.message, body.hand_back.wait_ms)
-    when_supported(call, command.seen_number is not None or command.notes is not None, lambda: change(call, task_id, command))
+    change(call, task_id, command)
 
 
 def forget(call: Call) -> None:
     task_id = call.task_id()
     body = call.decode(_forget)
-    notes = records.task_notes(body.notes) if call.node.has_machine_version(CONSTRAINTS_VERSION) else None
+    notes = records.task_notes(body.notes)
     command = cmd.ForgetSteps(
         task_id, body.epoch, body.agent_id, body.generation, bounded(body.checkpoint, "/checkpoint"), notes=notes
     )

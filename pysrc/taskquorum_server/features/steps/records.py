@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, get_args
+from typing import Any
 
 from msgspec import UNSET, Raw, UnsetType
 
@@ -12,12 +12,10 @@ from taskquorum_server._http import scan_json
 from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX, step_commands
 from taskquorum_server.features.agents.commands import bounded
 from taskquorum_server.features.human_input.questions import checked_question
-from taskquorum_server.features.steps.schema import CallFields, EntryFields, OldStatus, RecordBody, StepIdentity, StepRecord
+from taskquorum_server.features.steps.schema import CallFields, EntryFields, RecordBody, StepIdentity, StepRecord
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.process.turns import paced
-
-_OLD_STATUSES: Final = frozenset(get_args(OldStatus))
 
 
 class UsualRecords(cmd.LazyCommands):
@@ -115,10 +113,10 @@ def entry_of(fields: EntryFields, at: str) -> cmd.Entry | None:
     )
 
 
-def call_entry(fields: CallFields, at: str, *, tracks_effects: bool) -> cmd.Entry:
+def call_entry(fields: CallFields, at: str) -> cmd.Entry:
     """Returns the journal metadata of a step that awaits a child task or a graph."""
     entry = entry_of(fields, at) or cmd.Entry()
-    entry.may_repeat = fields.may_repeat and tracks_effects
+    entry.may_repeat = fields.may_repeat
     if fields.effects_in_doubt:
         entry.effects_in_doubt = [cmd.EffectInDoubt(name=kept.name, digest=kept.digest) for kept in fields.effects_in_doubt]
     return entry
@@ -127,23 +125,6 @@ def call_entry(fields: CallFields, at: str, *, tracks_effects: bool) -> cmd.Entr
 def task_notes(notes: Raw | UnsetType) -> Raw | None:
     """Returns the notes that replace the task's current notes, or None if the request has none."""
     return _notes(notes, TASK_NOTES_BYTES_MAX, "/notes")
-
-
-def needs_journal(command: cmd.RecordSteps) -> bool:
-    """Returns whether the command uses a step feature that needs state machine version 7 or later.
-
-    See `Body::machine_version` in the codec.
-    """
-    if command.sequence or command.warnings or command.notes is not None or not command.steps:
-        return True
-    return any(
-        step.state not in _OLD_STATUSES
-        or step.entry is not None
-        or step.error_details is not None
-        or step.advances
-        or step.until_wall_us
-        for step in command.steps
-    )
 
 
 def _notes(notes: Raw | UnsetType, bytes_max: int, field: str) -> Raw | None:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
 from taskquorum.common.ids import new_task_id, uuid_bytes, uuid_text
-from taskquorum.common.protocol import CONSTRAINTS_VERSION, STATUSES
-from taskquorum.common.rewind import GENERATIONS_PER_REWIND, REPLACEMENT_BYTES_MAX, REPLACEMENT_SIGNAL
+from taskquorum.common.protocol import STATUSES
+from taskquorum.common.rewind import GENERATIONS_PER_REWIND, REPLACEMENT_BYTES_MAX
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._native import TaskStatus
 from taskquorum_server.backlog.room import Room
@@ -23,9 +23,7 @@ from taskquorum_server.features.tasks.schema import RetryBody
 from taskquorum_server.features.tasks.specs import cost_limits
 from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
-from taskquorum_server.http import problems
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.journal_gate import when_supported
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome, StepOutcome
@@ -85,10 +83,10 @@ def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, 
         return
     command.from_step = body.from_step
 
-    def propose(signals: Sequence[cmd.Command]) -> None:
-        call.propose_all((command, *signals), lambda outcomes: _show(call, task_id, _checked(outcomes), 200), call.fail)
+    def propose() -> None:
+        call.propose(command, lambda outcome: _show(call, task_id, outcome, 200))
 
-    when_supported(call, True, lambda: _with_replacement(call, command, body.result, propose))
+    _with_replacement(call, command, body.result, propose)
 
 
 def fork(call: Call, room: Room) -> None:
@@ -98,37 +96,22 @@ def fork(call: Call, room: Room) -> None:
     body = call.decode(_fork)
     key = idempotency.idempotency_key(call)
     room.check_submit(text)
-    context = b"fork %b " % task_id.encode()
-    command = cmd.Fork(
-        task_id,
-        new_task_id(),
-        body.from_step,
-        payload=_new_data(body.task_data),
-        idempotency_key=key,
-        body_hash=idempotency.body_hash(text, context),
-    )
+    command = cmd.Fork(task_id, new_task_id(), body.from_step, payload=_new_data(body.task_data), idempotency_key=key)
+    hashed = idempotency.Hashed(command, text, b"fork %b " % task_id.encode())
 
-    def applied(outcome: Outcome) -> None:
-        _show(call, uuid_text(outcome.ids[0]), outcome, 202)
+    def propose() -> None:
+        idempotency.propose(call, hashed, lambda outcome: _show(call, uuid_text(outcome.ids[0]), outcome, 202))
 
-    def propose(signals: Sequence[cmd.Command]) -> None:
-        hashed = idempotency.Hashed(command, text, context)
-        send = idempotency.with_both_hashes(call.node, call.propose_all, lambda at: () if at or not key else (hashed,))
-        send((command, *signals), lambda outcomes: applied(_checked(outcomes)), call.fail)
-
-    when_supported(call, True, lambda: _with_replacement(call, command, body.result, propose))
+    _with_replacement(call, command, body.result, propose)
 
 
-def _with_replacement(
-    call: Call, command: cmd.Retry | cmd.Fork, result: Raw | UnsetType, then: Callable[[Sequence[cmd.Command]], None]
-) -> None:
-    """Adds a replaced result to the command, if the request has one, and calls `then` with any further commands to propose.
+def _with_replacement(call: Call, command: cmd.Retry | cmd.Fork, result: Raw | UnsetType, then: Callable[[], None]) -> None:
+    """Adds a replaced result to the command, if the request has one, and calls `then`.
 
-    The agent reads the result with the task's steps, and records it instead of calling the step's function. Until every node is
-    upgraded, the result has to follow the command as a separate signal.
+    The agent reads the result with the task's steps, and records it instead of calling the step's function.
     """
     if result is UNSET:
-        then(())
+        then()
         return
     if len(result) > REPLACEMENT_BYTES_MAX:
         detail = f"result must have at most {REPLACEMENT_BYTES_MAX} bytes, got {len(result)}"
@@ -139,32 +122,19 @@ def _with_replacement(
     def on_read(recorded: Recorded) -> None:
         name, key, n = recorded.replaceable(command.from_step, "/result")
         if isinstance(command, cmd.Fork):
-            target = command.fork_id
             generation = 0
         else:
             recorded.check_retry(has_step=True)
-            target = command.task_id
             generation = recorded.generation
         signal = {"name": name, "key": key, "n": n, "generation": generation, "result": value}
         # The step is deleted, so another call may get its id. These notes identify the call that the result is meant for.
         notes = recorded.rows[name, key, n].get("notes") or {}
         signal |= {"fingerprint": notes.get("fingerprint"), "position": notes.get("position", 0)}
         encoded = Raw(msgspec.json.encode(signal))
-        if call.node.has_machine_version(CONSTRAINTS_VERSION):
-            command.replacement = cmd.Replacement(encoded, generation + GENERATIONS_PER_REWIND)
-            then(())
-        else:
-            then((cmd.SignalTask(target, REPLACEMENT_SIGNAL, encoded),))
+        command.replacement = cmd.Replacement(encoded, generation + GENERATIONS_PER_REWIND)
+        then()
 
     read_recorded(call, command.task_id, isinstance(command, cmd.Fork), on_read)
-
-
-def _checked(outcomes: Sequence[Outcome]) -> Outcome:
-    """Returns the outcome of a retry or fork, or raises its error. A repeated fork creates no task that could take a signal."""
-    for outcome in outcomes[:1] if outcomes[0].replayed else outcomes:
-        if outcome.refusal:
-            raise problems.from_outcome(outcome)
-    return outcomes[0]
 
 
 def _new_data(task_data: Raw | UnsetType) -> Raw | None:

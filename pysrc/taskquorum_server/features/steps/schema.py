@@ -21,8 +21,6 @@ StepKey = Annotated[str, Meta(max_length=255)]
 
 
 EntryKind = Literal["step", "effect", "sleep", "child", "question", "signal"]
-OldStatus = Literal["completed", "failed", "begun", "sleeping", "abandoned"]
-"""The step statuses that machine version 6 supports."""
 
 
 class StepError(Struct, forbid_unknown_fields=True):
@@ -67,7 +65,9 @@ class StepRecord(EntryFields):
     name: Name
     key: StepKey = ""
     n: Count = 0
-    status: Literal[OldStatus, "open", "asked", "cancel", "reopen", "reopen_at_retry", "defer"] = "completed"
+    status: Literal[
+        "completed", "failed", "begun", "sleeping", "abandoned", "open", "asked", "cancel", "reopen", "reopen_at_retry", "defer"
+    ] = "completed"
     result: Raw = msgspec.field(default_factory=json_null)
     error: StepError | UnsetType = UNSET
     cost: Costs = {}
@@ -238,7 +238,7 @@ class AwaitBody(Struct, forbid_unknown_fields=True):
 class ForgetBody(Struct, forbid_unknown_fields=True):
     """Replaces the steps, answers and notes of `generation` with a checkpoint, and starts the next generation.
 
-    `notes` becomes the task's notes. It is ignored before machine version 11.
+    `notes` becomes the task's notes.
     """
 
     agent_id: Name
@@ -274,14 +274,12 @@ class StepsChanged(Struct):
     calls_ended: int
     cluster_us: int
     last_number: int
-    """The number of the task's newest step record. It is 0 before machine version 7."""
+    """The number of the task's newest step record."""
     revision: int
     reserved: dict[str, int] | UnsetType = UNSET
-    """The amounts that a step with a `ceiling` has reserved. Before machine version 11, `ceiling` is ignored."""
+    """The amounts that a step with a `ceiling` has reserved."""
     is_share: bool | UnsetType = UNSET
-    """True if the step got only a part of the budget, and could have reserved more by waiting. Never true before machine version
-    12.
-    """
+    """True if the step got only a part of the budget, and could have reserved more by waiting."""
 
 
 class RecordsChanged(Struct):
@@ -362,15 +360,15 @@ class StepPage(Struct):
     replacement: Any = UNSET
     """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
     version: str | UnsetType = UNSET
-    """The version of the agent that recorded the last step. It is missing before machine version 11."""
+    """The version of the agent that recorded the last step."""
     rewound_after: int | UnsetType = UNSET
-    """Present after a retry or fork from a step, from machine version 14 on. It is the number of the last step before the
-    checkpoint that the task had then, or 0.
+    """Present after a retry or fork from a step. It is the number of the last step before the checkpoint that the task had
+    then, or 0.
     """
     written_revisions: dict[str, int] | UnsetType = UNSET
     """For each key that the task has read and then written, the revision of its last write, or 0 if it deleted the key."""
     reads: dict[str, TrackedRead] | UnsetType = UNSET
-    """The keys on which the steps rest, from machine version 14 on."""
+    """The keys on which the steps rest."""
     stale_rollbacks: int | UnsetType = UNSET
     """With `reads`, the number of times that a stale read has discarded steps since the last manual retry."""
 

@@ -11,7 +11,6 @@ from taskquorum.common.ids import uuid_bytes, uuid_text
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConflictError, InvalidError, NotFoundError
 from taskquorum_server.backlog.room import Room
-from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.tasks import client_warnings, idempotency, normalize, preview, search
 from taskquorum_server.features.tasks.arrays import ArraySubmit
 from taskquorum_server.features.tasks.idempotency import Hashed, idempotency_key
@@ -96,7 +95,6 @@ async def expand(call: Call, planning: NodeContext, room: Room) -> None:
         await call.catch_up()
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     item = normalize.expand(body, task_id, key, estimator)
-    check_inherited_labels(call, task_id, item.command.tasks, "/tasks")
     warnings = preview.find_warnings(planning.estimates, item, call.query.get("strict"))
 
     def applied(outcome: Outcome) -> None:

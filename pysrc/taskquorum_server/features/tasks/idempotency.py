@@ -1,8 +1,8 @@
 """Decides whether a request is the same as an earlier one with its idempotency key or task id.
 
-Two requests are the same if their bodies are the same JSON value. Earlier versions stored a hash of the body's bytes instead, and
-their nodes still send that hash during a rolling upgrade. New nodes therefore use the old hash until every node is upgraded. When
-the state machine reports a mismatch, which changes nothing, the command is proposed once more with the other hash.
+Two requests are the same if their bodies are the same JSON value. Rows from before machine version 8 hold a hash of the body's
+bytes instead. When the state machine reports a mismatch, which changes nothing, the command is therefore proposed once more with
+that hash.
 """
 
 from __future__ import annotations
@@ -17,15 +17,13 @@ from taskquorum_server._native import Refusal
 from taskquorum_server.http import problems
 from taskquorum_server.http.bodies import strip_bom
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.node import Failed, Node, OnOutcomes, Outcome, Propose
+from taskquorum_server.node.node import Failed, OnOutcomes, Outcome, Propose
 from taskquorum_server.process.turns import paced
 
 if TYPE_CHECKING:
     from taskquorum_server.http.call import Call
 
 IDEMPOTENCY_KEY_MAX: Final = 255
-_VALUE_HASH_VERSION: Final = 8
-"""State machine version from which all nodes support both ways of hashing a request body: by its bytes and by its JSON value."""
 _MISMATCHES: Final = frozenset({Refusal.IDEMPOTENCY_MISMATCH, Refusal.EXISTS})
 
 
@@ -58,27 +56,18 @@ def body_hash(text: bytes, context: bytes = b"") -> str:
 
 
 def bytes_hash(text: bytes, context: bytes = b"") -> str:
-    """Returns the hash that earlier versions used, which covers the bytes exactly as they were sent."""
+    """Returns the hash from before machine version 8, which covers the bytes exactly as they were sent."""
     return hashlib.blake2b((context + text).strip(b" \t\r\n"), digest_size=16).hexdigest()
 
 
-def with_both_hashes(node: Node, propose: Propose, hashed: Callable[[int], Iterable[Hashed]]) -> Propose:
+def with_both_hashes(propose: Propose, hashed: Callable[[int], Iterable[Hashed]]) -> Propose:
     """Wraps `propose` so that a retry is recognized whichever way the original request's body was hashed.
 
-    If a command is rejected as a mismatch, it is proposed again with the other kind of hash. `hashed` takes a command's position
-    and returns its hashed parts.
+    If a command is rejected as a mismatch, it is proposed again with `bytes_hash`. `hashed` takes a command's position and
+    returns its hashed parts.
     """
 
-    def rehash(positions: Iterable[int], function: Callable[[bytes, bytes], str]) -> None:
-        for position in paced(positions):
-            for command, text, context in paced(hashed(position)):
-                command.body_hash = function(text, context)
-
     def propose_first(commands: Sequence[cmd.Command], then: OnOutcomes, failed: Failed) -> None:
-        is_upgraded = node.has_machine_version(_VALUE_HASH_VERSION)
-        if not is_upgraded:
-            rehash(range(len(commands)), bytes_hash)
-
         def on_first(outcomes: list[Outcome]) -> None:
             again = [at for at, outcome in enumerate(outcomes) if outcome.refusal in _MISMATCHES]
             if not again:
@@ -90,7 +79,9 @@ def with_both_hashes(node: Node, propose: Propose, hashed: Callable[[int], Itera
                     outcomes[at] = second
                 then(outcomes)
 
-            rehash(again, bytes_hash if is_upgraded else body_hash)
+            for position in paced(again):
+                for command, text, context in paced(hashed(position)):
+                    command.body_hash = bytes_hash(text, context)
             on_failure = failed if len(again) == len(commands) else lambda problem: failed(partly_done(problem))
             propose([commands[at] for at in again], on_second, on_failure)
 
@@ -111,7 +102,7 @@ def propose(call: Call, hashed: Hashed, then: Callable[[Outcome], None]) -> None
         then(outcomes[0])
 
     hashed.command.body_hash = body_hash(hashed.text, hashed.context)
-    with_both_hashes(call.node, call.propose_all, lambda _: (hashed,))((hashed.command,), applied, call.fail)
+    with_both_hashes(call.propose_all, lambda _: (hashed,))((hashed.command,), applied, call.fail)
 
 
 def partly_done(problem: ProblemError) -> ProblemError:

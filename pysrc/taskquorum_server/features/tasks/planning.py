@@ -14,11 +14,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import DAG_TASKS_MAX, FLEET_VERSION
+from taskquorum.common.protocol import DAG_TASKS_MAX
 from taskquorum.errors import ProblemError
 from taskquorum_server._native import Refusal, StateReader
 from taskquorum_server.auth import tenancy
-from taskquorum_server.features.steps.inherited_labels import check_inherited_labels
 from taskquorum_server.features.tasks import normalize, plan_faults, preview
 from taskquorum_server.features.tasks.decompose import GraphLimits
 from taskquorum_server.features.tasks.graphs import refuse
@@ -84,14 +83,14 @@ def complete_plans(
             """Proposes the planned graphs. If the caller may not submit a graph, its planning task is failed instead."""
             for plan, problem in zip(group, refusals, strict=True):
                 if problem is not None:
-                    plan.refuse(call, problem)
+                    plan.refuse(problem)
             call.node.propose([plan.command for plan in group], on_applied, failed)
 
         def on_applied(plan_outcomes: Sequence[Outcome]) -> None:
             invalid = []
             for plan, outcome in zip(group, plan_outcomes, strict=True):
                 if not plan.problem and (problem := plan_faults.content_problem(outcome, plan.pointer)):
-                    plan.refuse(call, problem)
+                    plan.refuse(problem)
                     invalid.append(plan)
                 results[plan.index] = plan.problem or outcome
             group[:] = invalid
@@ -116,17 +115,16 @@ class _Plan(msgspec.Struct):
     command: cmd.Command
     problem: ProblemError | None = None
 
-    def refuse(self, call: Call, problem: ProblemError) -> None:
+    def refuse(self, problem: ProblemError) -> None:
         """Replaces the command with one that fails the attempt."""
         complete = self.complete
         faults = plan_faults.faults_of(problem)
         message = "; ".join(plan_faults.describe(faults, _names_in(complete.result)))
         fail = cmd.Fail(complete.task_id, complete.epoch, complete.agent_id, plan_faults.CODE, message, retryable=True)
         fail.cost = complete.cost
-        if call.node.has_machine_version(FLEET_VERSION):
-            fail.refuses_plan = True
-            can_pass_later = all(fault.code in _PASSING_FAULTS for fault in faults)
-            fail.needs_new_plan = problem.status in (400, 413, 422) and not can_pass_later
+        fail.refuses_plan = True
+        can_pass_later = all(fault.code in _PASSING_FAULTS for fault in faults)
+        fail.needs_new_plan = problem.status in (400, 413, 422) and not can_pass_later
         self.command = fail
         self.problem = problem.with_traceback(None)
 
@@ -140,7 +138,6 @@ def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
         estimator = normalize.CostEstimator(tenant, call.state.task_budget(uuid_bytes(complete.task_id))[1], context)
         limits = planner.task_data.limits.limits()
         item = normalize.plan(bytes(complete.result or b"null"), complete, tenant, limits, plan.pointer, estimator)
-        check_inherited_labels(call, complete.task_id, item.command.tasks, plan.pointer)
         assert item.graph is not None
         is_strict = STRICT_LABEL in planner.labels
         faults = plan_faults.without_agents(
@@ -148,7 +145,7 @@ def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
         )
         refuse([*faults, *preview.missed_deadlines(context.estimates, item)])
     except ProblemError as problem:
-        plan.refuse(call, problem)
+        plan.refuse(problem)
     else:
         plan.command = item.command
     return plan

@@ -25,7 +25,7 @@ def propose_commands(
     call: Caller, tracing: Tracing, propose: Propose, commands: Sequence[Any], texts: Sequence[bytes], then: OnOutcomes
 ) -> None:
     """Works like `propose_submits`, given each submit's command and the JSON from which its `body_hash` was computed."""
-    propose = with_both_hashes(call.node, propose, lambda at: (Hashed(commands[at], texts[at]),))
+    propose = with_both_hashes(propose, lambda at: (Hashed(commands[at], texts[at]),))
     if tracing.is_on:
         tracing.submit(call, propose, commands, then)
     else:

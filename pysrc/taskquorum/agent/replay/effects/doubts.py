@@ -171,7 +171,7 @@ class Doubts:
             )
 
     def for_child(self) -> list[dict[str, str]]:
-        """Returns the kept effects that are in doubt for a new child. Gives a warning instead if the cluster is too old."""
+        """Returns the kept effects that are in doubt for a new child. Only warns if the retry predates machine version 14."""
         if self._history.rewound_after is not None:
             return self._kept.identical.in_doubt_for_child()
         self.warn_about_children("because a retry or fork on an older version of the cluster has kept it")

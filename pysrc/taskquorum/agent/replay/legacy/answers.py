@@ -62,7 +62,7 @@ class LegacyAnswers:
 
         Such answers do not record which step asked for them, so it is safer to ask again.
         """
-        if call.outer is None or not self._ledger.journal.stores_notes:
+        if call.outer is None:
             return False
         entries = self._ledger.history.entries.values()
         return any(one.is_legacy and one.has_outcome and one.id.name == call.outer.name for one in entries)

@@ -54,7 +54,7 @@ function drawUnrecorded(turn) {
   const prompt = task.task_data?.message;
   const parts = ENDED.has(task.status) ? [] : streamedParts(task);
   /** @type {any[]} */
-  const questions = task.questions ?? (task.waits_for ? [task.waits_for] : []);
+  const questions = task.questions ?? [];
   return h(
     "li",
     { key: task.id },

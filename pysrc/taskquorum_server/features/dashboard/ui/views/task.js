@@ -240,7 +240,7 @@ function questions(run) {
   }
   const open = [...tasks.values()].flatMap((task) => {
     /** @type {(import("../forms_question.js").Question & {signal: string | null})[]} */
-    const asked = task.questions ?? (task.waits_for ? [task.waits_for] : []);
+    const asked = task.questions ?? [];
     return asked.filter(asksPerson).map((question) => ({ task, question }));
   });
   const cards = open
