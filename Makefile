@@ -158,14 +158,14 @@ build-failpoints: build
 	@CARGO_TARGET_DIR=$(FAILPOINTS_TARGET) $(BACKEND) wheel build/failpoints-wheel --kernels --failpoints --unoptimised
 	@$(INSTALL) --no-deps --target build/failpoints build/failpoints-wheel/taskquorum-*.whl
 
-##: earlier	Build the previous version, and copy the older SDKs, into build/earlier (needs the git history) [EARLIER=all]
+##: earlier	Build the previous version, and copy the older SDKs, into build/earlier (needs the git history)
 .PHONY: earlier
 earlier: build
-	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions --compile $(or $(EARLIER),previous)
+	@PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.earlier_versions
 
 .PHONY: earlier-sdks
 earlier-sdks: .venv/.installed
-	@$(BIN)/python -m tools.earlier_versions --compile none
+	@$(BIN)/python -m tools.earlier_versions --only-sdks
 
 ##: lossyfs	Build the file system that drops unsynced writes, for the fault suites `power` and `disk`
 .PHONY: lossyfs
@@ -325,11 +325,10 @@ test-newest-python: build newest-python
 	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-deps --force-reinstall build/newest-wheel/taskquorum-*.whl
 	TASKQUORUM_SMALL=1 $(NEWEST_BIN)/python -m pytest $(NEWEST_TESTS) $(ORDINARY) $(WORKERS) $(call pytest-options,newest-python)
 
-##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history) [EARLIER=all]
+##: test-compatibility	Test mixed versions of agents and nodes, and upgrades with running tasks (needs the git history)
 .PHONY: test-compatibility
 test-compatibility: earlier
-	$(BIN)/python -m pytest -m "compatibility$(if $(filter all,$(EARLIER)),, and not older_nodes)" tests/compatibility \
-		--numprocesses 3 $(call pytest-options,compatibility)
+	$(BIN)/python -m pytest -m compatibility tests/compatibility --numprocesses 3 $(call pytest-options,compatibility)
 
 ##: test-previous-release	Run the previous release's examples and black-box tests on this version (needs the git history) [COMMIT=c]
 .PHONY: test-previous-release
@@ -364,7 +363,8 @@ test-replay-earlier: build earlier-sdks
 	$(REPLAY) --compare --earlier build/earlier/72b1a2e --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/9e414c9 --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(REPLAY) --compare --earlier build/earlier/58dda50 --mix full --runs $(or $(REPLAY_RUNS),13000)
-	$(RETRIES) --compare --earlier build/earlier/58dda50 --seeds $$(( $(or $(REPLAY_RUNS),13000) / 5 ))
+	$(REPLAY) --compare --earlier build/earlier/5f008ac --mix full --runs $(or $(REPLAY_RUNS),13000)
+	$(RETRIES) --compare --earlier build/earlier/5f008ac --seeds $$(( $(or $(REPLAY_RUNS),13000) / 5 ))
 
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills

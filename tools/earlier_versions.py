@@ -1,11 +1,11 @@
 """Installs the earlier versions that the compatibility tests run against into build/earlier/<commit> (`make earlier`).
 
-By default, only the previous version is compiled. The older versions get only their Python SDK, which is copied from the git
-history and is enough to run their agents.
+Only the previous release is compiled. The older ones get only their Python SDK, which is copied from the git history and is
+enough to write their journals.
 
-A version is compiled once per machine, and its wheel is kept in the cache. The builds are only for tests, so they are made
-cheaply: they share RocksDB and the compiled dependencies with the current version, leave our own crates unoptimised, and contain
-no compiled placement kernels.
+The release is compiled once per machine, and its wheel is kept in the cache. The build is only for tests, so it is made cheaply:
+it shares RocksDB and the compiled dependencies with the current version, leaves our own crates unoptimised, and contains no
+compiled placement kernels.
 """
 
 import argparse
@@ -19,26 +19,21 @@ from typing import Final
 from tools.build_backend import toolchain, wheel
 from tools.build_backend.progress import Progress
 
-COMMITS: Final = ("eb07f9e", "b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9", "58dda50")
-"""The released versions, oldest first. 9e414c9 is release 0.6.0, and 58dda50 is release 0.7.0."""
+COMMITS: Final = ("b6dcb7e", "a3fc37f", "72b1a2e", "9e414c9", "58dda50", "5f008ac")
+"""The released versions that have steps, oldest first. The last three are the releases 0.6.0, 0.7.0 and 0.8.0."""
 PREVIOUS: Final = COMMITS[-1]
 INSTALLED: Final = toolchain.ROOT / "build" / "earlier"
-_COMPILED: Final[dict[str, tuple[str, ...]]] = {"none": (), "previous": (PREVIOUS,), "all": COMMITS}
+_KEPT: Final = toolchain.CACHE / "releases" / PREVIOUS
 _WHEELS: Final = f"taskquorum-*-cp{sys.version_info.major}{sys.version_info.minor}-*.whl"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--compile", choices=_COMPILED, default="previous", help="the versions to compile (default: previous)")
-    options = parser.parse_args()
-    progress = Progress()
-    compiled = _COMPILED[options.compile]
-    _compile_missing(compiled, progress)
+    parser.add_argument("--only-sdks", action="store_true", help="do not compile the previous release")
+    if not parser.parse_args().only_sdks:
+        _install_previous()
     for commit in COMMITS:
-        if commit in compiled:
-            shutil.rmtree(INSTALLED / commit, ignore_errors=True)
-            _install(commit, INSTALLED / commit)
-        elif not (INSTALLED / commit).is_dir():
+        if not (INSTALLED / commit).is_dir():
             _install_sdk(commit)
 
 
@@ -71,49 +66,37 @@ def _install_sdk(commit: str) -> None:
         (source / "pysrc").replace(INSTALLED / commit)
 
 
-def _install(commit: str, target: Path) -> None:
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
-    subprocess.run([*pip, "--target", str(target), str(_kept_wheel(commit))], check=True)
-
-
-def _kept_folder(commit: str) -> Path:
-    return toolchain.CACHE / "releases" / commit
-
-
-def _kept_wheel(commit: str) -> Path | None:
-    return next(_kept_folder(commit).glob(_WHEELS), None)
-
-
-def _compile_missing(commits: tuple[str, ...], progress: Progress) -> None:
-    def missing() -> list[str]:
-        return [commit for commit in commits if _kept_wheel(commit) is None]
-
-    if missing():
-        # Call `missing` again under the lock, because another checkout may have compiled some versions while this one was
-        # waiting.
+def _install_previous() -> None:
+    if _kept_wheel() is None:
+        progress = Progress()
         with toolchain.cache_lock(progress):
-            _compile(missing(), progress)
+            if _kept_wheel() is None:  # Another checkout may have compiled it while this one was waiting.
+                _compile_previous(progress)
+    shutil.rmtree(INSTALLED / PREVIOUS, ignore_errors=True)
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
+    subprocess.run([*pip, "--target", str(INSTALLED / PREVIOUS), str(_kept_wheel())], check=True)
 
 
-def _compile(commits: list[str], progress: Progress) -> None:
+def _kept_wheel() -> Path | None:
+    return next(_KEPT.glob(_WHEELS), None)
+
+
+def _compile_previous(progress: Progress) -> None:
     environment = wheel.cargo_environment() | wheel.MATURIN_ENVIRONMENT
-    with tempfile.TemporaryDirectory(dir=toolchain.CACHE, prefix="earlier-") as folder:
-        scratch = Path(folder)
-        # Every version writes a library of the same name, so the builds must not use the current version's target directory.
-        # They start from a copy of it, in which the dependencies are already compiled.
-        target = scratch / "target"
-        for commit in commits:
-            source, kept = scratch / commit, _kept_folder(commit)
-            extract(commit, source)
-            if not target.exists():
-                shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
-            progress.say(f"compiling {commit}. Later runs reuse the result from {kept}")
-            command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"]]
-            command += ["--out", str(source / "dist"), *wheel.without_optimisation(source)]
-            progress.run(commit, command, source, environment | {"CARGO_TARGET_DIR": str(target)})
-            (built,) = (source / "dist").glob("*.whl")
-            kept.mkdir(parents=True, exist_ok=True)
-            built.replace(kept / built.name)
+    with tempfile.TemporaryDirectory(dir=toolchain.CACHE, prefix="earlier-") as scratch:
+        source = Path(scratch) / PREVIOUS
+        extract(PREVIOUS, source)
+        # Both versions write a library of the same name, so this build must not use the current version's target directory. It
+        # starts from a copy of it, in which the dependencies are already compiled.
+        target = Path(scratch) / "target"
+        shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
+        progress.say(f"compiling {PREVIOUS}. Later runs reuse the result from {_KEPT}")
+        command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"]]
+        command += ["--out", str(source / "dist"), *wheel.without_optimisation(source)]
+        progress.run(PREVIOUS, command, source, environment | {"CARGO_TARGET_DIR": str(target)})
+        (built,) = (source / "dist").glob("*.whl")
+        _KEPT.mkdir(parents=True, exist_ok=True)
+        built.replace(_KEPT / built.name)
 
 
 if __name__ == "__main__":

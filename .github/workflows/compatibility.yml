@@ -1,4 +1,4 @@
-# Compiles every earlier version, and tests its nodes together with this version. ci.yml compiles only the previous version.
+# Checks that the journals of every earlier SDK replay on this version. ci.yml tests the previous release's nodes.
 # It also repeats the tests of the SDK and of replay on the newest Python.
 name: compatibility
 on:
@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # The earlier versions are built from the git history.
+          fetch-depth: 0 # The earlier SDKs are copied from the git history.
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
@@ -29,6 +29,6 @@ jobs:
             ~/.cargo/registry
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tools/requirements/build.txt', 'tools/earlier_versions.py') }}
           restore-keys: ${{ runner.os }}-
-      - run: make test-compatibility test-replay-earlier EARLIER=all
+      - run: make test-replay-earlier
       - if: ${{ !cancelled() }}
         run: make test-newest-python

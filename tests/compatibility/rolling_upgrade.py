@@ -1,8 +1,7 @@
 """Upgrades three nodes under load and counts the failures: `python -m tests.compatibility.rolling_upgrade`.
 
 Tasks with two paid steps are submitted at a fixed rate, and run on one agent of each version. The nodes are restarted one by one,
-starting with the leader, and then the earlier agent is stopped. The load continues throughout. Run `make earlier` first,
-with `EARLIER=all` for a version before the previous one.
+starting with the leader, and then the earlier agent is stopped. The load continues throughout. Run `make earlier` first.
 """
 
 import argparse
@@ -26,10 +25,8 @@ from tests.compatibility.versions import (
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
 from tests.support.process import Process
 from tests.support.waiting import until
-from tools.earlier_versions import COMMITS
+from tools.earlier_versions import PREVIOUS
 
-VERSIONS = COMMITS[1:]
-"""The earlier versions that have steps."""
 LOAD_S_MAX = 600
 FINISH_S = 240
 COMPILE_S = 1200
@@ -108,7 +105,7 @@ class Load:
                 print(f"task {task_id} is {task.status}: {task.error}", file=sys.stderr)
 
 
-def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_between: int) -> list[tuple[float, float]]:
+def upgrade_all(cluster: Cluster, earlier_agent: Process, steps_between: int) -> list[tuple[float, float]]:
     """Upgrades each node and then stops the earlier agent. Returns the start and end time of each restart.
 
     Before each change, it waits until `steps_between` more paid calls have started.
@@ -129,7 +126,7 @@ def upgrade_all(cluster: Cluster, earlier: str, earlier_agent: Process, steps_be
         waiting.remove(node := leader if leader in waiting else waiting[0])
         began = time.time()
         node.kill(signal.SIGTERM)
-        node.environment = {name: value for name, value in node.environment.items() if name not in node_environment_of(earlier)}
+        node.environment = {name: value for name, value in node.environment.items() if name not in node_environment_of(PREVIOUS)}
         cluster.restart(node)
         restarts.append((began, time.time()))
     wait_for_current_machine_version(cluster)
@@ -149,23 +146,21 @@ async def wait_for_kernels(cluster: Cluster) -> None:
     raise TimeoutError(f"the kernels were not compiled within {COMPILE_S} s")
 
 
-async def rolling_upgrade(
-    earlier: str, rate: int, steps_between: int, *, is_small: bool = False, logs: Path | None = None
-) -> Counts:
+async def rolling_upgrade(rate: int, steps_between: int, *, is_small: bool = False, logs: Path | None = None) -> Counts:
     """Runs one upgrade.
 
     Args:
         is_small: Uses interpreted kernels, and leases that a busy test machine cannot miss, instead of the default settings.
         logs: An empty folder that keeps the nodes' data and logs.
     """
-    counts, environment = Counts(), node_environment_of(earlier)
+    counts, environment = Counts(), node_environment_of(PREVIOUS)
     cluster = Cluster(3, timers=PATIENT_TIMERS if is_small else PRODUCT_TIMERS, directory=logs, keep=logs is not None)
     for node in cluster.nodes.values():
         node.environment = environment | ({"TASKQUORUM_SMALL": "1"} if is_small else {})
     (bill := cluster.directory / "bill").touch()
     with (
         cluster,
-        agent_of(earlier, "load_worker.py", cluster, "earlier", str(bill)) as earlier_agent,
+        agent_of(PREVIOUS, "load_worker.py", cluster, "earlier", str(bill)) as earlier_agent,
         agent_of(CURRENT, "load_worker.py", cluster, "current", str(bill)),
     ):
         if not is_small:
@@ -173,7 +168,7 @@ async def rolling_upgrade(
         until(lambda: len(cluster.leader().call("GET", "/agents").body["items"]) == 2, "both agents have registered", 60)
         async with AsyncClient(cluster.servers) as client:
             load = Load(client, counts)
-            upgrading = asyncio.ensure_future(asyncio.to_thread(upgrade_all, cluster, earlier, earlier_agent, steps_between))
+            upgrading = asyncio.ensure_future(asyncio.to_thread(upgrade_all, cluster, earlier_agent, steps_between))
             await load.run(rate, upgrading)
             restarts = await upgrading
             await load.check_results()
@@ -188,16 +183,13 @@ async def rolling_upgrade(
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--earlier", choices=VERSIONS, default=VERSIONS[-1], help="the version to upgrade from")
     parser.add_argument("--rate", type=int, default=200, help="submits per second")
     parser.add_argument("--between-s", type=float, default=5.0, help="seconds of work before, between and after the changes")
     parser.add_argument("--keep", type=Path, help="a new folder that keeps the nodes' data and logs")
     options = parser.parse_args()
     if options.keep is not None:
         options.keep.mkdir()
-    counts = asyncio.run(
-        rolling_upgrade(options.earlier, options.rate, round(2 * options.rate * options.between_s), logs=options.keep)
-    )
+    counts = asyncio.run(rolling_upgrade(options.rate, round(2 * options.rate * options.between_s), logs=options.keep))
     for name, value in asdict(counts).items():
         print(f"{name.replace('_', ' '):<24}{value}")
     return 0 if counts.is_harmless else 1

@@ -1,21 +1,23 @@
 """Tests tasks without steps on mixed versions: old agents on new nodes, new agents on old nodes, and a rolling upgrade."""
 
+import re
+
 import pytest
 
 from taskquorum import Client, Dag, Task
+from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
 from tests.compatibility.versions import (
     CURRENT,
-    MACHINE_VERSIONS,
     agent_of,
     assert_replicas_agree,
     cluster_of,
     machine_version,
     upgrade,
     wait_for_current_machine_version,
-    with_nodes_of,
 )
-from tests.support.cluster import Cluster
-from tools.earlier_versions import COMMITS
+from tests.support.cluster import Cluster, Node
+from tests.support.waiting import until
+from tools.earlier_versions import PREVIOUS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
 RETRY = {"backoff_ms": 10}
@@ -42,31 +44,36 @@ def work(cluster: Cluster, rounds: int = 1) -> None:
         assert client.wait(asking.id, timeout_s=30).result == ["yes to First?", "yes to Second?"]
 
 
-@pytest.mark.parametrize("earlier", COMMITS)
-def test_earlier_agents_work_for_this_version(earlier: str) -> None:
-    with cluster_of(CURRENT) as cluster, agent_of(earlier, "worker.py", cluster, "earlier"):
+def named_as_earlier(node: Node) -> list[str]:
+    alerts = {alert["name"]: alert["summary"] for alert in node.call("GET", "/cluster/status").body["alerts"]}
+    return re.findall(r"(node-\d) runs an earlier release", alerts.get("upgrade_unfinished", ""))
+
+
+def test_earlier_agents_work_for_this_version() -> None:
+    with cluster_of(CURRENT) as cluster, agent_of(PREVIOUS, "worker.py", cluster, "earlier"):
         work(cluster, 20)
 
 
-@with_nodes_of(COMMITS)
-def test_agents_of_this_version_work_for_earlier_nodes(earlier: str) -> None:
-    with cluster_of(earlier) as cluster, agent_of(CURRENT, "worker.py", cluster, "current"):
+def test_agents_of_this_version_work_for_earlier_nodes() -> None:
+    with cluster_of(PREVIOUS) as cluster, agent_of(CURRENT, "worker.py", cluster, "current"):
         work(cluster, 20)
 
 
-@with_nodes_of(COMMITS)
-def test_a_cluster_is_upgraded_node_by_node(earlier: str) -> None:
+def test_a_cluster_is_upgraded_node_by_node() -> None:
     with (
-        cluster_of(earlier, nodes=3) as cluster,
-        agent_of(earlier, "worker.py", cluster, "earlier"),
+        cluster_of(PREVIOUS, nodes=3) as cluster,
+        agent_of(PREVIOUS, "worker.py", cluster, "earlier"),
         agent_of(CURRENT, "worker.py", cluster, "current"),
     ):
         work(cluster, 10)
+        earlier = list(cluster.nodes)
         for node in cluster.nodes.values():
-            assert machine_version(cluster) <= MACHINE_VERSIONS[earlier], (
+            assert machine_version(cluster) == MACHINE_VERSION_FLOOR, (
                 "the version must not rise while an earlier node is a member"
             )
             upgrade(cluster, node)
+            earlier.remove(node.name)
+            until(lambda node=node: named_as_earlier(node) == earlier, f"the alert names {earlier}", 60)
             work(cluster, 10)
             assert_replicas_agree(cluster)
         wait_for_current_machine_version(cluster)

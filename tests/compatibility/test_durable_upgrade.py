@@ -1,168 +1,35 @@
 """Tests that durable tasks started by one version finish under another, with the right result and without paying twice."""
 
 import itertools
-from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
-from typing import Any, NamedTuple
 
 import pytest
 
-from taskquorum import Client, Task
-from tests.compatibility.rolling_upgrade import VERSIONS
-from tests.compatibility.versions import (
-    CURRENT,
-    agent_of,
-    assert_replicas_agree,
-    cluster_of,
-    marks_for_nodes,
-    upgrade,
-    wait_for_current_machine_version,
-    with_nodes_of,
-)
-from tests.support.cluster import Cluster
-from tests.support.process import Process
-from tests.support.waiting import until
+from tests.compatibility.versions import CURRENT, assert_replicas_agree, upgrade, wait_for_current_machine_version
+from tests.compatibility.waiting_tasks import tasks_on
 from tools.earlier_versions import PREVIOUS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility, pytest.mark.timeout(300)]
 
-CHANGES_TESTED = {"a3fc37f": ("both are upgraded", "the SDK is upgraded after the server")}
-"""The versions for which only some of the changes in `changes_from` are tested."""
-HOUR_MS = 3_600_000
 TASKS_MAX = 200
-
-
-class Case(NamedTuple):
-    """The expected behaviour of one function in durable_worker.py. In each string, `{}` stands for the task's name."""
-
-    waits_as: str
-    """The task's status at the point where the version changes."""
-    results: list[Any]
-    """The start of the task's result, before the items that `finish` adds."""
-    also_paid: tuple[str, ...] = ()
-    """Paid calls that do not show in the result."""
-
-
-CASES = {
-    "sleeps": Case("delayed", ["paid {} before"]),
-    "sleeps_in_a_thread": Case("delayed", ["paid {} before"]),
-    "awaits_children": Case("waiting", ["paid {} first", "paid {} quick", "paid {} slow"]),
-    "asks": Case("input_required", [text for n in range(3) for text in (f"yes to {{}} question {n}?", f"paid {{}} {n}")]),
-    "asks_in_a_step": Case("input_required", ["paid {} inner", "yes to {} allowed?"]),
-    "awaits_a_signal": Case("input_required", ["paid {} a", "paid {} b", "signal {}"]),
-    "handles_errors": Case("delayed", ["reset", "paid {} unreliable", "no_credit"], ("{} unreliable", "{} declined")),
-    "dies_in_an_effect": Case("running", ["paid {} verify"], ("{} refund",)),
-    "doubts_an_effect": Case("input_required", [True], ("{} refund",)),
-    "fails": Case("failed", ["paid {} before", "paid {} charge"], ("{} charge",)),
+CHANGES = {
+    "both are upgraded": (PREVIOUS, PREVIOUS, CURRENT, CURRENT),
+    "only the server is upgraded": (PREVIOUS, PREVIOUS, CURRENT, PREVIOUS),
+    "only the SDK is upgraded": (PREVIOUS, PREVIOUS, PREVIOUS, CURRENT),
+    "the SDK is upgraded after the server": (CURRENT, PREVIOUS, CURRENT, CURRENT),
+    "the server is upgraded after the SDK": (PREVIOUS, CURRENT, CURRENT, CURRENT),
+    "the SDK is rolled back before the server is upgraded": (PREVIOUS, CURRENT, PREVIOUS, PREVIOUS),
 }
-
-
-class Tasks:
-    """Submits tasks, provides the answers, signals and time skips that they wait for, and checks their results."""
-
-    def __init__(self, cluster: Cluster, client: Client, bill: Path) -> None:
-        self.cluster, self.client, self.bill = cluster, client, bill
-        self.submitted: dict[str, tuple[str, str]] = {}
-        """The id and the type of each task, by its name."""
-        self._answered: set[tuple[str, str]] = set()
-
-    def agent(self, version: str, agent_id: str = "worker") -> Process:
-        return agent_of(version, "durable_worker.py", self.cluster, agent_id, str(self.bill))
-
-    def submit(self, task_type: str, name: str) -> None:
-        self.submitted[name] = (self.client.submit(Task(task_type, name, retry={"backoff_ms": 1})).id, task_type)
-
-    def leave_waiting(self, sdk: str) -> None:
-        """Brings one task of each type to the point where the version changes, and kills the agent."""
-        with self.agent(sdk, "first") as agent:
-            self._run_until_all_wait()
-            agent.kill()
-        # Deleting the agent releases the task with the unfinished effect, without waiting for the long lease to expire.
-        assert self.cluster.leader().call("DELETE", "/agents/first").status == 200
-
-    def _run_until_all_wait(self) -> None:
-        for task_type in CASES:
-            self.submit(task_type, task_type)
-        for _ in range(2):
-            assert self.client.wait(self.submitted["asks"][0], until="input_required", timeout_s=60).status == "input_required"
-            self.serve("asks")
-        paid = {"sleeps before", "awaits_children quick", "awaits_children slow", "dies_in_an_effect refund"}
-        until(lambda: paid <= set(self._paid()), f"{paid} are paid", 60)
-
-        def all_wait() -> bool:
-            statuses = {name: self.client.get(task_id).status for name, (task_id, _) in self.submitted.items()}
-            return statuses == {name: case.waits_as for name, case in CASES.items()} and self._count_busy() == 1
-
-        until(all_wait, "every task waits, and only the effect runs", 60)
-
-    def serve(self, name: str) -> bool:
-        """Gives a task the answer or signal that it waits for. Returns whether the task has completed."""
-        task = self.client.get(self.submitted[name][0])
-        assert task.status not in ("failed", "cancelled", "parked"), (name, task.error)
-        if task.status == "input_required":
-            signal, prompt = task["waits_for"].get("signal"), task["waits_for"].get("prompt")
-            assert (name, signal or prompt) not in self._answered, f"{name} asks again: {task['waits_for']}"
-            self._answered.add((name, signal or prompt))
-            if signal:
-                self.client.signal(signal, f"signal {signal}")
-            else:
-                self.client.give_input(task.id, f"yes to {prompt}" if prompt.startswith(name) else True)
-        return task.succeeded
-
-    def finish(self) -> None:
-        """Ends the sleeps, retries the failed task and answers every question. Then checks the results and the bill."""
-        # A sleep that begins after the skip would not be shortened.
-        until(lambda: self._count_busy() == 0, "no task is busy", 60)
-        assert self.cluster.leader().call("POST", "/cluster/skip-time", {"skip_ms": HOUR_MS}).status == 200
-        self.client.retry(self.submitted["fails"][0])
-        until(lambda: sum(map(self.serve, self.submitted)) == len(self.submitted), "every task has completed", 120)
-        paid: list[str] = []
-        for name, (task_id, task_type) in self.submitted.items():
-            texts = [*CASES[task_type].results, "paid {} after", "yes to {} done?", "paid {} end"]
-            expected = [text.format(name) if isinstance(text, str) else text for text in texts]
-            assert self.client.get(task_id).result == expected
-            paid += [text.removeprefix("paid ") for text in expected if str(text).startswith("paid ")]
-            paid += [text.format(name) for text in CASES[task_type].also_paid]
-        assert Counter(self._paid()) == Counter(paid)
-
-    def _count_busy(self) -> int:
-        return sum(task["status"] in ("ready", "assigned", "running") for task in self.client.list(limit=1000).items)
-
-    def _paid(self) -> list[str]:
-        return self.bill.read_text().splitlines()
-
-
-@contextmanager
-def tasks_on(version: str, folder: Path, nodes: int = 1) -> Iterator[Tasks]:
-    (bill := folder / "bill").touch()
-    with cluster_of(version, nodes) as cluster, Client(cluster.servers) as client:
-        yield Tasks(cluster, client, bill)
-
-
-def changes_from(earlier: str) -> list[Any]:
-    """Returns the versions of the server and the SDK before and after each change, as test parameters."""
-    changes = {
-        "both are upgraded": (earlier, earlier, CURRENT, CURRENT),
-        "only the server is upgraded": (earlier, earlier, CURRENT, earlier),
-        "only the SDK is upgraded": (earlier, earlier, earlier, CURRENT),
-        "the SDK is upgraded after the server": (CURRENT, earlier, CURRENT, CURRENT),
-        "the server is upgraded after the SDK": (earlier, CURRENT, CURRENT, CURRENT),
-        "the SDK is rolled back before the server is upgraded": (earlier, CURRENT, earlier, earlier),
-    }
-    return [
-        pytest.param(*versions, id=f"{earlier}: {name}", marks=marks_for_nodes(versions[0]))
-        for name, versions in changes.items()
-        if name in CHANGES_TESTED.get(earlier, changes)
-    ]
 
 
 @pytest.mark.parametrize(
     ("server_before", "sdk_before", "server_after", "sdk_after"),
-    [change for earlier in VERSIONS for change in changes_from(earlier)],
+    CHANGES.values(),
+    ids=CHANGES,
 )
 def test_waiting_tasks_finish_after_a_change_of_version(
     server_before: str, sdk_before: str, server_after: str, sdk_after: str, tmp_path: Path
@@ -194,18 +61,17 @@ def in_background(work: Callable[[], None]) -> Iterator[None]:
             repeating.result()
 
 
-@with_nodes_of(["b6dcb7e", "72b1a2e", "9e414c9", PREVIOUS])
-def test_a_rolling_upgrade_with_tasks_in_flight(earlier: str, tmp_path: Path) -> None:
+def test_a_rolling_upgrade_with_tasks_in_flight(tmp_path: Path) -> None:
     """Some tasks wait through the whole upgrade. Others run on agents of both versions while each node restarts."""
-    with tasks_on(earlier, tmp_path, nodes=3) as tasks:
-        tasks.leave_waiting(earlier)
+    with tasks_on(PREVIOUS, tmp_path, nodes=3) as tasks:
+        tasks.leave_waiting(PREVIOUS)
         types = itertools.cycle(["asks", "asks_in_a_step", "handles_errors", "awaits_children", "sleeps"])
 
         def submit() -> None:
             if len(tasks.submitted) < TASKS_MAX:
                 tasks.submit(next(types), f"task-{len(tasks.submitted)}")
 
-        with tasks.agent(earlier), tasks.agent(CURRENT, "current"):
+        with tasks.agent(PREVIOUS), tasks.agent(CURRENT, "current"):
             with in_background(submit):
                 for node in tasks.cluster.nodes.values():
                     upgrade(tasks.cluster, node)

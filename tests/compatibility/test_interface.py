@@ -1,4 +1,4 @@
-"""Tests that the public interface of each earlier version still exists and has no new required arguments."""
+"""Tests that the public interface of the previous release still exists and has no new required arguments."""
 
 import contextlib
 import json
@@ -10,7 +10,7 @@ import pytest
 from tests.compatibility.interface import describe, metrics, node_that_has_worked
 from tests.support.waiting import until
 
-VERSIONS = sorted(Path(__file__).parent.glob("*.json"))
+RECORD = Path(__file__).with_name("0.8.0.json")
 
 
 @pytest.fixture(scope="module")
@@ -18,9 +18,9 @@ def today() -> dict[str, Any]:
     return json.loads(json.dumps(describe()))
 
 
-@pytest.fixture(params=VERSIONS, ids=lambda path: path.stem)
-def earlier(request: pytest.FixtureRequest) -> dict[str, Any]:
-    return json.loads(request.param.read_text())
+@pytest.fixture(scope="module")
+def earlier() -> dict[str, Any]:
+    return json.loads(RECORD.read_text())
 
 
 def _calls(earlier: list[list[Any]] | None, now: list[list[Any]] | None) -> list[str]:
@@ -65,7 +65,7 @@ def test_python_names(earlier: dict[str, Any], today: dict[str, Any]) -> None:
 
 def test_exported_functions(earlier: dict[str, Any], today: dict[str, Any]) -> None:
     missing = []
-    for name, parameters in earlier.get("functions", {}).items():
+    for name, parameters in earlier["functions"].items():
         if name not in today["functions"]:
             missing.append(name)
         else:
@@ -106,8 +106,8 @@ def test_settings(earlier: dict[str, Any], today: dict[str, Any]) -> None:
 
 
 @pytest.mark.cluster
-def test_metrics() -> None:
-    recorded = [metric for path in VERSIONS for metric in json.loads(path.read_text()).get("metrics", {}).items()]
+def test_metrics(earlier: dict[str, Any]) -> None:
+    recorded = earlier["metrics"].items()
     assert recorded
     with node_that_has_worked() as node:
 

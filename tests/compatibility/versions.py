@@ -1,10 +1,9 @@
-"""Runs nodes and agents of this version or of an earlier one that `make earlier` has installed."""
+"""Runs nodes and agents of this version or of the previous release, which `make earlier` installs."""
 
 import os
 import re
 import signal
 import sys
-from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -13,12 +12,9 @@ from tests.support.checkout import ROOT
 from tests.support.cluster import Cluster, Node
 from tests.support.process import Process
 from tests.support.waiting import until
-from tools.earlier_versions import INSTALLED, PREVIOUS, is_compiled
+from tools.earlier_versions import INSTALLED, is_compiled
 
 CURRENT = "current"
-MACHINE_VERSIONS = {"eb07f9e": 4, "b6dcb7e": 6, "a3fc37f": 10, "72b1a2e": 11, "9e414c9": 12, "58dda50": 13}
-# Compiling the placement kernels of this earlier build would take minutes, so it runs them as plain Python.
-_INTERPRETED = {"eb07f9e": {"NUMBA_DISABLE_JIT": "1"}}
 _NODE = {"TASKQUORUM_SMALL": "1", "TASKQUORUM_ALLOW_SKIP_TIME": "1"}
 PATIENT_TIMERS = {"lease_ms": 20_000}
 """With a much longer lease, the nodes of earlier versions give no tasks to an agent that has been idle for 10 seconds."""
@@ -30,29 +26,19 @@ def environment_of(version: str) -> dict[str, str]:
         return {}
     if not (INSTALLED / version).exists():
         _skip_outside_ci(f"{version} is not installed in {INSTALLED}. Run `make test-compatibility`.")
-    return {"PYTHONPATH": str(INSTALLED / version), **_INTERPRETED.get(version, {})}
+    return {"PYTHONPATH": str(INSTALLED / version)}
 
 
 def node_environment_of(version: str) -> dict[str, str]:
     """Returns the variables that make a node run that version. Skips the test if the version is not compiled."""
     if version != CURRENT and not is_compiled(version):
-        _skip_outside_ci(f"{version} is not compiled in {INSTALLED}. Run `make test-compatibility EARLIER=all`.")
+        _skip_outside_ci(f"{version} is not compiled in {INSTALLED}. Run `make test-compatibility`.")
     return environment_of(version)
 
 
 def _skip_outside_ci(message: str) -> None:
     assert "CI" not in os.environ, message
     pytest.skip(message)
-
-
-def marks_for_nodes(*versions: str) -> list[pytest.MarkDecorator]:
-    """Returns the marks of a test that starts nodes of these versions."""
-    return [] if set(versions) <= {CURRENT, PREVIOUS} else [pytest.mark.older_nodes]
-
-
-def with_nodes_of(versions: Iterable[str]) -> pytest.MarkDecorator:
-    """Runs a test once for each version, which it receives as `earlier` and uses to start nodes."""
-    return pytest.mark.parametrize("earlier", [pytest.param(version, marks=marks_for_nodes(version)) for version in versions])
 
 
 def cluster_of(version: str, nodes: int = 1) -> Cluster:
@@ -70,6 +56,11 @@ def agent_of(version: str, program: str, cluster: Cluster, *arguments: str) -> P
     return Process(command, environment=environment_of(version))
 
 
+def join(cluster: Cluster, name: str, version: str) -> Node:
+    """Starts an empty node of that version, which waits until it is added to the cluster."""
+    return cluster.join(name, environment=_NODE | node_environment_of(version))
+
+
 def upgrade(cluster: Cluster, node: Node) -> None:
     """Stops a node and starts the current version on its data."""
     node.kill(signal.SIGTERM)
@@ -78,8 +69,7 @@ def upgrade(cluster: Cluster, node: Node) -> None:
 
 
 def machine_version(cluster: Cluster) -> int:
-    """Returns the cluster's state machine version, or 0 if the leader is too old to report it."""
-    return int(cluster.leader().call("GET", "/cluster/status").body.get("machine_version", 0))
+    return int(cluster.leader().call("GET", "/cluster/status").body["machine_version"])
 
 
 def wait_for_current_machine_version(cluster: Cluster) -> None:

@@ -9,7 +9,6 @@ import json
 import signal
 import subprocess
 import sys
-import tarfile
 import time
 import uuid
 from pathlib import Path
@@ -19,6 +18,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
 from taskquorum_server import _native  # noqa: E402
+from tests.support.archives import pack  # noqa: E402
 from tests.support.cluster import PRODUCT_TIMERS, Cluster, Node, until  # noqa: E402
 from tests.support.compact_json import compact_json  # noqa: E402
 
@@ -376,14 +376,7 @@ def make(kind: str, folder: Path) -> dict[str, Any]:
             subprocess.run(backup, check=True, timeout=60)
         node.kill(signal.SIGTERM if kind == "clean" else signal.SIGKILL)
         directory = cluster.directory / node.name
-        with tarfile.open(folder / f"{kind}.tar.gz", "w:gz", compresslevel=9) as tar:
-            for path in sorted(directory.rglob("*")):
-                # Leave out RocksDB's text log, which is not needed and contains this machine's paths and times.
-                if path.is_file() and not path.name.startswith("LOG") and path.name != "LOCK":
-                    info = tarfile.TarInfo(f"{node.name}/{path.relative_to(directory)}")
-                    info.size = path.stat().st_size
-                    with path.open("rb") as file:
-                        tar.addfile(info, file)
+        pack(folder / f"{kind}.tar.gz", cluster.directory, node.name)
         last_index = json.loads(_native.inspect_directory(str(directory), 1))["log"]["last_index"]
     if last_index != recorded_index:
         sys.exit(f"the log grew from {recorded_index} to {last_index} entries during the recording. Delete {folder} and retry.")

@@ -193,10 +193,10 @@ class Cluster:
             if str(self._settings) not in node.command:
                 node.command += ["--config", str(self._settings)]
 
-    def join(self, name: str, *arguments: str) -> Node:
+    def join(self, name: str, *arguments: str, environment: Mapping[str, str] | None = None) -> Node:
         """Starts a new node with an empty directory. The node waits until it is added to the cluster.
 
-        `arguments` are appended to its command line.
+        `arguments` are appended to its command line. By default, it gets the `environment` of the first node.
         """
         http_port, raft_port = self.take_ports(2, self.preferred_port)
         if self.preferred_port is not None:
@@ -205,7 +205,9 @@ class Cluster:
         self.raft[name] = f"127.0.0.1:{raft_port}"
         known = ",".join(f"{peer}={address}" for peer, address in self.raft.items() if peer in self.nodes or peer == name)
         node = self._node(name, http_port, self.raft[name], known)
-        if self.nodes:
+        if environment is not None:
+            node.environment |= environment
+        elif self.nodes:
             node.environment |= next(iter(self.nodes.values())).environment
         if self._settings.exists():
             node.command += ["--config", str(self._settings)]
