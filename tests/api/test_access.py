@@ -206,6 +206,7 @@ async def test_operator_actions_are_audited_with_the_token_id(api: Api) -> None:
         assert (await api.call(method, path, body)).status == 200, path
         expected = {"tenant": "", "by": name, "action": action, "subject": subject, "detail": detail}
         command, fields = api.native.proposed[-1]
+        expected["commands"] = api.native.groups[-1] - 1
         assert command == "audit" and {"subject": "", "detail": "", **fields} == expected
     assert api.native.groups == [2, 2, 1]
     # A client cannot avoid the audit record by marking its request as forwarded.

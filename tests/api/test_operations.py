@@ -152,7 +152,7 @@ async def test_a_submit_checks_the_key_and_the_disk(api: Api) -> None:
 
 async def test_a_handler_can_catch_an_error_and_continue(api: Api) -> None:
     async def retry(api: Api, caller: Caller) -> str:
-        with pytest.raises(ProblemError, match="queue is full"):
+        with pytest.raises(ProblemError, match="nothing was done"):
             await tasks(api).submit(caller, TASK)
         api.native.full = False
         return str((await tasks(api).submit(caller, TASK))["status"])

@@ -1,4 +1,4 @@
-"""Tests agents that ask questions and bid. The fake server has no journal, so questions use the older requests."""
+"""Tests agents that ask questions and bid."""
 
 from __future__ import annotations
 
@@ -11,69 +11,62 @@ from .fake import fake_servers
 from .test_agent import running
 
 
-async def test_a_question_suspends_the_task_and_the_answer_resumes_it() -> None:
-    """The checkpoint is saved with the question. When the function runs again, it gets both the checkpoint and the answer."""
-    async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
-        agent = Agent(servers[0].url)
+async def test_a_question_suspends_the_task_and_the_answer_resumes_it(url: str, client: AsyncClient) -> None:
+    """The checkpoint is saved before the task is suspended. When the function runs again, it gets both it and the answer."""
+    agent = Agent(url)
 
-        @agent.task("pay")
-        async def pay(ctx: Context, data: Any) -> Any:
-            if ctx.checkpoint is None:
-                ctx.save_checkpoint({"total": 5})
-            return {"approved": await ctx.ask("Pay?"), "checkpoint": ctx.checkpoint}
+    @agent.task("pay")
+    async def pay(ctx: Context, data: Any) -> Any:
+        if ctx.checkpoint is None:
+            ctx.save_checkpoint({"total": 5})
+        return {"approved": await ctx.ask("Pay?"), "checkpoint": ctx.checkpoint}
 
-        async with running(agent):
-            task = (await client.submit(Task("pay"))).id
-            await client.wait(task, until="input_required", timeout_s=10)
-            assert cluster.tasks[task]["waits_for"] == {"prompt": "Pay?", "name": "Pay?"}
-            await client.give_input(task, True)
-            ended = await client.wait(task, timeout_s=10)
-        assert ended.result == {"approved": True, "checkpoint": {"total": 5}}
-        assert agent.counts.failed == agent.counts.lost == 0
-
-
-async def test_a_question_passes_through_code_that_catches_exceptions() -> None:
-    async with fake_servers() as (cluster, servers), AsyncClient(servers[0].url) as client:
-        agent = Agent(servers[0].url)
-
-        @agent.task("pay")
-        def pay(ctx: Context, data: Any) -> Any:
-            try:
-                return [ctx.ask("Pay?", schema={"type": "boolean"}, otherwise=False), ctx.wait_for_signal("paid"), ctx.input]
-            except Exception as error:
-                raise AssertionError("a question is not a failure") from error
-
-        questions = [
-            ({"prompt": "Pay?", "schema": {"type": "boolean"}, "name": "Pay?", "otherwise": False}, True),
-            ({"signal": "paid", "name": "paid"}, 7),
-        ]
-        async with running(agent):
-            task = (await client.submit(Task("pay"))).id
-            for question, answer in questions:
-                await client.wait(task, until="input_required", timeout_s=30)
-                assert cluster.tasks[task]["waits_for"] == question
-                await client.give_input(task, answer)
-            assert (await client.wait(task, timeout_s=30)).result == [True, 7, 7]
+    async with running(agent):
+        task = (await client.submit(Task("pay"))).id
+        [question] = (await client.wait(task, until="input_required", timeout_s=30)).questions
+        assert (question["prompt"], question["name"]) == ("Pay?", "Pay?")
+        await client.give_input(task, True)
+        ended = await client.wait(task, timeout_s=30)
+    assert ended.result == {"approved": True, "checkpoint": {"total": 5}}
+    assert agent.counts.failed == agent.counts.lost == 0
 
 
-async def test_a_question_inside_a_task_group_suspends_the_task() -> None:
-    async with fake_servers() as (_, servers), AsyncClient(servers[0].url) as client:
-        agent = Agent(servers[0].url)
+async def test_a_question_passes_through_code_that_catches_exceptions(url: str, client: AsyncClient) -> None:
+    agent = Agent(url)
 
-        @agent.task("pay")
-        async def pay(ctx: Context, data: Any) -> Any:
-            async def ask() -> Any:
-                return await ctx.ask("Pay?")
+    @agent.task("pay")
+    def pay(ctx: Context, data: Any) -> Any:
+        try:
+            return [ctx.ask("Pay?", schema={"type": "boolean"}), ctx.wait_for_signal("paid"), ctx.input]
+        except Exception as error:
+            raise AssertionError("a question is not a failure") from error
 
-            async with asyncio.TaskGroup() as group:
-                answer = group.create_task(ask())
-            return answer.result()
+    async with running(agent):
+        task = (await client.submit(Task("pay"))).id
+        await client.wait(task, until="input_required", timeout_s=30)
+        await client.give_input(task, True)
+        await client.wait(task, until="input_required", timeout_s=30)
+        await client.signal("paid", 7, task_id=task)
+        assert (await client.wait(task, timeout_s=30)).result == [True, 7, 7]
 
-        async with running(agent):
-            task = (await client.submit(Task("pay"))).id
-            await client.wait(task, until="input_required", timeout_s=10)
-            await client.give_input(task, 5)
-            assert (await client.wait(task, timeout_s=10)).result == 5
+
+async def test_a_question_inside_a_task_group_suspends_the_task(url: str, client: AsyncClient) -> None:
+    agent = Agent(url)
+
+    @agent.task("pay")
+    async def pay(ctx: Context, data: Any) -> Any:
+        async def ask() -> Any:
+            return await ctx.ask("Pay?")
+
+        async with asyncio.TaskGroup() as group:
+            answer = group.create_task(ask())
+        return answer.result()
+
+    async with running(agent):
+        task = (await client.submit(Task("pay"))).id
+        await client.wait(task, until="input_required", timeout_s=30)
+        await client.give_input(task, True)
+        assert (await client.wait(task, timeout_s=30)).result is True
 
 
 async def test_each_call_for_bids_is_answered_once_by_the_function_for_its_type() -> None:

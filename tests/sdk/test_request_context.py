@@ -71,7 +71,7 @@ async def test_requests_and_heartbeats_use_a_proxy_only_when_asked(
                 await client.cluster_status()
             loop, replied = asyncio.get_running_loop(), asyncio.Event()
             beats = HeartbeatThread(
-                [url], Credentials(ca=ca), "agent", 1, 60_000, Lease(), running=list, on_lost=print, on_unregistered=print,
+                [url], Credentials(ca=ca), "agent", 1, 60_000, Lease(), on_lost=print, on_unregistered=print,
                 on_failure=print, on_reply=lambda _: loop.call_soon_threadsafe(replied.set), proxies=client.link.proxies,
             )  # fmt: skip
             beats.start()
@@ -94,7 +94,7 @@ async def test_heartbeats_ignore_a_proxy_that_is_set_after_the_agent_has_started
     async with answering(show_headers) as target, forward_proxy(target) as (proxy, heads):
         loop, replied = asyncio.get_running_loop(), asyncio.Event()
         beats = HeartbeatThread(
-            [f"http://{target}"], Credentials(), "agent", 1, 60_000, Lease(), running=list, on_lost=print, on_unregistered=print,
+            [f"http://{target}"], Credentials(), "agent", 1, 60_000, Lease(), on_lost=print, on_unregistered=print,
             on_failure=print, on_reply=lambda _: loop.call_soon_threadsafe(replied.set), proxies={f"http://{target}": None},
         )  # fmt: skip
         monkeypatch.setenv("TASKQUORUM_PROXY", proxy)

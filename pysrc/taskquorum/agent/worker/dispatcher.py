@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from types import MethodType
@@ -45,7 +44,6 @@ from taskquorum.agent.worker.departure import Departure
 from taskquorum.agent.worker.reporter import Reporter
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.agent.worker.stop_confirmations import StopConfirmations
-from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import encode
 from taskquorum.common.lease import Key, Lease, lease_clock
@@ -462,8 +460,7 @@ class Dispatcher:
                     await asyncio.wrap_future(flushed)
             if self._attempts.get(attempt.key) is not attempt:
                 return
-            send = functools.partial(self._send_suspension, attempt)
-            await persist(context._state.hold, lambda: send_fitted(send, body, lambda: context._state.blobs))
+            await persist(context._state.hold, lambda: self._send_suspension(attempt, body))
         except (StaleEpochError, LeaseLost) as error:
             context._state.evict()
             self._lose(attempt.key, str(error))
