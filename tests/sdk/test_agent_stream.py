@@ -156,7 +156,7 @@ async def test_a_server_that_lacks_the_routes_of_streams_is_polled() -> None:
 async def test_an_agent_warns_once_and_takes_no_task_until_the_cluster_is_upgraded(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(registration, "UPGRADE_CHECK_S", 0.01)
+    monkeypatch.setattr(registration, "UPGRADE_FIRST_S", 0.01)
     async with fake_servers() as (cluster, [server]), AsyncClient(server.url) as client:
         cluster.machine_version = 13
         submitted = await client.submit(Task("echo", 7))
@@ -169,6 +169,15 @@ async def test_an_agent_warns_once_and_takes_no_task_until_the_cluster_is_upgrad
         "the cluster has machine version 13, but this agent needs 14. Upgrade all nodes to release 0.8.0 or newer. The agent "
         "takes no tasks until then."
     ]
+
+
+@pytest.mark.parametrize("count", [62, 63])
+async def test_an_agent_whose_labels_leave_no_room_for_steps_warns(
+    url: str, caplog: pytest.LogCaptureFixture, count: int
+) -> None:
+    async with AsyncClient(url) as client, running(echoing(url, labels={f"label{at}": "x" for at in range(count)})):
+        assert (await client.submit(Task("echo", 7), wait=True, timeout_s=30)).result == 7
+    assert ("Its tasks will fail at their first step" in caplog.text) == (count == 63)
 
 
 async def test_a_second_process_with_the_same_id_logs_a_warning_and_waits(

@@ -197,10 +197,7 @@ MEANINGS: Final = {
     "not_transferred": "No other node took over as leader. Check that the target node is healthy, then retry.",
     "nul_character": "A name or the URL contains the NUL character (U+0000). Remove it.",
     "number_out_of_range": "An integer needs more than 64 bits, or a number exceeds 1.7 × 10³⁰⁸. Send it as a string.",
-    "old_machine_version": (
-        "The cluster is below the machine version that this node needs. Transfer leadership to an upgraded node, or remove the "
-        "members that no longer exist."
-    ),
+    "old_machine_version": "The cluster's machine version is too low for this node. Transfer leadership to an upgraded node.",
     "outcome_unknown": (
         "The change may or may not take effect. Retry with the same task id or idempotency key, so that it is applied only once."
     ),

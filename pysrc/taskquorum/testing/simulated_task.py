@@ -138,8 +138,9 @@ class SimulatedTask:
                 "added. Use ctx.call() or ctx.gather() instead."
             )
             raise TaskFailed("wrong_state", reason, retryable=False)
-        route, body = ("steps/await", question["await"]) if "await" in question else ("suspend", question)
-        self.memory.request("POST", f"{self.path}/{route}", {**body, "epoch": attempt.state.key[1]})
+        self.memory.request(
+            "POST", f"{self.path}/steps/await", {**question.get("await", question), "epoch": attempt.state.key[1]}
+        )
         return None
 
     def raise_if_timed_out(self) -> None:

@@ -57,8 +57,6 @@ pub struct Net {
     scratch: Vec<u8>,
     /// Raft ids that were removed from the cluster.
     refused: BTreeSet<u64>,
-    /// The incarnations of the processes whose release was refused and reported. They keep connecting, and are reported once.
-    reported_as_old: BTreeSet<u64>,
     pub(crate) twins: Twins,
     stopping: bool,
     /// The buffer for poll events, reused across iterations of the loop.
@@ -103,7 +101,6 @@ impl Net {
             events: VecDeque::new(),
             scratch: vec![0; SCRATCH_BYTES],
             refused: BTreeSet::new(),
-            reported_as_old: BTreeSet::new(),
             twins: Twins::default(),
             stopping: false,
             polled: None,

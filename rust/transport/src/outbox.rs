@@ -18,6 +18,8 @@ use crate::{frame_bytes_max, queue_bytes_max};
 
 /// After two processes were seen using the same Raft id, the warning about it is shown for this long.
 const TWIN_SHOWN: Duration = Duration::from_secs(600);
+/// How long a peer whose release is too old is reported. It is refused again much sooner for as long as it runs.
+const OLD_PEER_SHOWN: Duration = Duration::from_secs(15);
 
 /// The reason why a message was not queued.
 #[derive(Debug, PartialEq, Error)]
@@ -101,6 +103,8 @@ pub(crate) struct Shared {
     pub(crate) counters: NetCounters,
     /// The time at which a duplicate Raft id was last seen, and a description of that conflict.
     pub(crate) twin: Mutex<Option<(Instant, String)>>,
+    /// The time and reason of the last refusal of a peer whose release is too old.
+    pub(crate) old_peer: Mutex<Option<(Instant, String)>>,
     waker: Waker,
     /// True if the network thread needs no wake-up, because it will check the queues and requests before it next waits.
     woken: AtomicBool,
@@ -113,6 +117,7 @@ impl Shared {
             requests: Mutex::default(),
             counters: NetCounters::default(),
             twin: Mutex::default(),
+            old_peer: Mutex::default(),
             waker,
             woken: AtomicBool::new(false),
         }
@@ -251,6 +256,12 @@ impl NetHandle {
     pub fn twin(&self) -> String {
         let twin = self.shared.twin.lock();
         twin.as_ref().filter(|(seen, _)| seen.elapsed() < TWIN_SHOWN).map(|(_, text)| text.clone()).unwrap_or_default()
+    }
+
+    /// Returns the reason if a peer has recently been refused because its release is too old. That release cannot detect it.
+    pub fn old_peer(&self) -> Option<String> {
+        let old_peer = self.shared.old_peer.lock();
+        old_peer.as_ref().filter(|(seen, _)| seen.elapsed() < OLD_PEER_SHOWN).map(|(_, reason)| reason.clone())
     }
 
     /// Notifies the network thread that the receiver of its events has room again, so that it retries undelivered messages.

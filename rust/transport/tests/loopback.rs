@@ -183,8 +183,14 @@ fn a_peer_that_offers_machine_version_13_is_refused_with_the_upgrade_step() {
         } else {
             old.peers(&[("new", new.address)]);
         }
+        // The old node is closed only after the new one has noted the reason.
+        if is_dialed {
+            new.wait_failure()
+        } else {
+            old.wait_failure()
+        };
         assert_eq!(
-            new.wait_failure(),
+            new.net.old_peer().expect("the refusal is reported"),
             "node old runs a release before 0.8.0: it supports machine version 13, and this release needs 14. Upgrade every \
              node to 0.8.0 first, or stop all nodes and upgrade them together"
         );

@@ -19,6 +19,8 @@ import { LOAD_LABEL, type Settings } from "./settings.ts";
 /** The machine version of the oldest release whose nodes this SDK works with. */
 const MACHINE_VERSION_MIN = 14;
 const REGISTER_PAUSE_MS = 1_000;
+/** The longest pause while the machine version is too low. The pause grows, because each registration writes to the log. */
+const UPGRADE_PAUSE_MS_MAX = 15_000;
 const CLOSE_MS = 3_000;
 const CHECK_MS = 50;
 /**
@@ -115,7 +117,8 @@ export class Worker {
     const patienceMs = Math.max(maxIdleMs, UNREACHABLE_MS);
     let deadline = performance.now() + patienceMs;
     let hasWarnedOfVersion = false;
-    for (let shown = ""; !stop.aborted; await sleep(REGISTER_PAUSE_MS, stop).catch(() => {})) {
+    let pauseMs = REGISTER_PAUSE_MS;
+    for (let shown = ""; !stop.aborted; await sleep(pauseMs, stop).catch(() => {})) {
       const sentAt = clocks();
       try {
         const request = { method: "POST", path: "/agents", isSafe: true };
@@ -130,7 +133,8 @@ export class Worker {
           return [registered, sentAt];
         }
         // The version may suffice soon, because nodes cache it for a second and a leader raises it after an upgrade.
-        if (!hasWarnedOfVersion) console.error(versionWarning(registered.machine_version));
+        if (hasWarnedOfVersion) pauseMs = Math.min(2 * pauseMs, UPGRADE_PAUSE_MS_MAX);
+        else console.error(versionWarning(registered.machine_version));
         hasWarnedOfVersion = true;
         // Unregister, so that no task waits for this agent. The same request id would only return the ended registration.
         await this.#request("DELETE", "");

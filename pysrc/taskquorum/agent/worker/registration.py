@@ -16,7 +16,7 @@ from taskquorum.agent.runner.executor import TaskType
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import LABELS_MAX, MACHINE_VERSION_FLOOR, PIN_LABEL, SDK_LABELS, VERSION_LABEL
+from taskquorum.common.protocol import JOURNAL_LABEL, LABELS_MAX, MACHINE_VERSION_FLOOR, PIN_LABEL, SDK_LABELS, VERSION_LABEL
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -27,8 +27,8 @@ AGAIN_FIRST_S, AGAIN_MAX_S = 0.5, 30.0
 
 The delay keeps two processes with the same id from replacing each other in a tight loop.
 """
-UPGRADE_CHECK_S = 1.0
-"""Delay before registering again with a cluster whose machine version is too low. Nodes cache the version for this long."""
+UPGRADE_FIRST_S, UPGRADE_MAX_S = 1.0, 15.0
+"""First and longest delay before registering again while the machine version is too low. Each try writes to the log."""
 STABLE_S = 60.0
 """If a registration lasted at least this many seconds, the agent registers again without a delay."""
 
@@ -108,11 +108,13 @@ class Registration:
                 registered.machine_version or "unknown",
                 MACHINE_VERSION_FLOOR,
             )
+        pause_s = UPGRADE_FIRST_S
         while registered.machine_version < MACHINE_VERSION_FLOOR:
             # Deregister, so that no task waits for this agent.
             with contextlib.suppress(TaskquorumError):
                 await self._link.call("DELETE", f"/agents/{segment(self._id)}", safe=True)
-            await asyncio.sleep(UPGRADE_CHECK_S)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, UPGRADE_MAX_S)
             registered = await self._request()
         self._at = lease_clock()
         return registered
@@ -174,7 +176,7 @@ class Registration:
 def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
     """Adds the labels that show the cluster which features this agent supports, if they fit within the limit on labels.
 
-    If the user's own labels fill the limit, they are all kept, and the agent is not given tasks that have steps.
+    If the user's own labels fill the limit, they are all kept, and the agent cannot record steps.
     """
     labels = config.labels
     own = dict(SDK_LABELS)
@@ -182,7 +184,16 @@ def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
         own[VERSION_LABEL] = str(config.version).replace("|", "_").replace("!", "_")
         own |= {PIN_LABEL: "true"} if config.pin else {}
     added = [item for item in own.items() if item[0] not in labels]
-    return {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
+    labels = {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
+    if JOURNAL_LABEL not in labels:
+        log.warning(
+            "agent %s has %d labels, which leaves no room for the SDK's. Its tasks will fail at their first step. Remove labels "
+            "until at most %d are left.",
+            config.id,
+            len(config.labels),
+            LABELS_MAX - len(own),
+        )
+    return labels
 
 
 def _is_pod_of_a_pool(config: AgentConfig) -> bool:

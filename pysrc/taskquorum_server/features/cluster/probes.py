@@ -47,7 +47,7 @@ def readyz(call: Call, policy: PolicyQueries, disk: Disk, first_readiness: First
         raise UnavailableError(
             f"this node is not ready, because the cluster is at machine version {status['machine_version']} and this release "
             f"needs {MACHINE_VERSION_FLOOR}. A leader of this release raises the version at once. If the leader still runs "
-            f"0.8.0, run `taskquorum cluster transfer {call.node.node_id}`, or remove the members that no longer exist",
+            f"0.8.0, run `taskquorum cluster transfer {call.node.node_id}`",
             code="old_machine_version",
         )
     first_readiness.check(status.get("unreached_by", ()))

@@ -1,6 +1,6 @@
 """Reads the warnings that a client attaches to the tasks that it submits.
 
-They come in a header, because a field would change the body that an idempotency key stands for, and older nodes would reject it.
+They come in a header, because a field would change the body that an idempotency key stands for.
 """
 
 from __future__ import annotations

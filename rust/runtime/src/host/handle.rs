@@ -131,6 +131,7 @@ impl Handle {
     pub fn view(&self) -> NodeView {
         let mut view = self.inside.shared.view.lock().clone();
         view.alerts.extend(Some(self.inside.net.twin()).filter(|text| !text.is_empty()));
+        view.alerts.extend(self.inside.net.old_peer().map(|reason| format!("unfinished upgrade: {reason}")));
         view
     }
 
@@ -180,7 +181,8 @@ impl Handle {
         bodies.iter_mut().for_each(|body| body.adapt_to(machine_version));
         if bodies.iter().any(|body| body.machine_version() > machine_version) {
             return self.busy(
-                "the cluster's machine version does not support this request yet. Finish upgrading all nodes, then try again",
+                "the cluster's machine version does not support this request yet. Finish upgrading all nodes, or send it to a \
+                 node of the previous release",
             );
         }
         let (commands, bytes) = (bodies.len(), bodies.iter().map(|b| b.encoded_len()).sum());

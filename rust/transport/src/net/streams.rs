@@ -12,8 +12,6 @@ use crate::handshake::{self, Refused};
 use crate::link::Dial;
 use crate::twins::Later;
 
-const REPORTED_AS_OLD_MAX: usize = 1_024;
-
 impl Net {
     pub(super) fn write_all(&mut self, now: Instant) {
         let mut broken = Vec::new();
@@ -96,6 +94,9 @@ impl Net {
                     let is_probe = hello.raft_id == 0;
                     if let Err(refused) = self.hello(token, hello, now) {
                         add(&self.shared.counters.refused, u64::from(!is_probe));
+                        if matches!(refused, Refused::BelowFloor { .. }) {
+                            *self.shared.old_peer.lock() = Some((now, refused.to_string()));
+                        }
                         // Send our `Hello` before closing, so that the peer can detect and report the same problem.
                         self.write_all(now);
                         self.close(token, now, refused.to_string());
@@ -133,8 +134,7 @@ impl Net {
                 if you_were_removed {
                     return Err(Refused::Removed { raft_id: theirs.raft_id });
                 }
-                let lane = handshake::check(&self.hello, &theirs, None)
-                    .inspect_err(|refused| self.report_old_release(&theirs, refused))?;
+                let lane = handshake::check(&self.hello, &theirs, None)?;
                 if first {
                     self.check_twin(token, &theirs)?;
                 }
@@ -158,21 +158,6 @@ impl Net {
                 if theirs.duplex { self.duplex_hello(token, theirs, lane, first) } else { Ok(()) }
             }
             Side::Dialed { link } => self.hello_from_dialed(token, link, theirs, now),
-        }
-    }
-
-    /// Reports an incoming connection from a release that is too old. That release cannot detect the problem itself, and this node
-    /// never connects to an observer or to a node that has not joined.
-    fn report_old_release(&mut self, theirs: &Hello, refused: &Refused) {
-        if !matches!(refused, Refused::BelowFloor { .. }) {
-            return;
-        }
-        if self.reported_as_old.len() >= REPORTED_AS_OLD_MAX {
-            self.reported_as_old.clear();
-        }
-        if self.reported_as_old.insert(theirs.incarnation) {
-            let (node_id, address) = (theirs.node_id.clone(), theirs.address.clone());
-            self.events.push_back(NetEvent::Failed { node_id, address, reason: refused.to_string() });
         }
     }
 
