@@ -82,6 +82,7 @@ fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> ApplyResult<Effe
     context.cascade()?;
     context.admit()?;
     context.wake_next_runs();
+    context.release_held_items()?;
     context.count_references(None)?;
     context.finish()
 }

@@ -4,7 +4,8 @@ use codec::Refusal;
 use codec::command::*;
 use codec::row::{AgentStatus, Cf, Status};
 
-use crate::common::{Cluster, id, register, seeded, spec, submit};
+use crate::common::{Cluster, conversations, id, register, seeded, spec, submit};
+use crate::script::Scenario;
 
 fn assign(cluster: &mut Cluster, task: u64, agent: &str) -> u32 {
     let row = cluster.row(id(task)).expect("submitted");
@@ -83,4 +84,16 @@ fn restoring_is_deterministic() {
     assert!(seeded(&old).rows == seeded(&old).rows);
     // A backup of the restored cluster can be restored as well.
     seeded(&seeded(&old)).check();
+}
+
+#[test]
+fn a_turn_that_a_restore_ends_releases_its_held_items() {
+    let mut old = Scenario::new();
+    for line in "agent a|submit turn session=u|assign turn a|update-session u append=note|cancel turn grace_ms=5000".split('|') {
+        old.step(line);
+    }
+    assert_eq!(conversations::held(&old.cluster, "u"), ["note"]);
+    let new = seeded(&old.cluster);
+    assert_eq!(conversations::items(&new, "u"), ["note"]);
+    new.check();
 }
