@@ -91,8 +91,9 @@ def ask(question: str, server: str) -> None:
         print(task.id, flush=True)
         waiting = client.wait(task.id, until="input_required")
         if not waiting.ended:
-            answer = input(f"{waiting['waits_for']['prompt']}\n[y/n] ")
-            client.give_input(task.id, answer.strip().lower().startswith("y"))
+            [asked] = waiting.questions
+            answer = input(f"{asked['prompt']}\n[y/n] ")
+            client.give_input(task.id, answer.strip().lower().startswith("y"), question=asked["id"])
         ended = client.wait(task.id)
         print(ended.result if ended.succeeded else ended.error)
         print("tokens spent:", client.budget("desk")["units"]["tokens"]["spent"])

@@ -174,32 +174,40 @@ async def test_each_answer_goes_to_the_question_that_it_names_and_fits_its_schem
 async def test_an_answer_that_the_agent_has_not_read_keeps_the_task_from_suspending(node: Life) -> None:
     attempt = await Attempt.first(node)
     seen_number = (await attempt.record(question("a"), question("b")))["last_number"]
-    await node.ok("POST", f"/tasks/{attempt.id}/input", "yes")
+    await node.ok("POST", f"/tasks/{attempt.id}/input?question={seen_number}", True)
     assert (await attempt.post("steps/await", seen_number=seen_number))["status"] == "ready"
 
 
 @pytest.mark.parametrize("suspends", [True, False])
-async def test_a_second_unnamed_answer_does_not_reach_a_question_that_nobody_has_seen(node: Life, suspends: bool) -> None:
+async def test_an_unnamed_answer_reaches_none_of_several_questions(node: Life, suspends: bool) -> None:
     attempt = await Attempt.first(node)
     await attempt.record(question("ls"), question("drop"))
     if suspends:
         assert (await attempt.suspend())["status"] == "input_required"
-    await node.ok("POST", f"/tasks/{attempt.id}/input", "yes")
-    assert (await refusal(node, f"/tasks/{attempt.id}/input", "yes"))[:2] == (409, "wrong_state")
+    assert (await refusal(node, f"/tasks/{attempt.id}/input", True))[:2] == (409, "question_needed")
     rows = await attempt.rows()
-    assert (rows["ls"]["result"], rows["drop"]["status"]) == ("yes", "asked")
+    assert (rows["ls"]["status"], rows["drop"]["status"]) == ("asked", "asked")
+
+
+async def test_a_question_without_a_schema_rejects_text(node: Life) -> None:
+    attempt = await Attempt.first(node)
+    await attempt.record(question("send"))
+    assert (await refusal(node, f"/tasks/{attempt.id}/input", "No"))[:2] == (422, "invalid")
+    await node.ok("POST", f"/tasks/{attempt.id}/input", False)
+    assert (await attempt.rows())["send"]["result"] is False
 
 
 async def test_an_epoch_is_accepted_as_long_as_it_refers_to_the_same_question(node: Life) -> None:
     attempt = await Attempt.first(node)
-    await attempt.record(question("first"), question("second"))
+    await attempt.record(question("first"))
     read_at = (await attempt.suspend(until_cluster_us=(await attempt.page())["cluster_us"] + 1_000_000))["epoch"]
     assert (await node.ok("GET", f"/tasks/distributed/{attempt.id}?wait_ms=20000&until=ready"))["status"] == "ready"
     await attempt.resume()
-    await node.ok("POST", f"/tasks/{attempt.id}/input?epoch={read_at}", 1)
+    await node.ok("POST", f"/tasks/{attempt.id}/input?epoch={read_at}", True)
+    await attempt.record(question("second"))
     await attempt.suspend()
     assert (await attempt.task())["waits_for"]["name"] == "second"
-    assert (await refusal(node, f"/tasks/{attempt.id}/input?epoch={read_at}", 2))[:2] == (409, "stale_epoch")
+    assert (await refusal(node, f"/tasks/{attempt.id}/input?epoch={read_at}", True))[:2] == (409, "stale_epoch")
 
 
 async def test_a_passed_deadline_gives_a_default_of_null(node: Life) -> None:

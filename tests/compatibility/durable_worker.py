@@ -28,7 +28,7 @@ def times_paid(item: str) -> int:
 
 async def finish(ctx: Context, name: str, *results: Any) -> list[Any]:
     after = await ctx.step("pay", pay, f"{name} after")
-    answer = await ctx.ask(f"{name} done?")
+    answer = await ctx.ask(f"{name} done?", schema={})
     return [*results, after, answer, await ctx.step("pay", pay, f"{name} end")]
 
 
@@ -45,7 +45,7 @@ def sleeps_in_a_thread(ctx: Context, name: str) -> list[Any]:
     before = ctx.step("pay", pay, f"{name} before")
     ctx.sleep(HOUR_S)
     after = ctx.step("pay", pay, f"{name} after")
-    return [before, after, ctx.ask(f"{name} done?"), ctx.step("pay", pay, f"{name} end")]
+    return [before, after, ctx.ask(f"{name} done?", schema={}), ctx.step("pay", pay, f"{name} end")]
 
 
 @agent.task
@@ -72,7 +72,7 @@ async def asks(ctx: Context, name: str) -> list[Any]:
     """All three questions have the same name, so their answers can be matched only by order."""
     results = []
     for number in range(3):
-        answer = await ctx.ask(f"{name} question {number}?", name="go on")
+        answer = await ctx.ask(f"{name} question {number}?", name="go on", schema={})
         results += [answer, await ctx.step("pay", pay, f"{name} {number}")]
     return await finish(ctx, name, *results)
 
@@ -81,7 +81,7 @@ async def asks(ctx: Context, name: str) -> list[Any]:
 async def asks_in_a_step(ctx: Context, name: str) -> list[Any]:
     async def approved() -> list[Any]:
         inner = await ctx.step("pay", pay, f"{name} inner")
-        return [inner, await ctx.ask(f"{name} allowed?")]
+        return [inner, await ctx.ask(f"{name} allowed?", schema={})]
 
     return await finish(ctx, name, *await ctx.step("approved", approved))
 

@@ -40,7 +40,7 @@ def work(cluster: Cluster, rounds: int = 1) -> None:
         for _ in range(2):
             state = client.wait(asking.id, until="input_required", timeout_s=30)
             assert state.status == "input_required", state.error
-            client.give_input(asking.id, f"yes to {state['waits_for']['prompt']}")
+            client.give_input(asking.id, f"yes to {state['waits_for']['prompt']}", question=state.questions[0]["id"])
         assert client.wait(asking.id, timeout_s=30).result == ["yes to First?", "yes to Second?"]
 
 

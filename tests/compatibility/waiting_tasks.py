@@ -89,7 +89,8 @@ class Tasks:
             if signal:
                 self.client.signal(signal, f"signal {signal}")
             else:
-                self.client.give_input(task.id, f"yes to {prompt}" if prompt.startswith(name) else True)
+                answer = f"yes to {prompt}" if prompt.startswith(name) else True
+                self.client.give_input(task.id, answer, question=task.questions[0]["id"])
         return task.succeeded
 
     def finish(self) -> None:

@@ -31,7 +31,7 @@ async def resumes(ctx: Any, data: Any) -> Any:
 
 @agent.task("asks")
 async def asks(ctx: Any, data: Any) -> Any:
-    return [await ctx.ask("First?"), await ctx.ask("Second?")]
+    return [await ctx.ask("First?", schema={}), await ctx.ask("Second?", schema={})]
 
 
 agent.run()

@@ -177,8 +177,7 @@ def test_the_manuals_values_give_a_node_at_which_a_person_signs_in_and_approves(
             page = Watched(chromium, url, ignore_https_errors=True).page
             page.goto(f"{url}/ui/#/inbox")
             page.get_by_role("button", name="Sign in").click()
-            page.get_by_label("Yes", exact=True).check()
-            page.get_by_role("button", name="Send answer").click()
+            page.get_by_role("button", name="Yes", exact=True).click()
             assert client.wait(task.id).result is True
             assert client.steps(task.id)[0]["answered_by"]["person"] == DANA["email"]
 

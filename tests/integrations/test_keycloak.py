@@ -104,8 +104,7 @@ def test_a_person_approves_under_their_own_name_and_their_code_works_once(site):
     with agent_in_thread(agent), Client(node.url, token=ADMIN) as client:
         task = client.submit(Task("refund", "order 7", tenant="acme"))
         page = sign_in(site, "dana", lambda page: page.on("request", lambda sent: bodies.append(sent.post_data or ""))).page
-        page.get_by_label("Yes", exact=True).check()
-        page.get_by_role("button", name="Send answer").click()
+        page.get_by_role("button", name="Yes", exact=True).click()
         assert client.wait(task.id).result is True
         assert client.steps(task.id)[0]["answered_by"]["person"] == "dana@example.org"
     (exchange,) = (body for body in bodies if '"verifier"' in body)

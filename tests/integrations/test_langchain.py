@@ -79,7 +79,7 @@ def test_calls_are_recorded_once_and_tools_run_in_parallel(provider: FakeProvide
 def test_tools_ask_a_person_and_await_a_child(provider: FakeProvider, call: str) -> None:
     def approve() -> str:
         """Asks a person."""
-        return str(taskquorum.current().ask("Go?"))
+        return str(taskquorum.current().ask("Go?", schema={}))
 
     def research() -> str:
         """Runs a child task."""

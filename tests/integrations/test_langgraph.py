@@ -145,10 +145,10 @@ def test_a_model_call_before_an_interrupt_is_not_repeated(provider: FakeProvider
     # The first answers reach a new attempt. The later ones reach a function that the agent has kept in memory.
     task_id = start(cluster, "drafts", drafts)
     for choice in ("yes", "no", "no", "yes"):
-        cluster.wait_for(task_id, "input_required", timeout_s=WAIT_S)
-        with pytest.raises(taskquorum.ProblemError):
-            cluster.client.give_input(task_id, {"choice": "maybe"})
-        cluster.client.give_input(task_id, {"choice": choice})
+        [question] = cluster.wait_for(task_id, "input_required", timeout_s=WAIT_S).questions
+        with pytest.raises(taskquorum.InvalidError):
+            cluster.client.give_input(task_id, {"choice": "maybe"}, question=question["id"])
+        cluster.client.give_input(task_id, {"choice": choice}, question=question["id"])
     assert cluster.wait_for(task_id, "completed", timeout_s=WAIT_S).result == {"items": ["yes", "no", "no", "yes"]}
     assert len(provider.requests) == 4
 

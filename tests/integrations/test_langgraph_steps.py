@@ -87,7 +87,7 @@ def test_a_node_and_its_tool_calls_keep_their_own_answers_through_any_crash():
 
 
 @plain_and_async
-@pytest.mark.parametrize("ask", [interrupt, lambda prompt: taskquorum.current().ask(prompt)], ids=["interrupt", "ask"])
+@pytest.mark.parametrize("ask", [interrupt, lambda prompt: taskquorum.current().ask(prompt, schema={})], ids=["interrupt", "ask"])
 def test_each_tool_call_resumes_its_own_subgraph(ask, is_async):
     searched = []
 

@@ -164,7 +164,7 @@ def test_a_sub_agent_without_middleware_repeats_no_tool(provider):
     def delegate() -> str:
         """Delegates."""
         create_agent("openai:gpt-4o", [search]).invoke({"messages": ["Search."]})
-        return current().ask("Enough?", name="enough")
+        return current().ask("Enough?", name="enough", schema={})
 
     agent = create_agent("openai:gpt-4o", [delegate], middleware=[DurableMiddleware()])
     task = TaskEnvironment(strict_replay=True, answers={"enough": "yes"})

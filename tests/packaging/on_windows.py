@@ -24,7 +24,7 @@ def pay():
 
 @agent.task
 def order(ctx, text):
-    return [ctx.step("pay", pay), ctx.ask(text)]
+    return [ctx.step("pay", pay), ctx.ask(text, schema={"type": "string"})]
 
 @agent.task
 async def reverse(ctx, blob):

@@ -4,6 +4,7 @@ This module imports nothing from `tests`, because that name refers to the releas
 """
 
 import json
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -27,9 +28,10 @@ def pytest_configure() -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.nodeid in EXPECTED_TO_DIFFER:
-            item.add_marker(pytest.mark.xfail(reason=EXPECTED_TO_DIFFER[item.nodeid], strict=True))
-            item.add_marker(pytest.mark.timeout(DIFFERING_TIMEOUT_S), append=False)
+        for pattern, reason in EXPECTED_TO_DIFFER.items():
+            if fnmatchcase(item.nodeid, pattern):
+                item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+                item.add_marker(pytest.mark.timeout(DIFFERING_TIMEOUT_S), append=False)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:
@@ -49,9 +51,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if hasattr(config, "workerinput") or not SETTINGS["is_complete"] or config.option.keyword or config.option.collectonly:
         return
     problems = [f"{test} was skipped. Install what it needs, or remove it from TESTS." for test in sorted(_skipped)]
-    problems += [
-        f"{test} did not run. Remove it from EXPECTED_TO_DIFFER." for test in sorted(EXPECTED_TO_DIFFER.keys() - _reported)
-    ]
+    unused = [pattern for pattern in EXPECTED_TO_DIFFER if not any(fnmatchcase(test, pattern) for test in _reported)]
+    problems += [f"{pattern} did not run. Remove it from EXPECTED_TO_DIFFER." for pattern in unused]
     if problems and session.exitstatus == pytest.ExitCode.OK:
         print("", *problems, sep="\n")
         session.exitstatus = pytest.ExitCode.TESTS_FAILED

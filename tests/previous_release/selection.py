@@ -6,9 +6,52 @@ any reason, so the corrected result needs a test in this version. The run fails 
 names no test. With `--commit`, an older release's tests run with no expected differences.
 """
 
-EXPECTED_TO_DIFFER: dict[str, str] = {}
-"""The previous release's tests that must now fail, because they assert a bug that this version fixes. Each value describes the
-bug.
+_ANSWER_WITH_OTHER_VALUES = {
+    "cluster/replay/test_replay_calls": (
+        "a_durable_time_limit_expires_while_the_task_is_suspended*",
+        "a_time_limit_that_was_met_does_not_expire_in_a_later_replay*",
+    ),
+    "cluster/replay/test_replay_changes": (
+        "a_deploy_that_changes_a_list_gives_no_item_the_result_of_another*",
+        "a_loop_that_resumes_from_a_checkpoint_does_not_silently_get_old_results*question*",
+        "a_retry_with_other_data_does_not_silently_use_the_old_results*question*",
+        "a_task_runs_again_from_a_step_and_keeps_its_effects*",
+    ),
+    "cluster/replay/test_replay_questions": (
+        "a_swallowed_suspension_still_asks_and_nothing_runs_before_the_answer*",
+        "reminders_are_sent_while_a_question_is_open*",
+        "a_task_asks_more_than_64_questions*",
+        "a_signal_is_not_lost_to_a_wait_that_has_timed_out*",
+    ),
+    "cluster/replay/test_replay_unchanged": (
+        "an_argument_that_varies_does_not_repeat_the_call*question*",
+        "a_question_without_await_still_suspends_the_task",
+        "a_message_list_that_the_steps_change_does_not_disturb_the_replay",
+        "a_function_that_skips_to_its_checkpoint_keeps_its_keyed_results",
+    ),
+    "cluster/steps/test_open_steps": ("a_task_can_ask_between_opening_and_closing_a_step*",),
+    "integrations/test_langchain": ("tools_ask_a_person_and_await_a_child*",),
+    "integrations/test_langgraph_steps": ("each_tool_call_resumes_its_own_subgraph?ask-*",),
+    "integrations/test_recording": ("a_sub_agent_without_middleware_repeats_no_tool",),
+    "sdk/test_environment": (
+        "a_task_can_get_more_than_64_answers",
+        "a_correct_function_survives_a_crash_at_every_point",
+    ),
+    "sdk/test_threaded_steps": ("a_thread_that_is_late_does_not_count_as_a_diverged_replay",),
+}
+"""The tests, by file, that answer a question without a schema with something other than true or false."""
+
+_ANY_ANSWER = 'A question without a schema accepted any answer, so "No" approved it.'
+
+EXPECTED_TO_DIFFER: dict[str, str] = {
+    **{f"tests/{file}.py::test_{name}": _ANY_ANSWER for file, names in _ANSWER_WITH_OTHER_VALUES.items() for name in names},
+    "tests/sdk/test_environment.py::test_several_questions_are_open_and_each_gets_its_own_answer": _ANY_ANSWER,
+    "tests/integrations/test_langgraph.py::test_a_model_call_before_an_interrupt_is_not_repeated": (
+        "An answer without an id could approve a later question."
+    ),
+}
+"""The previous release's tests that must now fail, because they assert a bug that this version fixes. Each key is a pattern for
+`fnmatch`, and each value describes the bug.
 
 List a test for no other reason: a program that gave a right result must keep working. Empty the list after a release.
 """
@@ -102,5 +145,11 @@ TYPESCRIPT_TOO_SLOW = (
 )
 """Patterns for the names of TypeScript tests that are left out, because they wait long for a timeout or for nodes to start."""
 
-TYPESCRIPT_NO_LONGER_REFUSED: tuple[str, ...] = ()
-"""Patterns for the names of TypeScript tests that are left out, because they expect the refusal of something that works now."""
+TYPESCRIPT_EXPECTED_TO_DIFFER: tuple[str, ...] = (
+    # These answer a question without a schema with something other than true or false.
+    "steps, a Python child, a question, a signal and a sleep",
+    "an error that the function does not handle is tried again",
+    "an answer that comes after a timeout loses",
+    "a version that cannot replay a task hands it back",
+)
+"""Patterns for the names of TypeScript tests that are left out, for the same reason as `EXPECTED_TO_DIFFER`."""

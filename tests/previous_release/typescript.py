@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from tests.previous_release.selection import (
-    TYPESCRIPT_NO_LONGER_REFUSED,
+    TYPESCRIPT_EXPECTED_TO_DIFFER,
     TYPESCRIPT_ON_CURRENT_SDK,
     TYPESCRIPT_ON_RELEASED_SDK,
     TYPESCRIPT_TOO_SLOW,
@@ -33,7 +33,7 @@ def main() -> int:
     _, for_node = parser.parse_known_args()
     if shutil.which("node") is None or not NODE_MODULES.is_dir():
         sys.exit("These tests need Node.js and the SDK's npm packages. Run them with `make test-previous-typescript`.")
-    for_node += [f"--test-skip-pattern={pattern}" for pattern in (*TYPESCRIPT_TOO_SLOW, *TYPESCRIPT_NO_LONGER_REFUSED)]
+    for_node += [f"--test-skip-pattern={pattern}" for pattern in (*TYPESCRIPT_TOO_SLOW, *TYPESCRIPT_EXPECTED_TO_DIFFER)]
     try:
         command = isolated(["node", "--test", f"--test-concurrency={FILES_AT_ONCE}", f"--test-timeout={TIMEOUT_MS}", *for_node])
     except Skip as reason:

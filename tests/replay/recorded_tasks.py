@@ -52,7 +52,7 @@ async def everything(ctx: Context, data: Any) -> list[Any]:
     async with ctx.lock("recorded"), ctx.timeout(3600):
         both = await asyncio.gather(ctx.step("a", work, "a", limit), ctx.step("b", work, "b", ctx.task_id))
     doubled = await ctx.call(Task("child", 21))
-    return [len(large), blob.size, given.decode(), both, doubled, dict(ctx.inputs), await ctx.ask("Publish?")]
+    return [len(large), blob.size, given.decode(), both, doubled, dict(ctx.inputs), await ctx.ask("Publish?", schema={})]
 
 
 @dataclass
@@ -77,7 +77,7 @@ async def rounds(ctx: Context, forgets: bool) -> int:
     for number in range(ctx.checkpoint or 0, 3):
         await ctx.step("round", work, "round", number, key=number)
         await ctx.save_checkpoint(number + 1, forget_steps=forgets)
-    return int(await ctx.step("last", work, "last", await ctx.ask("How many?")))
+    return int(await ctx.step("last", work, "last", await ctx.ask("How many?", schema={})))
 
 
 @agent.task

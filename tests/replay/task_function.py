@@ -129,7 +129,7 @@ class _DurableOperations:
                 data = {"label": label, "seconds": node.seconds, "fails": kind == "bad_child"}
                 return ctx.call(self._task_class("child", data), key=key)
             case "ask":
-                return ctx.ask(label, name=key or "approval")
+                return ctx.ask(label, name=key or "approval", schema={})
             case "deadline":
                 deadline = datetime.fromtimestamp(self._outside.time() + node.seconds + 0.5, UTC)
                 return ctx.ask(label, name=key or "approval", deadline=deadline, otherwise=f"{label}={NO_ANSWER}")

@@ -160,7 +160,7 @@ def expected(script: Script) -> Expected:
         elif name in ("save", "return"):
             try:
                 given = value_of(value)
-                stored = decode(encode_wrapped(given, name) if name == "save" else encode(given, name, lambda *_: None))
+                stored = decode(encode_wrapped(given, name) if name == "save" else encode(given, name))
             except NotJsonError:
                 end.completed = False
                 return end

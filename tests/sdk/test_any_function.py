@@ -114,6 +114,5 @@ def check(cluster: FakeCluster, task: dict[str, Any], end: scripted.Expected) ->
     assert [report["sequence"] for report in told] == list(range(1, len(told) + 1))
     if not end.crashed:
         lines = [line["text"] for report in told for line in report.get("log", [])]
-        of_the_agent = ("Traceback (most recent call last)", "result_not_finite: ")
-        assert [line for line in lines if not any(mark in line for mark in of_the_agent)] == end.lines
+        assert [line for line in lines if "Traceback (most recent call last)" not in line] == end.lines
         assert task.get("checkpoint") == end.checkpoint

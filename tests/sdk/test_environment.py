@@ -278,7 +278,7 @@ def test_blobs_go_in_and_out_of_a_typed_function():
 
 def test_a_task_can_get_more_than_64_answers():
     task = TaskEnvironment(answers={"Next?": iter(range(70))})
-    assert task.run(lambda ctx, data: [ctx.ask("Next?") for _ in range(70)]) == list(range(70))
+    assert task.run(lambda ctx, data: [ctx.ask("Next?", schema={}) for _ in range(70)]) == list(range(70))
 
 
 def test_several_questions_are_open_and_each_gets_its_own_answer():
@@ -288,7 +288,7 @@ def test_several_questions_are_open_and_each_gets_its_own_answer():
     task = TaskEnvironment()
     with pytest.raises(InputRequired) as raised:
         task.run(work)
-    assert raised.value.question == {"name": "small", "prompt": "Pay 5?"}
+    assert raised.value.question == {"name": "small", "prompt": "Pay 5?", "schema": {"type": "boolean"}}
     assert [question["name"] for question in task.questions] == ["small", "large"]
     with pytest.raises(RuntimeError, match="no open question 'huge'"):
         task.answer(True, question="huge")
@@ -494,7 +494,7 @@ def test_a_correct_function_survives_a_crash_at_every_point():
         await ctx.effect("pay", lambda: paid.append(1) or "paid", verify=lambda: bool(paid) and "paid")
         await ctx.effect("mail", int)
         await ctx.sleep(3600)
-        answers = [await ctx.ask("Next?"), await ctx.ask("Next?"), await ctx.wait_for_signal("go")]
+        answers = [await ctx.ask("Next?", schema={}), await ctx.ask("Next?", schema={}), await ctx.wait_for_signal("go")]
         return [len(paid), await ctx.call(Task("child")), *answers, order]
 
     task = TaskEnvironment(answers={"Next?": iter("ab")}, children={"child": 7}, strict_replay=True)

@@ -14,7 +14,7 @@ import requests
 from taskquorum import Context, TaskFailed
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.step_errors.failures import decode_error
-from taskquorum.common.secret_arguments import MaskedCommand
+from taskquorum.common.secret_arguments import secrets_in, without_arguments
 from taskquorum.common.secret_values import without_credentials
 from taskquorum.testing import TaskEnvironment
 
@@ -131,7 +131,7 @@ def test_a_failed_command_has_the_same_message_in_a_replay(work: Any) -> None:
 
 def test_a_failed_command_keeps_its_attributes() -> None:
     for error in caught(run_command):
-        assert error.cmd == ["sh", "-c", SCRIPT, "sh", "--token=***", "--password", "***", "postgres://***@db/shop"]
+        assert error.cmd == ["sh", "***"]
         assert (error.returncode, error.stderr) == (3, b"bad option --token=***\n")
     assert SHORT in ARGUMENTS
 
@@ -157,22 +157,34 @@ def test_an_earlier_record_is_replayed_as_it_was_written() -> None:
 @pytest.mark.parametrize(
     ("command", "shown"),
     [
-        (
-            ["curl", "-u", "ann:pw", "-H", "Authorization: Bearer pw"],
-            ["curl", "-u", "ann:***", "-H", "Authorization: Bearer ***"],
-        ),
-        ("""curl -d '{"user": "ann", "password": "p w"}'""", """curl -d '{"user": "ann", "password": "***"}'"""),
-        ("curl -d user=ann&password=pw -H 'X-Api-Key: pw'", "curl -d user=ann&password=*** -H 'X-Api-Key: ***'"),
-        ((b"login", b"--password", b"pw"), (b"login", b"--password", b"***")),
-        (["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=pw"], ["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=***"]),
-        ("psql --no-password shop --max-tokens 5 --token-file a.txt", None),
-        (["kubectl", "get", "secret", "shop"], None),
-        (["docker", "exec", "-u", "postgres:postgres", "db", "load", "--credentials", "service.json"], None),
-        (["copy", "ssh://git@host/repo", "docker://ubuntu:22.04@sha256:00ff", "https://host/items?key=blue"], None),
+        (["mysql", "-uadmin", "-phunter2"], ["mysql", "***"]),
+        ((b"login", b"pw"), ["login", "***"]),
+        (["mysql -phunter2"], ["mysql ***"]),
+        ("  mysql -phunter2 shop", "mysql ***"),
+        ("PGPASSWORD=hunter2 psql", "***"),
+        (["true"], ["true"]),
+        ("", ""),
     ],
 )
-def test_only_the_secrets_of_a_command_are_masked(command: Any, shown: Any) -> None:
-    assert MaskedCommand(command).command == (shown or command)
+def test_only_the_program_of_a_command_is_kept(command: Any, shown: Any) -> None:
+    assert without_arguments(command) == shown
+
+
+@pytest.mark.parametrize(
+    ("command", "secrets"),
+    [
+        (["curl", "-u", "ann:one", "-H", "Authorization: Bearer two"], ["one", "two"]),
+        ("""curl -d '{"user": "ann", "password": "p w"}'""", ["p w"]),
+        ("curl -d user=ann&password=one -H 'X-Api-Key: two'", ["one", "two"]),
+        ((b"login", b"--password", b"pw"), ["pw"]),
+        (["docker", "run", "-u", "1000:1000", "--env=API_TOKEN=pw"], ["pw"]),
+        ("psql --no-password shop --max-tokens 5 --token-file a.txt", []),
+        (["kubectl", "get", "secret", "shop"], []),
+        (["docker", "exec", "-u", "postgres:postgres", "db", "load", "--credentials", "service.json"], []),
+    ],
+)
+def test_the_named_secrets_of_a_command_are_found(command: Any, secrets: list[str]) -> None:
+    assert list(secrets_in(command)) == secrets
 
 
 @pytest.mark.parametrize("password", ["p@ss", "p/s#s", "it's", "1234"])
@@ -203,4 +215,4 @@ def test_a_tasks_own_error_loses_long_keys_in_urls() -> None:
 def test_a_long_argument_with_many_names_is_masked() -> None:
     """A search from each name to the end of the argument would take hours."""
     harmless = ",".join(f"x{number}={number}" for number in range(100_000))
-    assert MaskedCommand(["render", f"{harmless},token=pw"]).command == ["render", f"{harmless},token=***"]
+    assert list(secrets_in(["render", f"{harmless},token=pw"])) == ["pw"]

@@ -18,7 +18,7 @@ def test_a_thread_that_is_late_does_not_count_as_a_diverged_replay():
 
         def approve():
             try:
-                return ctx.step("approve", lambda: ctx.ask("Go?"), key="call-1")
+                return ctx.step("approve", lambda: ctx.ask("Go?", schema={}), key="call-1")
             finally:
                 has_asked.set()
 

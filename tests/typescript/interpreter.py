@@ -69,7 +69,7 @@ async def program(ctx, data):
             elif op == "child":
                 see(await ctx.call(Task("child", {"task": task, "input": given, "node": node}), cancel_child=True))
             elif op == "ask":
-                see(await ctx.ask(given))
+                see(await ctx.ask(given, schema={}))
             else:
                 see(await ctx.wait_for_signal("s"))
                 received += 1

@@ -80,8 +80,9 @@ def test_a_question_is_answered_in_two_clicks_from_the_first_page(client: Client
     page.page.get_by_role("link", name="Inbox").click()
     page.see(f"Refund {MARKUP}?")
     page.page.get_by_label("Your name").fill("Dana")
-    page.page.get_by_label("No", exact=True).check()
-    send(page)
+    page.page.keyboard.press("Enter")  # In the field for the name, this chooses neither answer.
+    page.see("The answer is empty")
+    page.page.get_by_role("button", name="No", exact=True).click()
     page.see("is waiting for an answer")
     assert client.wait(task_id).result is False
     assert client.steps(task_id)[0]["answered_by"] == {"name": "Dana", "token": None}
@@ -95,8 +96,7 @@ def test_a_tasks_page_shows_its_question_and_takes_the_answer_from_the_keyboard(
     task_id = ask(client, "Refund 340 EUR?")
     page.open(f"tasks/{task_id}")
     page.see("Refund 340 EUR?", "#view")
-    page.page.get_by_label("Yes", exact=True).press("Space")
-    page.page.keyboard.press("Enter")
+    page.page.get_by_role("button", name="Yes", exact=True).press("Enter")
     assert client.wait(task_id, timeout_s=30).result is True
     page.open()
     page.page.get_by_label("Today's totals").locator("summary").click()

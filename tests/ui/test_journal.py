@@ -36,7 +36,7 @@ def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client:
     page.open(f"tasks/{task.id}")
     page.see(task.warnings[0]["message"], ".warnings")
     page.see(f"Publish {MARKUP}?", "[data-key='Open questions']")
-    assert page.page.get_by_role("button", name="Send answer").count() == 1
+    assert page.page.get_by_role("button", name="Yes", exact=True).count() == 1
     assert page.page.get_by_role("button", name="Reschedule…").count() == 0
     kinds = page.page.get_by_role("treeitem").evaluate_all("(rows) => rows.map((row) => row.dataset.kind)")
     assert sorted((name.strip(), kind, status) for (name, status), kind in zip(rows(page), kinds, strict=True)) == [

@@ -218,6 +218,10 @@ MEANINGS: Final = {
     "provider_error": "The sign-in provider is unreachable, or does not match the `oidc_*` settings. `detail` has the cause.",
     "sign_in_failed": "The code or the ID token of a sign-in is invalid. Sign in again.",
     "sign_in_off": "[Sign-in](../operations/sign-in.md) is not configured on this node. Use a token.",
+    "question_needed": (
+        "The task has asked several questions, so an answer must name its question. Read the task, and pass the id of the open "
+        "question as `question`."
+    ),
     "rate_limited": "The token has exceeded its `requests_per_s`, or the node its rate of sign-ins. Send fewer requests.",
     "request_timeout": "The node did not receive the whole request in time, and closed the connection. Send the request again.",
     "session_busy": (
@@ -516,7 +520,7 @@ WARNINGS: Final = {
     ),
     "key_busy": "The task keeps running again, because a key that it reads changes often. Read it later, or accept old values.",
     "answer_too_late": "An answer arrived after the time limit, and was not used. `deadline=` rejects such answers.",
-    "answer_without_id": "The task has asked several questions, and an answer did not name one. Send the question's id.",
+    "answer_without_id": "A node of release 0.8.0 has accepted an answer that did not name its question. Check the answers.",
     "order_changed": "A semaphore has changed the order of outcomes in a replay. If that matters, acquire it inside the step.",
     "signals_unread": "The task completed with signals in its queue. Call `ctx.close_signal` before it returns.",
     "tool_not_called": (

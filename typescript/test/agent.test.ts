@@ -38,12 +38,13 @@ for (const keptMax of [0, 1]) {
       return values.map(String);
     };
     const id = await serve(t, work, { keptMax }).submit();
-    await answer(id, "yes");
+    await assert.rejects(answer(id, "No"), /must be true or false/);
+    await answer(id, true);
     await client.sendSignal(id, "go", 2n ** 60n);
     const task = await client.wait(id);
     assert.deepEqual(
       [task.result, task.requirements.labels?.["taskquorum.journal"]],
-      [["undefined", "3", "yes", `${2n ** 60n}`], "typescript"],
+      [["undefined", "3", "true", `${2n ** 60n}`], "typescript"],
     );
     assert.deepEqual([ran.filter((one) => one === "step").length, ran.length === 2], [1, keptMax === 1]);
   });
@@ -91,7 +92,7 @@ test("an error that the function does not handle is tried again, and one that it
       Promise.reject(Object.assign(new RangeError(`no ${++calls.handled} at https://me:secret@host`), { status: 404 }));
     const error = await ctx.step("handled", fail, { attempts: 2, backoffMs: 1 }).catch((error) => error);
     const controller = new AbortController();
-    const question = ctx.ask("Go?", { signal: controller.signal });
+    const question = ctx.ask("Go?", { schema: {}, signal: controller.signal });
     try {
       await ctx.step("flaky", () => (++calls.flaky < 3 ? Promise.reject(new Error("later")) : sleep(1)));
     } catch (flaky) {
@@ -107,7 +108,7 @@ test("an error that the function does not handle is tried again, and one that it
 });
 
 test("an answer that comes after a timeout loses, although no agent was there to notice", async (t) => {
-  const work = (ctx: Context) => ctx.ask("Go?", { signal: ctx.timeout(2_500) }).catch((error) => error.name);
+  const work = (ctx: Context) => ctx.ask("Go?", { schema: {}, signal: ctx.timeout(2_500) }).catch((error) => error.name);
   const first = serve(t, work);
   const [late, timely] = [await first.submit(), await first.submit()];
   const question = await asked(late);
@@ -319,7 +320,7 @@ test("an effect that a fork has kept still needs a decision after a restart", as
 });
 
 test("a version that cannot replay a task hands it back, and an agent without one fails it", async (t) => {
-  const old = (ctx: Context) => ctx.step("a", () => 1).then(() => ctx.ask("Go?"));
+  const old = (ctx: Context) => ctx.step("a", () => 1).then(() => ctx.ask("Go?", { schema: {} }));
   const changed = (ctx: Context) => ctx.step("b", () => assert.fail()).then(() => "new");
   const first = serve(t, old, { version: "1" });
   const [kept, failed] = [await first.submit(), await first.submit()];

@@ -145,17 +145,23 @@ test("a backoff skips neither a running step nor an earlier event", async () => 
       Promise.race([60_000, 55_000].map(retried)),
       slow,
       ctx.waitForSignal("go", { signal }),
-      ctx.ask("Go?", { signal }),
+      ctx.ask("Go?", { schema: {}, signal }),
     ]);
   };
   const task = await run(work, { signals: [{ name: "go", value: 1, afterMs: 20_000 }], answers: { "Go?": 2 } });
   assert.deepEqual(task.result, [55_000, "done", 1, 2]);
 });
 
+test("a question without a schema takes only true or false", async () => {
+  const work: Work = (ctx) => ctx.ask("Send?");
+  assert.equal((await run(work, { answers: { "Send?": false } })).result, false);
+  await assert.rejects(run(work, { answers: { "Send?": "No" } }), /must be true or false/);
+});
+
 test("a question is answered while a step runs, and stays open if its answer is invalid", async () => {
   const answered = Promise.withResolvers();
   const work: Work = async (ctx) => {
-    await Promise.all([ctx.step("watch", () => answered.promise), ctx.ask("Stop?").then(answered.resolve)]);
+    await Promise.all([ctx.step("watch", () => answered.promise), ctx.ask("Stop?", { schema: {} }).then(answered.resolve)]);
     return ctx.ask("Address?", { schema: z.email() });
   };
   assert.match((await run(work, { answers: { question: "yes" } })).questions[0]?.prompt ?? "", /not accepted/);

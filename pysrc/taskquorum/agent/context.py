@@ -52,6 +52,7 @@ from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
 from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
+from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -891,7 +892,8 @@ class Context:
         Args:
             prompt: The question to show.
             name: The name under which the question is recorded. Defaults to the prompt.
-            schema: A JSON Schema that the answer must match.
+            schema: A JSON Schema that the answer must match. `{}` accepts any JSON value. Without a schema, the answer must be
+                true or false, unless `otherwise` is a value of another type.
             deadline: A time, or a duration in seconds or as a `timedelta`. If there is no answer by then, the task fails with
                 `input_timeout`. A duration counts from when the question is first asked.
             otherwise: The answer to use at the deadline instead of failing. It may be None.
@@ -904,6 +906,8 @@ class Context:
         """
         if not name and not isinstance(cast(object, prompt), str):
             raise TypeError(f"the prompt of ctx.ask must be a string, got {prompt!r:.100}. Format the question as text.")
+        if schema is None and (otherwise is Default.FAIL or suits_yes_or_no(otherwise)):
+            schema = YES_OR_NO
         question = {"name": name or _short(prompt), "prompt": prompt, "schema": schema}
         return self._question("question", question, deadline, otherwise, key, match, sys._getframe(1))
 

@@ -20,7 +20,7 @@ from taskquorum.cli.output import (
 )
 from taskquorum.cli.tasks import TaskArgument, whole_id
 from taskquorum.client.sync_client import Client
-from taskquorum.errors import InvalidError
+from taskquorum.errors import ConflictError, InvalidError
 
 FileArgument = Annotated[str, typer.Argument(metavar="FILE|-", help="A JSON file with the value, or - for standard input.")]
 ByOption = Annotated[str | None, typer.Option(metavar="NAME", help="Your name, which the run records with the answer.")]
@@ -62,20 +62,27 @@ def inbox(
     print_rows(["task or budget", "type", "question", "asked", "prompt", "schema"], rows)
 
 
+QuestionOption = Annotated[
+    int | None,
+    typer.Option(min=0, metavar="ID", help="The id of the question, as `get` lists it. Needed from a task's second question on."),
+]
+
+
 def _decision(name: str, value: bool) -> Callable[..., None]:
-    """Returns the command that answers a task's only question with `value`."""
+    """Returns the command that answers a task's question with `value`."""
 
     def command(
         task_id: TaskArgument,
+        question: QuestionOption = None,
         by: ByOption = None,
         tenant: TenantOption = None,
         server: ServerOption = SERVER,
         json: JsonOption = False,
     ) -> None:
-        _decide(task_id, value, by, Client(server, tenant=tenant), json)
+        _decide(task_id, question, value, by, Client(server, tenant=tenant), json)
 
     command.__name__ = name
-    command.__doc__ = f"Answer a task's only question with {str(value).lower()}."
+    command.__doc__ = f"Answer a task's question with {str(value).lower()}."
     return command
 
 
@@ -83,26 +90,32 @@ approve = _decision("approve", True)
 deny = _decision("deny", False)
 
 
-def _decide(task_id: str, value: bool, by: str | None, client: Client, json: bool) -> None:
+def _decide(task_id: str, question_id: int | None, value: bool, by: str | None, client: Client, json: bool) -> None:
     with client:
         task = client.get(whole_id(client, task_id))
-        questions = [question for question in task.questions if not question.get("signal")]
+        questions = [one for one in task.questions if not one.get("signal") and question_id in (None, one["id"])]
         if not questions:
+            which = "" if question_id is None else f" {question_id}"
             raise ValueError(
-                f"the task has no open question; its status is {task.status}. `taskquorum inbox` lists all questions"
+                f"the task has no open question{which}; its status is {task.status}. `taskquorum inbox` lists all questions"
             )
-        other_way = f"taskquorum input {task.id} FILE --question"
+        listed = "".join(f"\n{one['id']}: {one['prompt']:.200}" for one in questions[:20])
+        id_needed = ValueError(f"the task has asked several questions. Name the one that you answer with --question ID:{listed}")
         if len(questions) > 1:
-            listed = "".join(f"\n{question['id']}: {question['prompt']:.200}" for question in questions[:20])
-            raise ValueError(f"the task has {len(questions)} open questions. Answer one with `{other_way} ID`:{listed}")
+            raise id_needed
         [question] = questions
         try:
-            answer = client.give_input(task.id, value, question=question.get("id"), by=by)
+            answer = client.give_input(task.id, value, question=question_id, by=by)
+        except ConflictError as error:
+            if error.code != "question_needed":
+                raise
+            raise id_needed from error
         except InvalidError as error:
             if error.field == "by":
                 raise
+            other_way = f"taskquorum input {task.id} FILE --question {question['id']}"
             raise ValueError(
-                f"the question does not take true or false ({error.detail}). Answer it with `{other_way} {question['id']}`"
+                f"the question does not take true or false ({error.detail}). Answer it with `{other_way}`"
             ) from error
     if json:
         print_json(answer)
@@ -114,19 +127,12 @@ def give_input(
     task_id: TaskArgument,
     file: FileArgument,
     epoch: Annotated[int | None, typer.Option(min=0, help="Answer only if the task is still at this epoch.")] = None,
-    question: Annotated[
-        int | None,
-        typer.Option(
-            min=0,
-            metavar="ID",
-            help="The id of the question, as `get` lists it. Default: the question that the task is waiting for.",
-        ),
-    ] = None,
+    question: QuestionOption = None,
     by: ByOption = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Answer a task's question with any JSON value."""
+    """Answer a task's question with a JSON value that matches its schema."""
     value = read_json(file)
     with Client(server) as client:
         answer = client.give_input(whole_id(client, task_id), value, epoch=epoch, question=question, by=by)

@@ -322,13 +322,14 @@ class Client(SyncBase):
             task_id: The task's id.
             value: The answer.
             epoch: The task's epoch when you read the question. The answer is rejected if the task has moved on since.
-            question: The `id` of one of `TaskState.questions`. Use it when a task has several open questions, or while other
-                branches of the task are still running.
+            question: The `id` of one of `TaskState.questions`. It is needed once the task has asked a second question,
+                because the answer could otherwise reach a question that the person has not read.
             by: The name of the person who answers, of at most 60 characters. The question's step shows it as `answered_by`.
 
         Raises:
             InvalidError: The value does not match the question's schema.
-            ConflictError: The task is not waiting for an answer. If somebody else answered first, `extra` has `answered_by`.
+            ConflictError: The task is not waiting for an answer, or `question` is needed. If somebody else answered first,
+                `extra` has `answered_by`.
             StaleEpochError: The task is no longer at `epoch`.
         """
         return self._run(self.aio.give_input(task_id, value, epoch=epoch, question=question, by=by))

@@ -83,9 +83,9 @@ class TooLargeError(TaskquorumError, ValueError):
         self.what = what
 
 
-def encode_bounded(value: Any, what: str, bytes_max: int = PAYLOAD_BYTES_MAX, non_finite: NonFinite | None = None) -> bytes:
+def encode_bounded(value: Any, what: str, bytes_max: int = PAYLOAD_BYTES_MAX) -> bytes:
     """Like `encode`, but also raises TooLargeError if the JSON is longer than `bytes_max`."""
-    raw = encode(value, what, non_finite)
+    raw = encode(value, what)
     if len(raw) > bytes_max:
         raise TooLargeError(what, len(raw), bytes_max)
     return raw

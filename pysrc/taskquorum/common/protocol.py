@@ -67,6 +67,8 @@ SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str
 """The labels that the SDK adds to every agent, most important first."""
 MACHINE_VERSION_FLOOR: Final = 14
 """The oldest machine version that nodes and agents of this release work with (`codec::MACHINE_VERSION_FLOOR`)."""
+SAFE_DEFAULTS_VERSION: Final = 15
+"""The machine version of release 0.9.0, from which the cluster applies that release's defaults."""
 SCORE_TERMS: Final = ("match", "success", "load", "fit", "data", "spread")
 """The components of the score that ranks an agent for a task, in the order in which an assignment stores them.
 

@@ -1,16 +1,18 @@
-"""Finds and masks the secrets in a command line, such as the value of `--password`."""
+"""Hides the arguments of a command line, and finds the secrets among them, such as the value of `--password`."""
 
 from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
-from taskquorum.common.secret_values import is_secret_name, without_url_passwords
+from taskquorum.common.secret_values import is_secret_name
 
 _VALUE: Final = re.compile(r"""\"[^"]+"|'[^']+'|[^\s'"&]+""")
 _NAMED_VALUE: Final = re.compile(r"""(?<![\w-])([\w-]{1,100})(?:=|["']?:\s*(?:Bearer\s+|Basic\s+|token\s+)?)""", re.IGNORECASE)
 """Matches the start of `--name=value`, `NAME=value`, a header and a field of JSON."""
+_FLAG: Final = re.compile(r"--?[\w-]+")
 _FLAG_IN_TEXT: Final = re.compile(r"(?<!\S)(--?[\w-]{1,100})\s+")
 _LOGIN_FLAGS: Final = ("-u", "--user", "--proxy-user")
 """The flags with which curl takes `user:password`."""
@@ -18,57 +20,41 @@ _HARMLESS_FLAG: Final = re.compile(r"--?((no|ask|with|without|use|skip|show)-.*|
 """Matches flags such as `--no-password`, which take no value, and `--credentials`, which takes a file."""
 
 
-class MaskedCommand:
-    """A command of `subprocess`, which is one text or a sequence of arguments, without its secrets.
+def without_arguments(command: Any) -> Any:
+    """Returns a command of `subprocess` with only its program, and with `***` in place of any arguments.
 
-    Attributes:
-        command: The masked command, which has the same form as the original.
-        secrets: The values that were masked because of their names.
+    Any argument can be a secret, as in `mysql -pVALUE`. The result is one text or a sequence, like the command.
     """
+    if isinstance(command, list | tuple):
+        return [*map(without_arguments, command[:1]), *(["***"] if command[1:] else [])]
+    if not isinstance(command, str | bytes):
+        return command
+    program, *arguments = os.fsdecode(command).split(maxsplit=1) or [""]
+    if "=" in program:  # A shell's command can begin with a variable.
+        return "***"
+    return f"{program} ***" if arguments else program
 
-    def __init__(self, command: Any) -> None:
-        self.secrets: list[str] = []
-        self._login_flags = _LOGIN_FLAGS if "curl" in str(command) else ()
-        if type(command) in (list, tuple):
-            self.command = type(command)(map(self._argument, command, ["", *command]))
-        else:
-            self.command = self._argument(command, "")
 
-    def _argument(self, argument: Any, previous: Any) -> Any:
-        if not isinstance(argument, str | bytes):
-            return argument
-        text = os.fsdecode(argument)
-        flag = os.fsdecode(previous) if isinstance(previous, str | bytes) else ""
-        secret = _secret_in(flag, text) if re.fullmatch(r"--?[\w-]+", flag) and self._takes_secret(flag) else None
-        if secret is None:
-            shown = self._text(text)
-        else:
-            self.secrets.append(secret)
-            shown = text.removesuffix(secret) + "***"
-        return os.fsencode(shown) if isinstance(argument, bytes) else shown
+def secrets_in(command: Any) -> Iterator[str]:
+    """Yields the values that a command passes under a name for secrets, because its output may repeat them."""
+    parts = command if isinstance(command, list | tuple) else [command]
+    arguments = [os.fsdecode(part) if isinstance(part, str | bytes) else "" for part in parts]
+    login_flags = _LOGIN_FLAGS if "curl" in str(command) else ()
 
-    def _text(self, text: str) -> str:
-        """Masks one argument, which can itself be a script for a shell."""
-        text = without_url_passwords(text)
-        for pattern in (_FLAG_IN_TEXT, _NAMED_VALUE):
-            pieces = []
+    def takes_secret(name: str) -> bool:
+        return name in login_flags or (is_secret_name(name) and not _HARMLESS_FLAG.fullmatch(name))
+
+    for previous, argument in zip(["", *arguments], arguments, strict=False):
+        if _FLAG.fullmatch(previous) and takes_secret(previous) and (secret := _secret_in(previous, argument)):
+            yield secret
+        for pattern in (_FLAG_IN_TEXT, _NAMED_VALUE):  # An argument can itself be a script for a shell.
             position = 0
-            for named in pattern.finditer(text):
-                if named.end() < position or not self._takes_secret(named[1]):
-                    continue
-                value = _VALUE.match(text, named.end())
-                secret = value and _secret_in(named[1], value[0].strip("'\""))
-                if value is None or secret is None:
-                    continue
-                self.secrets.append(secret)
-                start = text.rindex(secret, *value.span())
-                pieces += [text[position:start], "***"]
-                position = start + len(secret)
-            text = "".join(pieces) + text[position:]
-        return text
-
-    def _takes_secret(self, name: str) -> bool:
-        return name in self._login_flags or (is_secret_name(name) and not _HARMLESS_FLAG.fullmatch(name))
+            for named in pattern.finditer(argument):
+                is_wanted = named.end() >= position and takes_secret(named[1])
+                value = _VALUE.match(argument, named.end()) if is_wanted else None
+                if value and (secret := _secret_in(named[1], value[0].strip("'\""))):
+                    position = value.end()
+                    yield secret
 
 
 def _secret_in(name: str, value: str) -> str | None:

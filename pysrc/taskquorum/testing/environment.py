@@ -379,6 +379,7 @@ class TaskEnvironment:
 
         Raises:
             RuntimeError: The task has no such open question.
+            InvalidError: A yes-or-no question gets another answer. Other schemas are not checked.
         """
         questions = self._task.memory.open_questions
         found = [one for one in questions if question is None or question in (one.get("id"), *labels_of(one))]

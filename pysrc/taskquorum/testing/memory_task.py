@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from taskquorum.common.json_values import encode
+from taskquorum.common.yes_or_no import YES_OR_NO, not_yes_or_no, question_id_needed
 from taskquorum.errors import ConflictError, NotFoundError, StaleEpochError
 from taskquorum.testing.step_retry import reopen_for_retry, rewind
 from taskquorum.testing.step_store import EntryId, StepStore, seconds_of, validate_question
@@ -39,6 +41,7 @@ class MemoryTask:
         """An optional callback that returns True to keep a question open beyond its deadline."""
         self._awaited: Mapping[str, Any] = {}
         self._awaited_epoch = 0
+        self._may_clean_up = False
         self._has_steps = False
         self._is_last_attempt = False
         self._shown: dict[int, int] = {}
@@ -93,11 +96,13 @@ class MemoryTask:
         self.store.failures += not self.cancel_requested
         is_retried = error.get("retryable", True) and self.store.failures < self.store.max_attempts
         self.status = "cancelled" if self.cancel_requested else "ready" if is_retried else "failed"
+        self._may_clean_up |= self.store.first_entry_number > 0
 
     def lose(self) -> None:
         """Revokes the attempt, as the cluster does when an agent has died."""
         if self.status not in (*ENDED, *SUSPENDED):
             self.status = "cancelled" if self.cancel_requested else "ready"
+            self._may_clean_up |= self.store.first_entry_number > 0
 
     # ---- time -------------------------------------------------------------------------------------
 
@@ -114,7 +119,7 @@ class MemoryTask:
             is_due = "deadline" in question and seconds_of(question["deadline"]) <= self.store.clock()
             if is_due and self.status not in ENDED and not (self.defers_deadline and self.defers_deadline(question)):
                 if "otherwise" in question:
-                    self.answer(question, question["otherwise"])
+                    self._complete(question, question["otherwise"])
                 else:
                     message = (
                         f"the question {question['name']!r} was not answered before its deadline. Answer it earlier, or "
@@ -204,6 +209,7 @@ class MemoryTask:
             case "steps/await":
                 self._awaited = body
                 self._awaited_epoch = body["epoch"]
+                self._may_clean_up = "seen_number" in body
                 self.status = "waiting"
                 self.store.notes = body.get("notes", self.store.notes)
                 if self.cancel_requested:
@@ -212,6 +218,7 @@ class MemoryTask:
                 validate_question(body)
                 self.old_question = {"name": body.get("signal", "")} | {n: body[n] for n in _QUESTION_FIELDS if n in body}
                 self.status = "input_required"
+                self._may_clean_up |= self.store.first_entry_number > 0
             case _:
                 raise NotFoundError(f"the in-memory task does not support the route {route!r}. Use LocalCluster for this test.")
         self.store.epoch += 1
@@ -228,7 +235,7 @@ class MemoryTask:
                 task_status=self.status,
             )
         if route == "input":
-            self.answer(self._addressed_question(query), body)
+            self.answer(self._addressed_question(query, body), body)
         elif route.startswith("signals/"):
             self.store.send_signal(route.removeprefix("signals/"), body)
         elif route == "cancel":
@@ -237,7 +244,7 @@ class MemoryTask:
             raise NotFoundError(f"the in-memory task does not support the route {route!r}. Use LocalCluster for this test.")
         return {}
 
-    def _addressed_question(self, query: Mapping[str, Any]) -> dict[str, Any]:
+    def _addressed_question(self, query: Mapping[str, Any], value: Any) -> dict[str, Any]:
         if self.old_question is not None:
             return self.old_question
         wanted = int(query["question"]) if "question" in query else self._last_shown
@@ -256,18 +263,20 @@ class MemoryTask:
                 "answering.",
                 field="epoch",
             )
-        if "question" not in query:
-            self._last_shown = found["id"]
+        is_named_by_epoch = "epoch" in query and self.status == "input_required"
+        if "question" not in query and not is_named_by_epoch:
             if self.store.questions_asked > 1:
-                self.store.warn(
-                    "answer_without_id",
-                    "An answer without a question id was accepted, although the task has asked several questions, so it may have "
-                    "been meant for another one. Send the question's id with each answer.",
-                )
+                raise question_id_needed(self.store.questions_asked)
+            check_answer(found, value)
+            self._last_shown = found["id"]
         return found
 
     def answer(self, question: Mapping[str, Any], value: Any) -> None:
-        """Answers one of `open_questions`."""
+        """Answers one of `open_questions`. Raises InvalidError if a yes-or-no question gets another answer."""
+        check_answer(question, value)
+        self._complete(question, value)
+
+    def _complete(self, question: Mapping[str, Any], value: Any) -> None:
         if question is self.old_question:
             self.answers.append({"name": question["name"], "value": value})
             self.old_question = None
@@ -281,7 +290,7 @@ class MemoryTask:
 
     def _cancel(self, kill: bool) -> None:
         self.cancel_requested = True
-        if kill or not (self.status in ("running", "cancelling") or "seen_number" in self._awaited):
+        if kill or not (self.status in ("running", "cancelling") or self._may_clean_up):
             self.status = "cancelled"
         elif self.status in ("running", "cancelling"):
             self.status = "cancelling"
@@ -295,6 +304,7 @@ class MemoryTask:
         self.status = "ready"
         self.cancel_requested = True
         self._is_last_attempt = True
+        self._may_clean_up = False
         self._last_shown = None
         self.store.questions.clear()
         self.store.open_calls.clear()
@@ -314,11 +324,17 @@ class MemoryTask:
         self.cancel_requested = False
         self.old_question = None
         self._awaited = {}
+        self._may_clean_up = False
         self.store.failures = 0
         self._is_last_attempt = False
         self._last_shown = None
         self.store.data_version += "task_data" in body and bool(self.store.rows)
         return response
+
+
+def check_answer(question: Mapping[str, Any], value: Any) -> None:
+    if question.get("schema") == YES_OR_NO and not isinstance(value, bool):
+        raise not_yes_or_no(encode(value, "answer").decode())
 
 
 def to_show(questions: list[dict[str, Any]]) -> dict[str, Any]:

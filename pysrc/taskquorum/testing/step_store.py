@@ -16,6 +16,7 @@ from taskquorum.common.rewind import OUTCOMES as OUTCOMES
 from taskquorum.common.rewind import EntryId as EntryId
 from taskquorum.common.rewind import entry_id as entry_id
 from taskquorum.common.rewind import is_detail_row, is_input_row
+from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 from taskquorum.errors import ConflictError, InvalidError, StaleEpochError
 
 Row: TypeAlias = dict[str, Any]
@@ -356,6 +357,8 @@ class StepStore:
         question = {**record["question"], "asked_at": datetime.fromtimestamp(self.clock(), UTC).isoformat()}
         question["name"] = question.get("name") or question.get("signal", "")
         question["id"] = self.last_number + 1
+        if "schema" not in question and not question.get("signal") and suits_yes_or_no(question.get("otherwise")):
+            question["schema"] = YES_OR_NO
         self.rewrite(entry, record, status="asked", question=question)
         self.questions[entry] = question
         self.questions_asked += bool(question.get("prompt"))

@@ -92,7 +92,7 @@ async def test_a_displaced_task_asks_again_and_keeps_its_effect(shared):
     async def work(ctx, data):
         text = await ctx.step("read", "".join, document, match=0)
         await ctx.effect("pay", payments.append, 1, key="fee")
-        return text, await ctx.ask("Go on?")
+        return text, await ctx.ask("Go on?", schema={})
 
     async def rival(ctx, data):
         document[0] = "new"

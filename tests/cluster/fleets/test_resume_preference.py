@@ -70,7 +70,7 @@ async def test_a_task_does_not_wait_for_its_last_agent(shared: Cluster) -> None:
         await release.wait()
 
     async def asker(ctx: Context, data: Any) -> Any:
-        return await ctx.ask("Go on?")
+        return await ctx.ask("Go on?", schema={})
 
     async with AsyncClient(shared.servers) as client, serving_agent(shared, 1, {"asker": asker, "blocker": blocker}):
         task = await client.submit(Task("asker"))

@@ -96,7 +96,7 @@ def test_a_question_with_a_schema_returns_none_after_its_duration(site, deadline
 
 def test_a_replay_does_not_extend_a_deadline(site):
     async def asks_and_wakes(ctx, data):
-        answer, _ = await asyncio.gather(ctx.ask("Send it?", deadline=3_600), ctx.wait_for_signal("wake"))
+        answer, _ = await asyncio.gather(ctx.ask("Send it?", deadline=3_600, schema={}), ctx.wait_for_signal("wake"))
         return answer
 
     site.serve(asks_and_wakes, fail_on_warnings=True)

@@ -272,7 +272,7 @@ def test_a_durable_time_limit_expires_while_the_task_is_suspended(site, waits_fo
 
     async def work(ctx, data):
         calls = {
-            "question": lambda: ctx.ask("Go?"),
+            "question": lambda: ctx.ask("Go?", schema={}),
             "signal": lambda: ctx.wait_for_signal(site.prefix + "go"),
             "child": lambda: ctx.call(site.task(nobody_runs_this), cancel_child=True),
             "sleep": lambda: ctx.sleep(100 * HOUR),
@@ -280,7 +280,7 @@ def test_a_durable_time_limit_expires_while_the_task_is_suspended(site, waits_fo
         with pytest.raises(TimeoutError):
             async with ctx.timeout(60):
                 await calls[waits_for]()
-        return await ctx.ask("Escalate?")
+        return await ctx.ask("Escalate?", schema={})
 
     task_id = site.submit(work)
     site.reach(task_id, {"child": "waiting", "sleep": "delayed"}.get(waits_for, "input_required"))
@@ -293,7 +293,7 @@ def test_a_durable_time_limit_expires_while_the_task_is_suspended(site, waits_fo
 def test_a_time_limit_that_was_met_does_not_expire_in_a_later_replay(site):
     async def work(ctx, data):
         async with ctx.timeout(600), ctx.timeout(60):
-            answer = await ctx.ask("Go?")
+            answer = await ctx.ask("Go?", schema={})
         await ctx.sleep(HOUR)
         await ctx.sleep(HOUR)
         return answer

@@ -244,11 +244,11 @@ def test_a_deploy_that_changes_a_list_gives_no_item_the_result_of_another(site, 
             "closure": lambda item: ctx.step("translate", lambda: upper(item)),
             "effect": lambda item: ctx.effect("translate", upper, item),
             "child": lambda item: ctx.call(site.task(shout, item, name="translate")),
-            "question": lambda item: ctx.ask(item, name="translate"),
+            "question": lambda item: ctx.ask(item, name="translate", schema={}),
         }
         call = calls.get(kind, lambda item: ctx.step("translate", upper, item))
         found = await asyncio.gather(*map(call, items)) if kind == "gathered steps" else [await call(item) for item in items]
-        await ctx.ask("Deployed?")
+        await ctx.ask("Deployed?", schema={})
         return found
 
     def answer(prompt):
@@ -296,7 +296,7 @@ def test_a_loop_that_resumes_from_a_checkpoint_does_not_silently_get_old_results
             "argument": lambda: ctx.step("summary", str.upper, page),
             "closure": lambda: ctx.step("summary", lambda: page.upper()),
             "child": lambda: ctx.call(site.task(shout, page)),
-            "question": lambda: ctx.ask(page, name="summary"),
+            "question": lambda: ctx.ask(page, name="summary", schema={}),
             "signal": lambda: ctx.wait_for_signal("summary"),
         }
         with ctx.scope(page) if "scope" in kind else contextlib.nullcontext():
@@ -349,7 +349,7 @@ def test_a_retry_with_other_data_does_not_silently_use_the_old_results(site, kin
             "dictionary in a closure": lambda: ctx.step("render", lambda: data["customer"].upper()),
             "method": lambda: ctx.step("render", Invoice(name).render),
             "child": lambda: ctx.call(site.task(shout, name)),
-            "question": lambda: ctx.ask(name, name="render"),
+            "question": lambda: ctx.ask(name, name="render", schema={}),
         }
         invoice = await calls[kind]()
         await ctx.step("send", give_up if name == "rob" else int)
@@ -380,7 +380,7 @@ def test_a_task_runs_again_from_a_step_and_keeps_its_effects(site, how, is_async
         yield lambda: ctx.step("plan", count, "plan")
         yield lambda: ctx.call(site.task(shout, "child"))
         yield lambda: ctx.step("draft", count, "draft")
-        yield lambda: ctx.ask("question")
+        yield lambda: ctx.ask("question", schema={})
         yield lambda: ctx.effect("pay", count, "pay")
         yield lambda: ctx.sleep(HOUR)
         yield lambda: ctx.step("send", count, "send")

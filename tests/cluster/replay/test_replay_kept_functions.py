@@ -48,12 +48,12 @@ def test_a_kept_function_reports_to_its_current_attempt(site):
         starts.append(ctx.attempt)
         await fill_journal(ctx)
         await ctx.save_checkpoint("first")
-        await ctx.ask("First?")
+        await ctx.ask("First?", schema={})
         ctx.log("after the first answer")
         await ctx.step("write", lambda: fences.append(ctx.fence))
         seen = ctx.checkpoint
         ctx.save_checkpoint("second")
-        await ctx.ask("Second?")
+        await ctx.ask("Second?", schema={})
         await ctx.step("write", lambda: fences.append(ctx.fence))
         return [seen, ctx.checkpoint, ctx.input, ctx.attempt]
 
@@ -102,7 +102,7 @@ def test_a_kept_function_is_replayed_when_it_cannot_continue(site, event, monkey
         await fill_journal(ctx)
         ctx.add_cost(tokens=10)
         try:
-            await ctx.step("use", log.append, await ctx.ask("Go?"))
+            await ctx.step("use", log.append, await ctx.ask("Go?", schema={}))
         finally:
             unwound.append(ctx.attempt)
             await ctx.step("destroy", log.append, "destroy")

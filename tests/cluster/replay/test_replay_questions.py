@@ -106,23 +106,23 @@ def test_a_swallowed_suspension_still_asks_and_nothing_runs_before_the_answer(si
 
     async def swallow(ctx):
         with contextlib.suppress(BaseException):
-            return await ctx.ask("Pay?")
+            return await ctx.ask("Pay?", schema={})
 
     def swallow_in_thread(ctx):
         with contextlib.suppress(BaseException):
-            return ctx.ask("Pay?")
+            return ctx.ask("Pay?", schema={})
 
     async def work(ctx, data):
         if swallower == "gather":
-            (answer,) = await asyncio.gather(ctx.ask("Pay?"), return_exceptions=True)
+            (answer,) = await asyncio.gather(ctx.ask("Pay?", schema={}), return_exceptions=True)
         elif swallower == "wait":
-            (done,), _ = await asyncio.wait([asyncio.ensure_future(ctx.ask("Pay?"))])
+            (done,), _ = await asyncio.wait([asyncio.ensure_future(ctx.ask("Pay?", schema={}))])
             answer = done.exception() or done.result()
         elif swallower == "thread":
             answer = await asyncio.to_thread(swallow_in_thread, ctx)
         elif swallower == "converted":
             try:
-                answer = await ctx.ask("Pay?")
+                answer = await ctx.ask("Pay?", schema={})
             except Suspended as error:
                 raise RuntimeError("the tool has failed") from error
         else:
@@ -167,7 +167,7 @@ def test_reminders_are_sent_while_a_question_is_open(site):
 
         reminding = asyncio.create_task(remind())
         try:
-            return await ctx.ask("Go?")
+            return await ctx.ask("Go?", schema={})
         finally:
             reminding.cancel()
 
@@ -232,8 +232,8 @@ def test_a_falsy_otherwise_value_is_used_at_the_deadline(site, otherwise):
 def test_a_task_asks_more_than_64_questions(site, is_parallel):
     async def work(ctx, count):
         if is_parallel:
-            return await asyncio.gather(*(ctx.ask(str(number)) for number in range(count)))
-        return [await ctx.ask(str(number), name="next") for number in range(count)]
+            return await asyncio.gather(*(ctx.ask(str(number), schema={}) for number in range(count)))
+        return [await ctx.ask(str(number), name="next", schema={}) for number in range(count)]
 
     assert result_of(site.finish(site.submit(work, 70), int, patience_s=90)) == list(range(70))
 
@@ -268,7 +268,7 @@ def test_a_signal_is_not_lost_to_a_wait_that_has_timed_out(site):
                 async with ctx.timeout(60):
                     received.append(await ctx.wait_for_signal("message"))
             except TimeoutError:
-                received.append(await ctx.ask("Go on?"))
+                received.append(await ctx.ask("Go on?", schema={}))
         return received
 
     task_id = site.submit(work)

@@ -63,10 +63,10 @@ def test_a_long_asyncio_timeout_expires_during_a_suspension_and_at_once_in_later
 
     async def work(ctx, data):
         async def ask_thrice():
-            first = await limited(form, ctx.ask("First?"))
-            second = await limited(form, ctx.ask("Second?"))
+            first = await limited(form, ctx.ask("First?", schema={}))
+            second = await limited(form, ctx.ask("Second?", schema={}))
             await ctx.step("remind", lambda: reminders.append(1))
-            return [first, second, await limited(form, ctx.ask("Third?"))]
+            return [first, second, await limited(form, ctx.ask("Third?", schema={}))]
 
         return await (ctx.step("ask", ask_thrice) if is_in_step else ask_thrice())
 
@@ -86,7 +86,7 @@ def test_a_reminder_after_a_long_timeout_is_sent_once_while_the_question_stays_o
     reminders = []
 
     async def work(ctx, data):
-        question = asyncio.ensure_future(ctx.ask("Go?"))
+        question = asyncio.ensure_future(ctx.ask("Go?", schema={}))
         while not (await asyncio.wait([question], timeout=HOUR))[0]:
             await ctx.step("remind", lambda: reminders.append(1))
         return question.result()
@@ -103,7 +103,7 @@ def test_a_reminder_after_a_long_timeout_is_sent_once_while_the_question_stays_o
 def test_a_branch_that_polls_with_a_long_timeout_does_not_wake_the_task(site):
     async def work(ctx, data):
         polling = asyncio.ensure_future(limited("wait_for", asyncio.Event().wait()))
-        return [await ctx.ask("Go?"), polling.done()]
+        return [await ctx.ask("Go?", schema={}), polling.done()]
 
     question = shown_question(site, task_id := site.submit(work), "Go?")
     site.cluster.skip_time(2 * HOUR)

@@ -81,7 +81,7 @@ def test_an_argument_that_varies_does_not_repeat_the_call(site, kind):
         if kind == "child":
             found = await ctx.call(site.task(record, request))
         elif kind == "question":
-            found = await ctx.ask(request, name="approval")
+            found = await ctx.ask(request, name="approval", schema={})
         else:
             found = await getattr(ctx, kind)("send", record, request)
         await ctx.sleep(HOUR)
@@ -95,7 +95,7 @@ def test_a_question_without_await_still_suspends_the_task(site):
     passed = []
 
     async def work(ctx, data):
-        ctx.ask("Go?")
+        ctx.ask("Go?", schema={})
         passed.append(ctx.input)
         await ctx.step("go", int)
         ctx.save_checkpoint("gone")
@@ -128,7 +128,7 @@ def test_a_message_list_that_the_steps_change_does_not_disturb_the_replay(site):
         messages = []
         for turn in range(3):
             messages.append(await ctx.step("model", len, messages))
-            messages.append(await ctx.ask(f"Turn {turn}?"))
+            messages.append(await ctx.ask(f"Turn {turn}?", schema={}))
         return messages
 
     assert result_of(site.run(work, answers=str.lower)) == [0, "turn 0?", 2, "turn 1?", 4, "turn 2?"]
@@ -220,7 +220,7 @@ def test_a_function_that_skips_to_its_checkpoint_keeps_its_keyed_results(site):
         done = ctx.checkpoint or []
         for page in "abc"[len(done) :]:
             await ctx.step("fetch", calls.append, page, key=page)
-            done.append(await ctx.ask(f"Keep {page}?"))
+            done.append(await ctx.ask(f"Keep {page}?", schema={}))
             await ctx.save_checkpoint(done)
         return done
 

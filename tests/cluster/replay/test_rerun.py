@@ -63,7 +63,7 @@ async def nested(ctx, _):
 @agent.task
 async def asks(ctx, _):
     async with ctx.timeout(3600):
-        return await ctx.ask(CODE.get("prompt", "May I?"), name="may", match=None)
+        return await ctx.ask(CODE.get("prompt", "May I?"), name="may", match=None, schema={})
 
 
 @agent.task

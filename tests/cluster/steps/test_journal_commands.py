@@ -91,7 +91,7 @@ async def test_each_open_question_is_shown_and_can_be_answered_by_its_id(node: C
         first, second = (await fleet.reaches(task_id, "input_required")).questions
         shown = dict(await run("get", task_id))
         assert shown[f"question {first['id']}"] == 'List files? (schema {"type":"boolean"})'
-        assert shown[f"question {second['id']}"] == "Drop the\\ndatabase?"
+        assert shown[f"question {second['id']}"] == 'Drop the\\ndatabase? (schema {"type":"boolean"})'
         assert [(row[1], row[2]) for row in await run("steps", task_id)] == [
             ("List files?", "asked"),
             ("Drop the\\ndatabase?", "asked"),

@@ -76,7 +76,7 @@ async def test_an_answer_without_an_id_never_becomes_a_signal(shared):
         stop, seen = asyncio.create_task(ctx.wait_for_signal("stop")), []
         await ctx.now()
         for prompt in ("Amount?", "Account?"):
-            await ctx.ask(prompt)
+            await ctx.ask(prompt, schema={})
             seen.append(ctx.input)
         return [*seen, await stop]
 
@@ -84,12 +84,12 @@ async def test_an_answer_without_an_id_never_becomes_a_signal(shared):
         task = await started(fleet)
         assert task["waits_for"]["prompt"] == "Amount?"
         for answer in (5, 9000):
-            await fleet.client.give_input(task.id, answer)
-            await fleet.reaches(task.id, "input_required")
+            await fleet.client.give_input(task.id, answer, question=task["waits_for"]["id"])
+            task = await fleet.reaches(task.id, "input_required")
         with pytest.raises(ConflictError):
             await fleet.client.give_input(task.id, "again")
         await fleet.client.signal("stop", "now", task_id=task.id)
-        assert outcome(await fleet.client.wait(task.id, timeout_s=30)) == ([5, 9000, "now"], ["answer_without_id"])
+        assert outcome(await fleet.client.wait(task.id, timeout_s=30)) == ([5, 9000, "now"], [])
 
 
 async def test_no_signal_vanishes(shared):
@@ -132,7 +132,7 @@ async def test_a_retry_from_a_step_gets_a_signal_again_but_not_an_answer(shared,
 async def test_follow_starts_now_and_shows_the_questions_of_descendants(shared):
     async def job(ctx, depth):
         ctx.emit("old")
-        return await (ctx.call(sibling(ctx, "job", depth - 1)) if depth else ctx.ask("Refund?"))
+        return await (ctx.call(sibling(ctx, "job", depth - 1)) if depth else ctx.ask("Refund?", schema={}))
 
     async with strict(shared, job) as fleet, asyncio.timeout(30):
         task, seen = await fleet.reaches((await fleet.client.submit(fleet.task("job", 2))).id, "waiting"), []
@@ -310,11 +310,11 @@ async def test_a_task_suspends_while_it_holds_its_own_wrapped_semaphore(shared, 
 
         async def block(name):
             async with limit.slot():
-                return await ctx.ask(name)
+                return await ctx.ask(name, schema={})
 
         async def acquire(name):
             await limit.semaphore.acquire()
-            answer = await ctx.ask(name)
+            answer = await ctx.ask(name, schema={})
             limit.semaphore.release()
             return answer
 
@@ -380,7 +380,7 @@ async def test_an_effect_that_is_interrupted_after_its_question_is_in_doubt(shar
 
     async def job(ctx, data):
         async def send():
-            sent.append(await ctx.ask("Send?"))
+            sent.append(await ctx.ask("Send?", schema={}))
             if len(sent) == 1:
                 raise ConnectionError
 

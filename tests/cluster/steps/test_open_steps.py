@@ -104,9 +104,9 @@ def test_a_task_can_ask_between_opening_and_closing_a_step(site):
         step = await ctx.open_step("tool")
         if not step.is_recorded:
             with pytest.raises(RuntimeError, match=r"step\.inside"):
-                await ctx.ask("Allowed?")
+                await ctx.ask("Allowed?", schema={})
             with step.inside():
-                answer = await ctx.ask("Allowed?")
+                answer = await ctx.ask("Allowed?", schema={})
             await step.close(answer)
         await ctx.sleep(HOUR)
         return step.result

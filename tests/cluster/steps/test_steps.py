@@ -262,7 +262,7 @@ async def test_a_question_in_a_task_group_does_not_cut_off_a_step(shared: Cluste
     async def work(ctx, data):
         async def ask():
             await begun.wait()
-            return await ctx.ask("ok?")
+            return await ctx.ask("ok?", schema={})
 
         async with asyncio.TaskGroup() as group:
             first, second = group.create_task(ctx.step("paid", paid)), group.create_task(ask())

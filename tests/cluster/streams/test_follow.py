@@ -119,7 +119,9 @@ async def test_parallel_questions_are_asked_and_closed_while_another_branch_runs
     release = asyncio.Event()
 
     async def ask_two(ctx: Context, _: None) -> list[Any]:
-        return list(await asyncio.gather(ctx.ask("A?"), ctx.ask("B?"), ctx.step("work", release.wait, match=None)))
+        return list(
+            await asyncio.gather(ctx.ask("A?", schema={}), ctx.ask("B?", schema={}), ctx.step("work", release.wait, match=None))
+        )
 
     async with fleet_of(single, ask_two) as fleet:
         task = await fleet.client.submit(fleet.task("ask_two"))
@@ -252,7 +254,7 @@ async def test_a_follower_resumes_on_another_node_and_after_a_leader_change() ->
                 ctx.emit(word, kind="word")
                 ctx.emit(word)
 
-        return (await asyncio.gather(ctx.step("say", say, match=None), ctx.ask("Done?")))[1]
+        return (await asyncio.gather(ctx.step("say", say, match=None), ctx.ask("Done?", schema={})))[1]
 
     with small_cluster(3) as cluster:
         leader, first, second = roles(cluster)

@@ -118,7 +118,7 @@ def test_a_waiting_task_gets_a_new_priority_and_keeps_waiting(site):
     assert (changed["priority"], changed.status, changed.questions) == (7, "input_required", task.questions)
     with pytest.raises(ConflictError, match="reschedule ID --priority"):
         site.client.reschedule(task.id)
-    assert result_of(site.finish(task.id, {"Publish?": 1})) == [1]
+    assert result_of(site.finish(task.id, {"Publish?": True})) == [True]
     with pytest.raises(ConflictError, match="retry ID --from-step"):
         site.client.reschedule(task.id, priority=1)
 
@@ -284,10 +284,22 @@ def test_approve_refuses_to_guess(site):
 
     site.serve(asks, asks_twice)
     two, text = site.submit(asks_twice), site.submit(asks, {"type": "string"})
-    for task_id, words in ((two, "2 open questions"), (text, "does not take true or false")):
+    for task_id, words in ((two, "--question ID"), (text, "does not take true or false")):
         site.reach(task_id, "input_required")
         assert words in str(command(site, "approve", task_id).exception)
         assert site.client.get(task_id).status == "input_required"
+
+
+def test_approve_needs_the_id_of_a_second_question(site):
+    async def asks_again(ctx, data):
+        return [await ctx.ask("Refund?"), await ctx.ask("Delete?")]
+
+    task = site.reach(site.submit(asks_again), "input_required")
+    assert command(site, "approve", task.id).exit_code == 0
+    [second] = site.reach(task.id, "input_required").questions
+    assert f"--question ID:\n{second['id']}: Delete?" in str(command(site, "approve", task.id).exception)
+    assert command(site, "deny", task.id, "--question", str(second["id"])).exit_code == 0
+    assert result_of(site.finish(task.id)) == [True, False]
 
 
 def test_a_piped_submit_shows_the_result_on_standard_error(site):

@@ -111,7 +111,7 @@ async def test_running_tasks_finish_on_a_full_node(small):
 
     async def parent(ctx, data):
         signalled = await ctx.wait_for_signal("go")
-        answered = await ctx.ask("How much?")
+        answered = await ctx.ask("How much?", schema={})
         stepped = await ctx.step("double", lambda: 2 * answered)
         return await ctx.call(fleet.task("child", signalled + stepped))
 

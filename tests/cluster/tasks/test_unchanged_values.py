@@ -94,18 +94,12 @@ def test_a_client_rejects_nan_and_infinity_and_names_the_field(client: Client, s
 
 
 @pytest.mark.parametrize(
-    ("task_type", "result", "places"),
-    [
-        ("score", {"runs": [{"loss": 0.5}, {"loss": None}], "best": None}, "nan at /runs/1/loss, -inf at /best"),
-        ("isolated_score", {"runs": [{"loss": 0.5}, {"loss": None}], "best": None}, "nan at /runs/1/loss, -inf at /best"),
-        ("typed_score", {"loss": None}, "inf at /loss"),
-    ],
+    ("task_type", "place"), [("score", "/runs/1/loss"), ("isolated_score", "/runs/1/loss"), ("typed_score", "/loss")]
 )
-def test_a_task_that_returns_nan_completes_with_a_warning(client: Client, task_type: str, result: Any, places: str) -> None:
+def test_a_task_that_returns_nan_fails_and_names_the_field(client: Client, task_type: str, place: str) -> None:
     task = client.submit(Task(task_type), wait=True, timeout_s=60)
-    (warning,) = task.warnings
-    assert (task.status, task.result, warning["code"]) == ("completed", result, "result_not_finite")
-    assert places in warning["message"]
+    assert (task.status, task.error["code"], task["attempts"]) == ("failed", "result_not_json", 1)
+    assert f"result at {place}: JSON does not allow the number" in task.error["message"]
 
 
 def test_a_checkpoint_keeps_nan_and_a_child_with_nan_is_refused(client: Client) -> None:
@@ -116,9 +110,8 @@ def test_a_checkpoint_keeps_nan_and_a_child_with_nan_is_refused(client: Client) 
 
 
 def test_the_test_environment_treats_nan_as_a_cluster_does() -> None:
-    environment = TaskEnvironment()
-    assert environment.run(score, None)["best"] is None
-    assert [warning["code"] for warning in environment.warnings] == ["result_not_finite"]
+    with pytest.raises(NotJsonError, match="result at /runs/1/loss"):
+        TaskEnvironment().run(score, None)
     environment = TaskEnvironment()
     with pytest.raises(RuntimeError):
         environment.run(resume, None)

@@ -6,6 +6,8 @@ import { cut } from "../replay/error-parts.ts";
 import { refusal } from "../replay/failures.ts";
 
 export const REJECTION = "\n\nThe last answer was not accepted: ";
+/** The schema of a question that has none. Any text, even "no", would be true in `if (await ctx.ask(...))`. */
+export const YES_OR_NO = { type: "boolean" };
 const ISSUES_CHARACTERS_MAX = 300;
 /** The keywords that the cluster accepts with any value (docs/guides/approvals.md). */
 const KEYWORDS = "type required minLength maxLength minItems maxItems minimum maximum title description default examples".split(

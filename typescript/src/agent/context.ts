@@ -20,7 +20,7 @@ import { refusal } from "../replay/failures.ts";
 import type { Entry, Write } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
-import { askUntilValid, formSchemaOf, isLibrarySchema } from "./answers.ts";
+import { askUntilValid, formSchemaOf, isLibrarySchema, YES_OR_NO } from "./answers.ts";
 import { type SessionChanges, TurnSession } from "./session.ts";
 import { withSpan } from "./spans.ts";
 import type { LogLevel } from "./updates.ts";
@@ -39,7 +39,10 @@ export interface ChildOptions extends CallOptions {
 export interface AskOptions extends CallOptions {
   /** Identifies the question. A chat page sees only those whose name starts with `ui:`. */
   name?: string;
-  /** The schema that the answer must match: a JSON Schema, or a schema that converts to one, such as Zod's. */
+  /**
+   * The schema that the answer must match: a JSON Schema, or a schema that converts to one, such as Zod's. Without it, the answer
+   * must be true or false. `{}` accepts any JSON value.
+   */
   schema?: object;
 }
 
@@ -175,9 +178,9 @@ export class Context {
   /** Asks a person, and returns the answer. While the task waits, the agent can use its slot for other tasks. */
   ask<Answer = unknown>(prompt: string, options: AskOptions = {}): Promise<Answer> {
     checkNames("ask", options, [...CALL, "name", "schema"]);
-    const { schema } = options;
+    const { schema = YES_OR_NO } = options;
     if (!isLibrarySchema(schema)) return this.#ask(prompt, options, schema);
-    const formSchema = formSchemaOf(schema);
+    const formSchema = formSchemaOf(schema) ?? {};
     const answer = askUntilValid(
       schema,
       (remark) => this.#ask(prompt, options, formSchema, remark),

@@ -1,6 +1,6 @@
 // Plays the cluster and the people for one task and its children, while the real engine runs their attempts.
 
-import { REJECTION } from "../agent/answers.ts";
+import { REJECTION, YES_OR_NO } from "../agent/answers.ts";
 import { Attempt } from "../agent/attempt.ts";
 import { Channel, type Report } from "../agent/channel.ts";
 import { type Handler, Lost, Runner } from "../agent/runner.ts";
@@ -184,6 +184,7 @@ export class Simulation {
       if (!question?.prompt || this.#offered.has(question)) continue;
       this.#offered.add(question);
       const answer = await answerTo(question, this.#script);
+      checkAnswer(question, answer);
       const isOpen = steps.rows.get(idOf(row))?.status === "asked";
       if (answer !== undefined && isOpen) steps.answer(row, decode(encode(answer, "the answer", this.#link)));
     }
@@ -240,6 +241,16 @@ export class Simulation {
     const afterOneTurn = new Promise<boolean>((resolve) => setImmediate(resolve, false));
     return Promise.race([this.#changed.promise.then(() => true), afterOneTurn]);
   }
+}
+
+/** Throws for an answer that the cluster would reject for a yes-or-no question. Other schemas are not checked. */
+function checkAnswer({ prompt, schema }: wire.Question, answer: unknown): void {
+  const isYesOrNo = JSON.stringify(schema) === JSON.stringify(YES_OR_NO);
+  if (!isYesOrNo || answer === undefined || typeof answer === "boolean") return;
+  throw new TypeError(
+    `the answer to ${JSON.stringify(prompt)} must be true or false, got ${JSON.stringify(answer)}. To accept other answers, ` +
+      'ask with a schema, as in { schema: { type: "string" } }',
+  );
 }
 
 function answerTo(question: wire.Question, { answers = {} }: Script): unknown {

@@ -1,13 +1,9 @@
-"""Converts a task function's return value into the outcome of its attempt.
-
-A NaN or infinity in the result does not fail the task, because the work has already been done and paid for. Other programs read
-the result as plain JSON, so these numbers become null, and the task gets a warning that lists where they were.
-"""
+"""Converts a task function's return value into the outcome of its attempt."""
 
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runner.outcome import Ended
@@ -20,21 +16,16 @@ from taskquorum.common.protocol import OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
 
-PLACES_NAMED_MAX: Final = 5
-
 
 async def completed(state: AttemptState, result: Any) -> Ended:
     """Returns the outcome of an attempt whose function has returned `result`.
 
     Raises:
-        NotJsonError: The result contains a value that cannot be stored as JSON.
+        NotJsonError: The result contains a value that cannot be stored as JSON, such as NaN or infinity.
         TooLargeError: The result is too large. A returned `Dag` cannot be offloaded to a blob, because the cluster must read it.
     """
     value, bytes_max = (result.to_wire(), PAYLOAD_BYTES_MAX) if isinstance(result, Dag) else (result, OFFLOADED_BYTES_MAX)
-    lost: list[tuple[float, str]] = []
-    raw = encode_bounded(value, "result", bytes_max, lambda number, place: lost.append((number, place)))
-    if lost:
-        await _warn(state, "result_not_finite", _describe(lost))
+    raw = encode_bounded(value, "result", bytes_max)
     if loss := value_losses.of_json(value, raw, "the result"):
         await _warn(state, value_losses.CODE, loss)
     ended = Ended({"status": "completed"}, raw)
@@ -46,12 +37,6 @@ async def completed(state: AttemptState, result: Any) -> Ended:
         else:
             await _warn(state, "session_not_changed", "the task is a fork, so its changes to the session were dropped")
     return ended
-
-
-def _describe(lost: list[tuple[float, str]]) -> str:
-    named = ", ".join(f"{number} at {place:.150}" if place else f"{number}" for number, place in lost[:PLACES_NAMED_MAX])
-    more = f" and {len(lost) - PLACES_NAMED_MAX:,} more" if len(lost) > PLACES_NAMED_MAX else ""
-    return f"the result has null in place of {named}{more}, because JSON has no NaN or infinity. Return None or a string instead"
 
 
 async def _warn(state: AttemptState, code: str, message: str) -> None:

@@ -14,13 +14,13 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from taskquorum.agent.step_errors.error_details import slots
-from taskquorum.common.secret_arguments import MaskedCommand
+from taskquorum.common.secret_arguments import secrets_in, without_arguments
 from taskquorum.common.secret_values import known_secrets, without_credentials, without_url_passwords
 
 _ERRORS_MAX: Final = 100
 _DEPTH_MAX: Final = 40
 _ARGUMENT_LENGTH_MIN: Final = 6
-"""A shorter secret of a command is masked only in the command itself. Masking it everywhere would garble the command's output."""
+"""A shorter secret of a command is not masked in the command's output, because that would garble the output."""
 
 
 def mask_keys(error: BaseException) -> None:
@@ -65,9 +65,9 @@ def _command_of(error: BaseException) -> Any:
 
 
 def _mask_command(error: BaseException) -> None:
-    """Masks the command of a `subprocess` error, from which that error builds its message."""
+    """Removes the arguments from the command of a `subprocess` error, from which it builds its message."""
     if command := _command_of(error):
-        shown = MaskedCommand(command).command
+        shown = without_arguments(command)
         vars(error)["cmd"] = shown
         error.args = tuple(shown if argument is command else argument for argument in error.args)
 
@@ -81,12 +81,9 @@ class KeyMask:
         """Each container and its masked form by id. Containers may be shared or contain themselves."""
 
     def add_command(self, command: Any) -> None:
-        """Also masks the secrets of a command, which its output and the messages of other errors can repeat."""
-        masked = MaskedCommand(command)
-        if masked.command == command:
-            return
-        found = {secret: "***" for secret in masked.secrets if len(secret) >= _ARGUMENT_LENGTH_MIN}
-        found[str(command)] = str(masked.command)
+        """Also masks a command and its secrets, which its output and the messages of other errors can repeat."""
+        found = {secret: "***" for secret in secrets_in(command) if len(secret) >= _ARGUMENT_LENGTH_MIN}
+        found[str(command)] = str(without_arguments(command))
         found |= self._replacements
         self._replacements = {text: found[text] for text in sorted(found, key=len, reverse=True)}
 

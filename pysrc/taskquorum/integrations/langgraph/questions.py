@@ -41,9 +41,9 @@ def _ask(ctx: Context, interrupt: object) -> Any:
     value = interrupt.value
     schema = interrupt.response_schema
     prompt = value if isinstance(value, str) else json.dumps(to_jsonable_python(value, fallback=str), ensure_ascii=False)
-    supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else None
+    supported = _supported(schema, schema.get("$defs", {}), 0) if isinstance(schema, dict) else {}
     # The interrupt is saved in a checkpoint, so its id is the same in a replay. The id is therefore enough to match the question.
-    return ctx.ask(prompt or "Continue?", key=interrupt.id, schema=supported or None, match=noted(prompt, match=interrupt.id))
+    return ctx.ask(prompt or "Continue?", key=interrupt.id, schema=supported, match=noted(prompt, match=interrupt.id))
 
 
 def _supported(schema: Any, definitions: dict[str, Any], depth: int) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from taskquorum.agent.step_inputs.digests import BRANCH, differing
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
 from taskquorum.common.session_ranges import digest_of
 from taskquorum.common.task_history import TaskHistory
+from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 from taskquorum.testing.step_retry import restore_last_error
 from taskquorum.testing.step_store import StepStore
 
@@ -111,6 +112,10 @@ class Records:
             may_be_default = "otherwise" in before and before["otherwise"] == row.get("result") and not row.get("answered_by")
             if may_be_default and ("otherwise" not in now or now["otherwise"] != before["otherwise"]):
                 return False
+            # Earlier releases recorded no schema for a yes-or-no question.
+            was_yes_or_no = before.get("schema") is None and suits_yes_or_no(row.get("result"))
+            if was_yes_or_no and now.get("schema") == YES_OR_NO:
+                before = before | {"schema": YES_OR_NO}
             return all((before.get(name) or None) == (now.get(name) or None) for name in ("prompt", "schema"))
         if call.kind == "effect" and call.fingerprint != entry.notes.get("fingerprint"):
             return False

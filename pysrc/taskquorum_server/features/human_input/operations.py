@@ -8,13 +8,14 @@ import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.yes_or_no import question_id_needed
 from taskquorum.errors import ConflictError, ProblemError, StaleEpochError
 from taskquorum_server.auth.permissions import SUBMITS
-from taskquorum_server.features.human_input.questions import OpenQuestions, checked_value, open_questions
+from taskquorum_server.features.human_input.questions import OpenQuestions, check_answer, checked_value, open_questions
 from taskquorum_server.features.tasks.operations import readable_task
 from taskquorum_server.features.tasks.transitions import task_state
 from taskquorum_server.features.tasks.wait import unknown_task
-from taskquorum_server.http import json_schema, problems, reads
+from taskquorum_server.http import problems, reads
 from taskquorum_server.http.call import checked_task_id
 from taskquorum_server.http.caller import Caller, until
 from taskquorum_server.node import commands as cmd
@@ -41,9 +42,9 @@ class QuestionOperations:
         """Answers one question with a JSON value, and returns the task's new status.
 
         The value is checked against that question's schema, and is never applied to another question. `question` is the
-        question's id, which defaults to the one in `waits_for`. `epoch` is the task's epoch when the question was read. `by` is
-        the name of the person, which is recorded together with the caller's token. If the token comes from a sign-in, the
-        person's verified name is recorded instead of `by`.
+        question's id, which is needed once the task has asked a second question. `epoch` is the task's epoch when the question
+        was read. `by` is the name of the person, which is recorded together with the caller's token. If the token comes from
+        a sign-in, the person's verified name is recorded instead of `by`.
         """
         caller.require(SUBMITS)
         task_id = checked_task_id(task_id)
@@ -59,11 +60,14 @@ class QuestionOperations:
             raise _with_winner(StaleEpochError(detail, field="epoch"), task)
         command = cmd.GiveInput(task_id, task.epoch, answer)
         if task.waits_for is not UNSET:
-            if bytes(task.waits_for.schema) != b"null":
-                json_schema.check(bytes(task.waits_for.schema), bytes(answer))
             if task.first_epoch is not UNSET:
+                # While a task is suspended, each epoch shows one question, so the epoch identifies that question too.
+                is_named_by_epoch = epoch is not None and task.status == "input_required"
                 command.question = task.waits_for.id
-                command.is_unnamed = question is None
+                command.is_unnamed = question is None and not is_named_by_epoch
+            if command.is_unnamed and task.questions_asked > 1:
+                raise question_id_needed(task.questions_asked)
+            check_answer(task.waits_for.schema, answer)
         elif question is not None:
             detail = (
                 f"the task has no open question {question}; it may have been answered or withdrawn. Read the task again to "
@@ -108,6 +112,7 @@ class _AskingTask(msgspec.Struct):
     epoch: int
     status: str = ""
     waits_for: _Question | UnsetType = UNSET
+    questions_asked: int = 0
     answered_by: dict[str, str | None] | None = None
     first_epoch: int | UnsetType = UNSET
     """The task's epoch when the question was asked. An answer may name this epoch or any later one. Only questions that were

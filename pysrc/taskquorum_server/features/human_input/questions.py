@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Raw
 
+from taskquorum.common.yes_or_no import YES_OR_NO, not_yes_or_no, suits_yes_or_no
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._native import ANSWER_BYTES_MAX, StateReader
 from taskquorum_server.features.human_input.answers import Question
@@ -93,6 +94,22 @@ def checked_question(body: QuestionBody, at: str) -> cmd.Ask:
     if body.deadline is not UNSET:
         question.deadline_wall_us = wall_us(body.deadline)
     return question
+
+
+def add_default_schema(question: cmd.Ask) -> None:
+    """Makes a question for a person a yes-or-no question, unless its schema or its `otherwise` allows other answers."""
+    otherwise = None if question.otherwise is None else msgspec.json.decode(question.otherwise)
+    if question.schema is None and not question.signal and suits_yes_or_no(otherwise):
+        question.schema = Raw(msgspec.json.encode(YES_OR_NO))
+
+
+def check_answer(schema: Raw, answer: Raw) -> None:
+    """Raises ProblemError if the answer does not match its question's schema, which is `null` if any answer is allowed."""
+    parsed = msgspec.json.decode(schema)
+    if parsed == YES_OR_NO and bytes(answer) not in (b"true", b"false"):
+        raise not_yes_or_no(bytes(answer).decode())
+    if parsed is not None:
+        json_schema.check(bytes(schema), bytes(answer))
 
 
 def checked_value(body: bytes) -> Raw:

@@ -19,9 +19,9 @@ ROUTES: Final = (
         permission=WORKS,
     ),
     route(
-        "answer_task", "POST", "/tasks/{id}/input", handlers.give_input, "Answer a task's question with any JSON value",
+        "answer_task", "POST", "/tasks/{id}/input", handlers.give_input, "Answer a task's question",
         "tasks", {200: TaskState}, query=queries(
-            query.integer("question", 1, (1 << 53) - 1, "The question's id. Defaults to the question shown in `waits_for`."),
+            query.integer("question", 1, (1 << 53) - 1, "The question's id. Needed once the task has asked a second question."),
             query.integer("epoch", 0, (1 << 32) - 1, "The task's epoch when the question was read."),
             query.text("by", 60, "The name of the person who answers. With a token from a sign-in, it is ignored."),
         ), body=Any, body_required=True, permission=SUBMITS,

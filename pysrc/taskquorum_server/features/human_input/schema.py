@@ -14,6 +14,9 @@ class QuestionBody(Struct, forbid_unknown_fields=True, kw_only=True):
 
     A question has a `prompt` and optionally a `schema` for the answer. A wait has a `signal`. If there is no answer by the
     `deadline`, the task continues with the value of `otherwise`, or fails with `input_timeout` if that is not set.
+
+    A step's question without a `schema` accepts only true or false, unless `otherwise` is a value of another type. The schema
+    `{}` accepts any JSON value, and so does a question without a `schema` that is sent to `/suspend`.
     """
 
     name: Annotated[str, Meta(max_length=255)] = ""

@@ -99,7 +99,7 @@ def record(call: Call) -> None:
     if (usual := records.UsualRecords.of(call.request.body, task_id)) is not None:
         call.propose_all(usual, on_applied, call.fail)
         return
-    command = records.command_of(task_id, call.decode(_record))
+    command = records.command_of(call.node, task_id, call.decode(_record))
     call.propose_all((command,), on_applied, call.fail)
 
 
@@ -129,7 +129,7 @@ def _record_each(call: Call) -> None:
         if item.agent_id != agent_id:
             raise InvalidError("agent_id must equal the id in the path", field=f"/items/{index}/agent_id")
         try:
-            commands[index] = records.command_of(item.task_id.lower(), item)
+            commands[index] = records.command_of(call.node, item.task_id.lower(), item)
         except ProblemError:
             continue
 

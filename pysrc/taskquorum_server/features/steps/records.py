@@ -6,14 +6,15 @@ from typing import Any
 
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import JSON_DEPTH_MAX
+from taskquorum.common.protocol import JSON_DEPTH_MAX, SAFE_DEFAULTS_VERSION
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._http import scan_json
 from taskquorum_server._native import ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, TASK_NOTES_BYTES_MAX, step_commands
 from taskquorum_server.features.agents.commands import bounded
-from taskquorum_server.features.human_input.questions import checked_question
+from taskquorum_server.features.human_input.questions import add_default_schema, checked_question
 from taskquorum_server.features.steps.schema import CallFields, EntryFields, RecordBody, StepIdentity, StepRecord
 from taskquorum_server.node import commands as cmd
+from taskquorum_server.node.node import Node
 from taskquorum_server.node.units import wall_us
 from taskquorum_server.process.turns import paced
 
@@ -46,8 +47,12 @@ class UsualRecords(cmd.LazyCommands):
         return self._text
 
 
-def command_of(task_id: str, body: RecordBody) -> cmd.RecordSteps:
+def command_of(node: Node, task_id: str, body: RecordBody) -> cmd.RecordSteps:
     steps = [record_of(step, f"/steps/{position}") for position, step in enumerate(paced(body.steps))]
+    for step in steps:
+        # Agents of the previous release expect any answer, so the default starts only once the upgrade has finished.
+        if step.question is not None and node.has_machine_version(SAFE_DEFAULTS_VERSION):
+            add_default_schema(step.question)
     notes = task_notes(body.notes)
     warnings = [cmd.Warning(one.code, message=one.message) for one in body.warnings]
     return cmd.RecordSteps(

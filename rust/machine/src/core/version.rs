@@ -58,8 +58,9 @@ const CUSTOMERS_VERSION: u32 = 13;
 /// It chooses a task's devices, moves no attempt during an effect, and counts a bidder's outstanding awards.
 /// A task can await a graph, a failed child's step names its root cause, and a planner repeats its last step after a refusal.
 const FLEET_VERSION: u32 = 14;
-/// First machine version in which `shares.budgets` never counts automatic budgets.
-const DEFAULTS_VERSION: u32 = 15;
+/// First machine version in which `shares.budgets` never counts automatic budgets, and a task that is cancelled between two
+/// attempts can clean up.
+const SAFE_DEFAULTS_VERSION: u32 = 15;
 
 impl Machine {
     pub(crate) fn knows_protected_claims(&self) -> bool {
@@ -139,7 +140,11 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn exempts_automatic_budgets(&self) -> bool {
-        self.machine.meta().machine_version >= DEFAULTS_VERSION
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn cleans_up_between_attempts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 
     pub(crate) fn bounds_sessions(&self) -> bool {

@@ -96,9 +96,7 @@ impl ApplyContext<'_> {
         let keeps_backoff = state.keeps_constraints();
         row.epoch += 1;
         row.failures += 1;
-        if let Some(steps) = &mut row.steps {
-            // The function has ended with an error, so its cleanup code has already run. If the task is cancelled later, it needs
-            // no extra attempt to clean up.
+        if let Some(steps) = row.steps.as_mut().filter(|_| !state.cleans_up_between_attempts()) {
             steps.may_clean_up = false;
         }
         row.retry_count += 1;
@@ -176,6 +174,8 @@ impl ApplyContext<'_> {
         let devices = std::mem::take(&mut row.devices);
         if let Some(steps) = &mut row.steps {
             steps.open_effects = 0;
+            // The task may be cancelled before its next attempt. If no attempt follows, `end_function` resets this.
+            steps.may_clean_up |= steps.has_entries() && state.cleans_up_between_attempts();
         }
         if !row.cancel_requested {
             row.grace_until_cluster_us = 0;

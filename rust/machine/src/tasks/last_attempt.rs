@@ -1,4 +1,4 @@
-//! Gives a task that is cancelled while suspended one last attempt, in which its function can clean up.
+//! Gives a task that is cancelled between two attempts one last attempt, in which its function can clean up.
 //!
 //! The task ends as cancelled within the grace period, whether or not an agent takes it and regardless of budgets, quotas and
 //! pauses (invariants.md: cancelled-task-ends). It goes through the queue like any other task, so the attempt has the resources
@@ -11,8 +11,8 @@ use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::steps::rows::{end_function, require_label};
 use crate::tasks::task::status_of;
 
-/// Returns whether a cancelled task that is not on an agent should run once more, so that its suspended function can clean up. A
-/// parked task never does, because running it crashes agents.
+/// Returns whether a cancelled task that is not on an agent should run once more, so that its function can clean up. A parked
+/// task never does, because running it crashes agents.
 pub(super) fn deserves_last_attempt(row: &TaskRow) -> bool {
     status_of(row) != Status::Parked && row.steps.as_ref().is_some_and(|steps| steps.may_clean_up)
 }

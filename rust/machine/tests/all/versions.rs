@@ -211,6 +211,16 @@ fn an_old_log_tries_only_one_idle_agent_for_a_suspected_task() {
     assert!(last_output(12, lines).starts_with("> assigned"));
 }
 
+#[test]
+fn an_old_log_gives_no_last_attempt_between_two_attempts() {
+    for ending in ["fail job", "lose a"] {
+        let lines =
+            format!("agent a | submit job | assign job a | record job ; book completed | {ending} | cancel job grace_ms=5000");
+        assert!(last_output(14, &format!("{lines} | show job")).starts_with("> cancelled"), "{ending}");
+        assert!(last_output(15, &format!("{lines} | show job")).starts_with("> ready"), "{ending}");
+    }
+}
+
 /// Version 11 did not track children's effects. If a task that started a child under version 11 runs again after an upgrade, all
 /// of its effects are in doubt.
 #[test]

@@ -162,6 +162,7 @@ pub fn task_questions(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>
 ///
 /// `named` is the question id given with the answer, if any. `waits_for` is absent if that question is not open. `first_epoch` is
 /// present only for a question that was recorded as a step, and is the earliest epoch in which the client could have read it.
+/// Such a question also comes with `questions_asked`, which counts the task's questions for a person.
 pub fn task_question(rows: &dyn StateRead, id: TaskId, named: Option<u64>) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let mut out = Vec::new();
@@ -177,6 +178,7 @@ pub fn task_question(rows: &dyn StateRead, id: TaskId, named: Option<u64>) -> Re
         } else if let Some(open) = entry {
             object.raw("waits_for", &of_entry(rows, id, open)?);
             object.number("first_epoch", if open.id == dialogue.shown_id { dialogue.shown_epoch } else { task.epoch }.into());
+            object.number("questions_asked", dialogue.questions_asked.into());
         } else {
             last_answerer(&mut object, rows, id, &task, named)?;
         }

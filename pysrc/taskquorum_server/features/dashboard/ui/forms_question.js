@@ -55,12 +55,38 @@ export function questionForm(taskId, question, epoch) {
 }
 
 /**
+ * A boolean schema with a title or a description gets the ordinary form, which shows them.
+ * @param {unknown} schema
+ */
+const isYesOrNo = (schema) => JSON.stringify(schema) === '{"type":"boolean"}';
+
+/**
+ * Returns a control with two buttons, each of which sends its answer at once.
+ * @param {() => void} submit
+ * @returns {ReturnType<typeof schemaControl>}
+ */
+function yesOrNo(submit) {
+  /** @type {string | undefined} */
+  let pressed;
+  /** @type {(text: string, json: string) => Element} */
+  const answer = (text, json) =>
+    button(text, () => {
+      pressed = json;
+      submit();
+      pressed = undefined; // The Enter key in the field for the name must not send this answer again.
+    });
+  const node = h("div.form-field", null, h("div.form-choices", null, answer("Yes", "true"), answer("No", "false")));
+  return { node, read: () => pressed };
+}
+
+/**
  * @param {string} key
  * @param {unknown} schema
  * @param {(json: string, by: string) => Promise<unknown>} post
  */
 function answerForm(key, schema, post) {
-  const fields = schemaControl(schema, "Answer");
+  const buttons = isYesOrNo(schema) ? yesOrNo(() => form.requestSubmit()) : null;
+  const fields = buttons ?? schemaControl(schema, "Answer");
   let shown = fields;
   const name = h("input", { maxlength: 60, autocomplete: "name", dir: "auto", value: localStorage.getItem(NAME) ?? "" });
   const send = h("button.main", { type: "submit" }, "Send answer");
@@ -69,7 +95,8 @@ function answerForm(key, schema, post) {
   const who = person
     ? h("p.muted", null, "You answer as ", h("bdi", null, person), ".")
     : h("label.form-field", null, "Your name", name);
-  const footer = h("div.form-footer", null, who, send, schema !== null && toggle);
+  const footer = h("div.form-footer", null, who, !buttons && [send, schema !== null && toggle]);
+  /** @type {HTMLFormElement} */
   const form = h(
     "form.form-fields",
     { key, "data-keep": true, "aria-label": "Answer the question", onsubmit, onkeydown, oninput },
