@@ -55,7 +55,7 @@ async function program(ledger: Ledger, ctx: Context, { body, signals }: Program)
         );
       if (op === "sleep") see((await ctx.sleep(node.ms, { signal })) ?? "");
       if (op === "child") see(await ctx.call("child", { task, input, node }, { signal }));
-      if (op === "ask") see(await ctx.ask(input, { signal }));
+      if (op === "ask") see(await ctx.ask(input, { schema: {}, signal }));
       if (op === "signal") see(await ctx.waitForSignal("s", { signal }));
       if (op === "signal") received++;
     } catch (error) {
