@@ -139,13 +139,24 @@ def test_a_nested_form_shows_each_error_beside_its_field(client: Client, page: W
     }  # fmt: skip
 
 
+def test_a_double_click_does_not_answer_the_next_question(client: Client, page: Watched) -> None:
+    first, second = ask(client, "Refund it?"), ask(client, "Delete it?")
+    page.open("inbox")
+    page.page.get_by_role("button", name="Yes", exact=True).first.click()
+    page.page.get_by_text("Refund it?").wait_for(state="detached")
+    page.page.get_by_role("button", name="Yes", exact=True).dispatch_event("click", {"detail": 2})
+    page.page.get_by_role("button", name="No", exact=True).click()
+    assert [client.wait(task_id).result for task_id in (first, second)] == [True, False]
+
+
 def test_the_slower_person_is_told_who_answered(client: Client, page: Watched) -> None:
     task_id = ask(client, "Ship it?")
     page.open("inbox")
-    page.page.get_by_label("No", exact=True).check()
+    no = page.page.get_by_role("button", name="No", exact=True)
+    no.hover()
     client.give_input(task_id, True, by=MARKUP)
     page.see(f"{MARKUP} has answered this question.")
-    send(page)
+    no.click()
     page.see(f"{MARKUP} answered first, so your answer was not used.")
     page.see("is waiting for an answer")
     assert client.wait(task_id).result is True

@@ -62,21 +62,23 @@ const isYesOrNo = (schema) => JSON.stringify(schema) === '{"type":"boolean"}';
 
 /**
  * Returns a control with two buttons, each of which sends its answer at once.
+ * @param {() => void} begin Called when the pointer reaches the buttons.
  * @param {() => void} submit
  * @returns {ReturnType<typeof schemaControl>}
  */
-function yesOrNo(submit) {
+function yesOrNo(begin, submit) {
   /** @type {string | undefined} */
   let pressed;
   /** @type {(text: string, json: string) => Element} */
   const answer = (text, json) =>
-    button(text, () => {
+    button(text, (/** @type {MouseEvent} */ click) => {
+      if (click.detail > 1) return; // The second click of a double click may have landed on the next question.
       pressed = json;
       submit();
       pressed = undefined; // The Enter key in the field for the name must not send this answer again.
     });
-  const node = h("div.form-field", null, h("div.form-choices", null, answer("Yes", "true"), answer("No", "false")));
-  return { node, read: () => pressed };
+  const choices = h("div.form-choices", { onpointerenter: begin }, answer("Yes", "true"), answer("No", "false"));
+  return { node: h("div.form-field", null, choices), read: () => pressed };
 }
 
 /**
@@ -85,7 +87,8 @@ function yesOrNo(submit) {
  * @param {(json: string, by: string) => Promise<unknown>} post
  */
 function answerForm(key, schema, post) {
-  const buttons = isYesOrNo(schema) ? yesOrNo(() => form.requestSubmit()) : null;
+  const beginDraft = () => form.toggleAttribute("data-draft", true);
+  const buttons = isYesOrNo(schema) ? yesOrNo(beginDraft, () => form.requestSubmit()) : null;
   const fields = buttons ?? schemaControl(schema, "Answer");
   let shown = fields;
   const name = h("input", { maxlength: 60, autocomplete: "name", dir: "auto", value: localStorage.getItem(NAME) ?? "" });
@@ -123,7 +126,7 @@ function answerForm(key, schema, post) {
     // would be lost if a redraw restored it before the browser left.
     if (draft === null || hasDraft(key)) return;
     sessionStorage.removeItem(`${DRAFT} ${key}`);
-    form.toggleAttribute("data-draft", true);
+    beginDraft();
     // If the user had added items to a list, the draft has more values than the new form has inputs. Show it as JSON then.
     if (draft.isJson) showEditor(jsonControl("Answer as JSON", draft.values[0].value));
     else if (draft.values.length !== inputs().length)
@@ -151,7 +154,7 @@ function answerForm(key, schema, post) {
 
   /** @param {Event} event */
   function oninput({ target }) {
-    if (target !== name) return form.toggleAttribute("data-draft", true);
+    if (target !== name) return beginDraft();
     localStorage.setItem(NAME, name.value);
     for (const other of document.querySelectorAll(".form-footer input")) {
       if (other !== name && other instanceof HTMLInputElement) other.value = name.value;
@@ -169,7 +172,7 @@ function answerForm(key, schema, post) {
     if (send.hasAttribute("aria-disabled")) return;
     clearErrors(form);
     send.setAttribute("aria-disabled", "true");
-    form.toggleAttribute("data-draft", true);
+    beginDraft();
     try {
       const json = shown.read();
       if (json === undefined) throw new InputError("The answer is empty. Enter or select one.", shown.node);
