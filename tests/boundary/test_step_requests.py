@@ -63,10 +63,11 @@ def test_rust_gives_the_commands_that_python_gives(steps, fields, is_batch):
     body = json.dumps({"items": [request, request]} if is_batch else request, ensure_ascii=False).encode()
     if (usual := records.UsualRecords.of(body, None if is_batch else TASK)) is None:
         return
+    # Only a question needs the node, and Rust leaves all questions to Python.
     if is_batch:
-        commands = [records.command_of(item.task_id, item) for item in msgspec.json.decode(body, type=RecordsBody).items]
+        commands = [records.command_of(None, item.task_id, item) for item in msgspec.json.decode(body, type=RecordsBody).items]
     else:
-        commands = [records.command_of(TASK, msgspec.json.decode(body, type=RecordBody))]
+        commands = [records.command_of(None, TASK, msgspec.json.decode(body, type=RecordBody))]
     assert without_defaults(json.loads(b"[%b]" % usual.encoded())) == without_defaults(
         json.loads(b"[%b]" % cmd.encode_all(commands))
     )
