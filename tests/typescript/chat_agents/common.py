@@ -33,7 +33,7 @@ def has_fewer_tools():
 
 
 async def work(tool):
-    body = {"session": taskquorum.current().session.id, "tool": tool}
+    body = {"session": taskquorum.current().session.id, "tool": tool, "sdk": taskquorum.__file__}
     async with aiohttp.request("POST", f"{os.environ['OPENAI_BASE_URL']}/tool", json=body) as response:
         return await response.text()
 

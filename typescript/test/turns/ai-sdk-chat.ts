@@ -34,7 +34,7 @@ async function chat(ctx: Context, data: Data) {
   const settings = { instructions: `Chat ${ctx.session.id} ${data.promptVersion ?? 0}`, maxOutputTokens: 2_000 };
   const delegate = async (prompt: string) => streamText({ ...settings, model: durableModel(ctx, model), prompt }).text;
   const work = async (name: string, signal?: AbortSignal) => {
-    const body = JSON.stringify({ session: ctx.session.id, tool: name });
+    const body = JSON.stringify({ session: ctx.session.id, tool: name, sdk: import.meta.resolve("../../src") });
     return (await fetch(`${baseURL}/tool`, { method: "POST", body, signal })).text();
   };
   const toolNamed = (name: string) => tool({ inputSchema, execute: (_input, { abortSignal }) => work(name, abortSignal) });

@@ -37,6 +37,8 @@ export class Script {
   readonly requests: string[][] = [];
   /** The names of the tools that have started. */
   readonly ran: string[] = [];
+  /** For each of those tools, the path of the SDK that its agent has loaded. */
+  readonly sdks: string[] = [];
   readonly outputs = new Map<string, string | Promise<string>>();
   /** The provider whose rules a request must obey before it gets the next reply. */
   strict: Strict | undefined;
@@ -85,9 +87,10 @@ function stream(response: ServerResponse, path: string, reply: Reply, body: Body
 
 export async function startProvider(): Promise<string> {
   const server = createServer(MOCK_SERVER_OPTIONS, async (request, response) => {
-    const { session, tool, ...body } = (await json(request)) as Body & { session: string; tool: string };
+    const { session, tool, sdk, ...body } = (await json(request)) as Body & { session: string; tool: string; sdk: string };
     if (request.url === "/tool") {
       scripts.get(session)?.ran.push(tool);
+      scripts.get(session)?.sdks.push(sdk);
       response.end((await scripts.get(session)?.outputs.get(tool)) ?? `${tool} done`);
       return;
     }

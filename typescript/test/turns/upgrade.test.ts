@@ -33,11 +33,12 @@ describe("a turn that the previous release has left waiting", { concurrency: 2 }
         await chat.say("Look", { reasoning: "Hm.", calls: ["lookup"] }, { status: 500 });
         await chat.start("Refund", { reasoning: "Hm.", calls: ["lookup"] }, { reasoning: "Well.", ...REFUND }, DONE);
         await client.wait(chat.turn, { until: "input_required" });
-        assert.ok(!chat.requests.flat().includes("assistant: (The reply ends here.)"), "the earlier SDK has run these turns");
         await adapter.killAndRestart();
         await chat.answer(true);
         assert.equal((await chat.finish()).at(-1), "Done.");
         assert.deepEqual(chat.ran, ["lookup", "lookup", "lookup", "refund"]);
+        const releases = chat.sdks.map((path) => (path.includes(earlier) ? "previous" : "current"));
+        assert.deepEqual(releases, ["previous", "previous", "previous", "current"]);
         assert.deepEqual([chat.requests.length, await chat.spent()], [8, 7 * BILLED]);
       }),
     );
