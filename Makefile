@@ -290,11 +290,17 @@ test-typescript: build
 		echo "make: the TypeScript tests were skipped, because they need Node.js 22.18 or newer. 'make javascript' installs it."; \
 		test -z "$(CI)"; fi
 
+# These tests keep two cores busy for minutes, so they run alone. Beside them, Ray can miss its own time limit for starting.
+CHAT_RULES := tests/integrations/test_chat_rules.py
+
+# With DEBUG=pw:api, the report of a failed test shows when each action of the browser happened.
 ##: test-external	Run the tests that need Ray, Kubernetes (`make kubernetes`) or Chromium
 .PHONY: test-external
 test-external: build javascript
 	$(BIN)/python -m pytest tests/ui --numprocesses 3 --dist loadfile $(call pytest-options,dashboard)
-	$(WITH_NODE) $(BIN)/python -m tests.integrations -m external --numprocesses 3 --dist loadfile $(call pytest-options,external)
+	$(WITH_NODE) DEBUG=pw:api $(BIN)/python -m tests.integrations -m external --ignore $(CHAT_RULES) \
+		--numprocesses 3 --dist loadfile $(call pytest-options,external)
+	$(WITH_NODE) $(BIN)/python -m tests.integrations $(CHAT_RULES) $(call pytest-options,chat-rules)
 
 ##: test-failpoints	Run the tests that need the build with failpoints
 .PHONY: test-failpoints
