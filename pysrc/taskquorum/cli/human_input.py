@@ -64,12 +64,12 @@ def inbox(
 
 QuestionOption = Annotated[
     int | None,
-    typer.Option(min=0, metavar="ID", help="The id of the question, as `get` lists it. Needed from a task's second question on."),
+    typer.Option(min=0, metavar="ID", help="The question's id, as `get` lists it. Required if the task has asked more than one."),
 ]
 
 
 def _decision(name: str, value: bool) -> Callable[..., None]:
-    """Returns the command that answers a task's question with `value`."""
+    """Builds the CLI command `approve` or `deny`, which sends `value` as the answer."""
 
     def command(
         task_id: TaskArgument,
@@ -132,7 +132,7 @@ def give_input(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Answer a task's question with a JSON value that matches its schema."""
+    """Answer a task's question with a JSON value. The value must match the question's schema."""
     value = read_json(file)
     with Client(server) as client:
         answer = client.give_input(whole_id(client, task_id), value, epoch=epoch, question=question, by=by)

@@ -36,7 +36,7 @@ def without_arguments(command: Any) -> Any:
 
 
 def secrets_in(command: Any) -> Iterator[str]:
-    """Yields the values that a command passes under a name for secrets, because its output may repeat them."""
+    """Yields the values of arguments such as `--password` and `API_KEY=`, so that they can be masked in the command's output."""
     parts = command if isinstance(command, list | tuple) else [command]
     arguments = [os.fsdecode(part) if isinstance(part, str | bytes) else "" for part in parts]
     login_flags = _LOGIN_FLAGS if "curl" in str(command) else ()

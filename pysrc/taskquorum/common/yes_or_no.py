@@ -16,7 +16,7 @@ def suits_yes_or_no(otherwise: object) -> bool:
 
 
 def not_yes_or_no(answer: str) -> InvalidError:
-    """Returns the error for an answer, given as JSON, that is neither true nor false."""
+    """Returns the error for an answer that is neither true nor false. `answer` is its JSON text."""
     return InvalidError(
         f"the answer must be true or false, got {answer[:100]}. To accept other answers, the task must ask with schema=, as in "
         'schema={"type": "string"}'

@@ -65,7 +65,7 @@ def _command_of(error: BaseException) -> Any:
 
 
 def _mask_command(error: BaseException) -> None:
-    """Removes the arguments from the command of a `subprocess` error, from which it builds its message."""
+    """Removes the arguments from a `subprocess` error's `cmd`, so that they do not appear in the error's message."""
     if command := _command_of(error):
         shown = without_arguments(command)
         vars(error)["cmd"] = shown

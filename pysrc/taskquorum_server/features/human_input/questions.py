@@ -97,7 +97,10 @@ def checked_question(body: QuestionBody, at: str) -> cmd.Ask:
 
 
 def add_default_schema(question: cmd.Ask) -> None:
-    """Makes a question for a person a yes-or-no question, unless its schema or its `otherwise` allows other answers."""
+    """Gives the yes-or-no schema to a question that has no schema.
+
+    A wait for a signal is left unchanged. So is a question whose `otherwise` is neither a boolean nor null.
+    """
     otherwise = None if question.otherwise is None else msgspec.json.decode(question.otherwise)
     if question.schema is None and not question.signal and suits_yes_or_no(otherwise):
         question.schema = Raw(msgspec.json.encode(YES_OR_NO))

@@ -191,8 +191,8 @@ pub struct Steps {
     pub record_epoch: u32,
     #[prost(uint64, tag = "17")]
     pub record_sequence: u64,
-    /// True if the task's function has stopped partway through and will run again, after a wait or a failed or lost attempt. If
-    /// the task is cancelled, it then gets one more attempt in which to run its cleanup code.
+    /// True if cancelling the task gives it one more attempt, in which its function can clean up. It is set when the task is
+    /// suspended, and when an attempt of a task with recorded steps fails or is lost.
     #[prost(bool, tag = "18")]
     pub may_clean_up: bool,
     /// The value of `last_number` when the newest checkpoint was saved.

@@ -174,7 +174,8 @@ impl ApplyContext<'_> {
         let devices = std::mem::take(&mut row.devices);
         if let Some(steps) = &mut row.steps {
             steps.open_effects = 0;
-            // The task may be cancelled before its next attempt. If no attempt follows, `end_function` resets this.
+            // If the task is cancelled before its retry, its recorded steps may need to be undone. `end_function` clears
+            // the flag when the task ends.
             steps.may_clean_up |= steps.has_entries() && state.cleans_up_between_attempts();
         }
         if !row.cancel_requested {

@@ -1,4 +1,4 @@
-//! Gives a task that is cancelled between two attempts one last attempt, in which its function can clean up.
+//! Runs a task once more if it is cancelled while it waits or before a retry, so that its function can clean up.
 //!
 //! The task ends as cancelled within the grace period, whether or not an agent takes it and regardless of budgets, quotas and
 //! pauses (invariants.md: cancelled-task-ends). It goes through the queue like any other task, so the attempt has the resources
