@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from taskquorum import Agent, Client, Task, TaskState
 from taskquorum.common.rewind import entry_id
+from taskquorum.errors import ConflictError
 from taskquorum.testing import LocalCluster
 from tests.replay.retries.conversation import Conversation
 from tests.replay.retries.programs import Program, Rewind
-from tests.replay.retries.shop import Shop
+from tests.replay.retries.shop import Shop, is_asking
 from tests.support.waiting import POLL_S, TIMEOUT_S
 
 PROGRAMS_AT_ONCE: Final = 4
@@ -71,9 +72,26 @@ def _finish(client: Client, shop: Shop, task_id: str) -> TaskState:
     deadline = time.monotonic() + TIMEOUT_S
     while not (task := client.get(task_id)).ended and time.monotonic() < deadline:
         for asking in client.list(status="input_required", label=f"seed={shop.program.seed}").items:
-            question = client.get(asking["id"]).raw.get("waits_for")
-            if question is not None:
-                client.give_input(asking["id"], shop.answer(question, list(client.steps(asking["id"]))), question=question["id"])
+            _answer(client, shop, asking["id"])
         time.sleep(POLL_S)
     shop.judge(task.status, task.result, task.error, task.warnings)
     return task
+
+
+def _answer(client: Client, shop: Shop, task_id: str) -> None:
+    """Answers the question that the task shows, unless it is withdrawn first.
+
+    That can happen between any two requests: a parent that fails cancels its children, and a replay withdraws the questions that
+    it does not reach.
+    """
+    question = client.get(task_id).raw.get("waits_for")
+    rows = list(client.steps(task_id))
+    if question is None or not any(is_asking(row, question) for row in rows):
+        return
+    try:
+        client.give_input(task_id, shop.answer(question, rows), question=question["id"])
+    except ConflictError:
+        is_still_open = any(one["id"] == question["id"] for one in client.get(task_id).questions)
+        if is_still_open:
+            raise
+        shop.story.append("that answer is refused, because the question was withdrawn")

@@ -66,7 +66,7 @@ class Shop:
 
     def answer(self, question: Row, rows: list[Row]) -> bool:
         """Says whether the work of the effect that has asked this question was already done."""
-        parent = next(row["parent"] for row in rows if row["name"] == question["name"] and row["status"] == "asked")
+        parent = next(row["parent"] for row in rows if is_asking(row, question))
         effect = next(row for row in rows if parent.items() <= row.items())
         return self._decide("a person", payment_of(effect))
 
@@ -92,6 +92,10 @@ class Shop:
                 self.faults.append(f"the task has completed without making the payments {missing}")
         elif error is None or error["code"] not in EXPECTED_ERRORS:
             self.faults.append(f"the task is {status}: {error}")
+
+
+def is_asking(row: Row, question: Row) -> bool:
+    return bool(row["name"] == question["name"] and row["status"] == "asked")
 
 
 def payment_of(effect: Row) -> Payment:
