@@ -61,10 +61,16 @@ class Watched:
         """Waits until `text` is visible."""
         self.page.locator(within).get_by_text(text).first.wait_for()
 
-    def transferred_bytes(self) -> int:
-        """Returns the size of all finished responses, including their headers."""
+    def first_load_bytes(self) -> int:
+        """Returns the size of the finished responses, including their headers.
+
+        Each address counts once, because an open view loads its data again every second.
+        """
         entries = "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-        return int(self.page.evaluate(f"{entries}.reduce((sum, one) => sum + one.transferSize, 0)"))
+        sizes: dict[str, int] = {}
+        for address, size in self.page.evaluate(f"{entries}.map(one => [one.name, one.transferSize])"):
+            sizes.setdefault(address, size)
+        return sum(sizes.values())
 
     def close(self) -> None:
         self._context.close()

@@ -170,7 +170,7 @@ def test_the_first_view_is_small(stage: Stage, page: Watched) -> None:
     """The size includes the first page of tasks."""
     page.open()
     page.page.get_by_role("region", name="Tasks").wait_for()
-    assert 20_000 < page.transferred_bytes() <= FIRST_VIEW_BYTES_MAX
+    assert 20_000 < page.first_load_bytes() <= FIRST_VIEW_BYTES_MAX
 
 
 def test_the_dashboard_survives_a_dead_leader_and_links_to_other_nodes_if_its_own_dies(stage: Stage) -> None:
