@@ -1,12 +1,15 @@
 """Tests this release's nodes and agents in a cluster that a leader of the previous release keeps below the floor."""
 
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from taskquorum import Client, Task
 from tests.compatibility.versions import CURRENT, agent_of, cluster_of, join, machine_version, upgrade
 from tests.support.archives import unpack
 from tests.support.checkout import ROOT
-from tests.support.waiting import until
+from tests.support.waiting import TIMEOUT_S, until
 from tools.earlier_versions import PREVIOUS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.compatibility]
@@ -21,6 +24,14 @@ def held_back():
     with cluster:
         assert machine_version(cluster) == 13
         yield cluster
+
+
+def submit_once_at_the_floor(node):
+    """Polls without a pause, so that the submit follows the first status that shows version 14 as closely as possible."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while node.call("GET", "/cluster/status").body["machine_version"] < 14:
+        assert time.monotonic() < deadline, "the version has not risen"
+    return node.call("POST", "/tasks/distributed", {"task_type": "accepted"})
 
 
 def test_a_node_that_joins_empty_refuses_writes_and_says_why_until_it_leads(held_back):
@@ -38,10 +49,13 @@ def test_a_node_that_joins_empty_refuses_writes_and_says_why_until_it_leads(held
         refused = new.call("POST", "/tasks/distributed", {"task_type": "refused"})
         assert (refused.status, "Finish upgrading all nodes" in refused.body["detail"]) == (429, True)
 
-        client.transfer_leader(new.name)
+        with ThreadPoolExecutor(1) as pool:
+            submitting = pool.submit(submit_once_at_the_floor, new)
+            client.transfer_leader(new.name)
+            accepted = submitting.result()
+        assert accepted.status == 202, accepted.body
         held_back.wait_ready(new)
         assert machine_version(held_back) == 14
-        assert new.call("POST", "/tasks/distributed", {"task_type": "accepted"}).status == 202
         assert [task["task_type"] for task in client.list().items] == ["accepted"]
 
 

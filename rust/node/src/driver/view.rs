@@ -67,8 +67,6 @@ pub struct NodeView {
     pub others_capacity_bytes: Option<u64>,
     /// The voters that are running, but whose messages do not reach this node.
     pub unreached_by: Vec<String>,
-    /// The state machine version that the cluster runs. [`machine::MACHINE_VERSION`] is the highest that this release supports.
-    pub machine_version: u32,
     pub proposals_pending: usize,
     pub entry_reads: EntryReads,
     pub elections: u64,
@@ -164,7 +162,6 @@ impl Driver {
             live_agents: self.leases.live_agents(),
             live_tasks: self.live_tasks,
             backlog_bytes: self.backlog_bytes,
-            machine_version: self.node.machine_version,
             proposals_pending: self.proposers.count(),
             elections: self.elections,
             leader_changes: self.leader_changes,

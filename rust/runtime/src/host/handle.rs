@@ -24,6 +24,7 @@ use super::state_cell::StateCell;
 use super::subscriptions::Subscriptions;
 use crate::backup::{Backup, BackupError};
 use crate::feed::Feed;
+use crate::query;
 use crate::snapshot::{Checkpoints, Transfers};
 use crate::telemetry::{Counters, Metrics, NetTraffic, QueueDepths};
 
@@ -175,8 +176,9 @@ impl Handle {
     /// Panics if `bodies` is empty.
     pub fn propose(&self, mut bodies: Vec<Body>, timeout: Duration) -> Result<Token, Busy> {
         assert!(!bodies.is_empty(), "a group of proposals must contain at least one command");
-        // A node that has no state yet assumes the floor. It sends the commands only once the cluster has reached that version.
-        let known = Some(self.inside.shared.view.lock().machine_version).filter(|version| *version > 0);
+        // The status shows the version of the state, so a node accepts a version's commands as soon as it reports that version.
+        // A node without readable state assumes the floor. It sends the commands only once the cluster has reached that version.
+        let known = query::machine_version(&*self.state()).ok().filter(|version| *version > 0);
         let machine_version = known.unwrap_or(MACHINE_VERSION_FLOOR);
         bodies.iter_mut().for_each(|body| body.adapt_to(machine_version));
         if bodies.iter().any(|body| body.machine_version() > machine_version) {

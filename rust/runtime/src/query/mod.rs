@@ -154,6 +154,11 @@ pub fn applied_index(rows: &dyn StateRead) -> Result<u64> {
     Ok(meta(rows)?.applied_index)
 }
 
+/// Returns the cluster's machine version in this view. Returns 0 for an empty state.
+pub(crate) fn machine_version(rows: &dyn StateRead) -> Result<u32> {
+    Ok(meta(rows)?.machine_version)
+}
+
 fn meta(rows: &dyn StateRead) -> Result<MetaRow> {
     Ok(get(rows, Cf::Meta, b"")?.unwrap_or_default())
 }

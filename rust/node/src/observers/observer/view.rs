@@ -40,7 +40,6 @@ impl ObserverDriver {
             live_tasks: self.live_tasks,
             backlog_bytes: self.backlog_bytes,
             others_capacity_bytes: self.follow.placement().map(|p| p.capacity_bytes).filter(|bytes| *bytes > 0),
-            machine_version: self.machine_version,
             proposals_pending: self.proposers.count(),
             leader_changes: self.leader_changes,
             ..NodeView::default()
