@@ -2,7 +2,8 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import ts from "typescript";
+import * as ts from "typescript/ast";
+import { API, type Symbol as CompilerSymbol, SymbolFlags } from "typescript/sync";
 
 const ROOT = join(import.meta.dirname, "..");
 const TARGET = join(ROOT, "../docs/reference/typescript.md");
@@ -15,28 +16,29 @@ const ENTRIES = {
 };
 
 const fileOf = (folder: string): string => join(ROOT, "src", folder, "index.ts");
-const { config } = ts.readConfigFile(join(ROOT, "tsconfig.json"), ts.sys.readFile);
-const program = ts.createProgram(Object.values(ENTRIES).map(fileOf), ts.parseJsonConfigFileContent(config, ts.sys, ROOT).options);
-const checker = program.getTypeChecker();
+using api = new API();
+const program = api.createProgram(Object.values(ENTRIES).map(fileOf), api.parseConfigFile(join(ROOT, "tsconfig.json")).options);
+const { checker } = program.getProject();
 
-const docOf = (symbol: ts.Symbol): string => ts.displayPartsToString(symbol.getDocumentationComment(checker));
+const docOf = (symbol: CompilerSymbol): string => symbol.getDocumentationComment(checker);
 const cell = (text: string): string => text.replace(/\s+/g, " ").replaceAll("|", "\\|");
 
 /** Returns a declaration without its body. Destructured parameters are called `options`. */
-function signatureOf(node: ts.Declaration): string {
+function signatureOf(node: ts.Node): string {
   if (ts.isFunctionDeclaration(node) || ts.isMethodDeclaration(node) || ts.isConstructorDeclaration(node)) {
     const parameters = node.parameters.map(({ name, type, dotDotDotToken, questionToken, initializer }) => {
       const shown = `${dotDotDotToken ? "..." : ""}${ts.isIdentifier(name) ? name.text : "options"}`;
       return `${shown}${questionToken || initializer ? "?" : ""}${type ? `: ${type.getText()}` : ""}`;
     });
-    return `${node.name?.getText() ?? "constructor"}(${parameters.join(", ")})${node.type ? `: ${node.type.getText()}` : ""}`;
+    const name = ts.isConstructorDeclaration(node) ? "constructor" : node.name?.getText();
+    return `${name}(${parameters.join(", ")})${node.type ? `: ${node.type.getText()}` : ""}`;
   }
-  const { name, type, questionToken } = node as ts.PropertySignature;
-  return `${name.getText()}${questionToken ? "?" : ""}${type ? `: ${type.getText()}` : ""}`;
+  const { name, type, postfixToken } = node as ts.PropertySignatureDeclaration;
+  return `${name.getText()}${postfixToken?.kind === ts.SyntaxKind.QuestionToken ? "?" : ""}${type ? `: ${type.getText()}` : ""}`;
 }
 
-function section(symbol: ts.Symbol, isCreatedByUser: boolean): string[] {
-  const [node] = symbol.declarations ?? [];
+function section(symbol: CompilerSymbol, isCreatedByUser: boolean): string[] {
+  const node = symbol.declarations[0]?.resolve();
   const lines = [`### \`${symbol.name}\``, docOf(symbol)];
   if (node && ts.isFunctionDeclaration(node)) lines.splice(1, 0, `\`${signatureOf(node).replace(/\s+/g, " ")}\``);
   if (node && ts.isTypeAliasDeclaration(node) && node.type.getText().length < 200) {
@@ -46,8 +48,9 @@ function section(symbol: ts.Symbol, isCreatedByUser: boolean): string[] {
     const bases = node.heritageClauses?.flatMap(({ types }) => types.map((type) => `\`${type.getText()}\``)) ?? [];
     if (bases.length > 0) lines.push(`It extends ${bases.join(" and ")}.`);
     const rows = [...node.members].flatMap((member) => {
-      if (ts.getCombinedModifierFlags(member) & ts.ModifierFlags.Protected) return [];
-      const own = member.name && checker.getSymbolAtLocation(member.name);
+      const { name, modifierFlags } = member as ts.PropertyDeclaration;
+      if (modifierFlags & ts.ModifierFlags.Protected) return [];
+      const own = name && checker.getSymbolAtLocation(name);
       const isShown = ts.isConstructorDeclaration(member) ? isCreatedByUser : own && !/^(#|name$|~)/.test(own.name);
       return isShown ? `| \`${cell(signatureOf(member))}\` | ${cell(own ? docOf(own) : "")} |` : [];
     });
@@ -63,10 +66,10 @@ const blocks = [
     "[agents](../guides/typescript-agents.md). The types in `wire` are the schemas of the [HTTP API](api.md).",
 ];
 for (const [name, folder] of Object.entries(ENTRIES)) {
-  const module = checker.getSymbolAtLocation(program.getSourceFile(fileOf(folder)) as ts.Node) as ts.Symbol;
+  const module = checker.getSymbolAtLocation(program.getSourceFile(fileOf(folder)) as ts.Node) as CompilerSymbol;
   blocks.push(`## \`${name}\``);
-  for (const exported of checker.getExportsOfModule(module).sort((one, other) => (one.name < other.name ? -1 : 1))) {
-    const symbol = exported.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(exported) : exported;
+  for (const exported of checker.getExportsOfModule(module).toSorted((one, other) => (one.name < other.name ? -1 : 1))) {
+    const symbol = exported.flags & SymbolFlags.Alias ? checker.getAliasedSymbol(exported) : exported;
     if (exported.name !== "wire")
       blocks.push(...section(symbol, ["Agent", "Client", "StoredBlob", "TaskFailed", "TestEnvironment"].includes(symbol.name)));
   }

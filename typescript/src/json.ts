@@ -121,7 +121,7 @@ export function decode(text: string): unknown {
 
 function exactly(_key: string, value: unknown, context?: { source?: string }): unknown {
   if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-  if (context?.source === undefined) throw new NotJsonError(`this runtime cannot read ${value} exactly. Use Node.js 22 or newer`);
+  if (context?.source === undefined) throw new NotJsonError(`this runtime cannot read ${value} exactly. Use Node.js 26 or newer`);
   return /^-?\d+$/.test(context.source) ? BigInt(context.source) : value;
 }
 

@@ -24,7 +24,7 @@ function run(cwd: string, [command = "", ...rest]: string[], options = {}): stri
 test("the generated files, the version and the licence are up to date", () => {
   run(PACKAGE, ["node", "scripts/reference.ts", "--check"]);
   const input = run(ROOT, [PYTHON, "-m", "tools.docs.openapi"]);
-  run(PACKAGE, ["node", "scripts/wire-types.ts", "--check"], { input });
+  run(PACKAGE, ["node", "scripts/wire-types/main.ts", "--check"], { input });
   assert.equal(JSON.parse(read("typescript/package.json")).version, JSON.parse(input).info.version);
   assert.equal(read("typescript/LICENSE"), read("LICENSE"));
 });

@@ -37,6 +37,7 @@ test("an unhandled error fails only its own task", async (t) => {
   const work = `async (ctx, kind) => {
     if (kind === "rejection") Promise.reject(new Error(kind));
     if (kind === "timer") setTimeout(() => { throw new Error(kind); }, 1);
+    if (kind === "microtask") queueMicrotask(() => { throw new Error(kind); });
     if (kind === "branch") (async () => ctx.step("fails", () => Promise.reject(new Error(kind))))();
     const listen = ({ signal }) => sleep(100, signal.addEventListener("abort", () => { throw new Error(kind); }));
     if (kind === "listener") await ctx.step("listens", listen, { timeoutMs: 1 }).catch(() => {});
@@ -44,11 +45,11 @@ test("an unhandled error fails only its own task", async (t) => {
   }`;
   const { submit } = start(t, "stray", work);
   const tasks = await Promise.all(
-    ["rejection", "timer", "listener", "branch", "none"].map(async (kind) => client.wait(await submit(kind))),
+    ["rejection", "timer", "microtask", "listener", "branch", "none"].map(async (kind) => client.wait(await submit(kind))),
   );
   assert.deepEqual(
     tasks.map((task) => task.result ?? `failed: ${task.error?.message}`),
-    ["failed: rejection", "failed: timer", "failed: listener", "branch", "none"],
+    ["failed: rejection", "failed: timer", "failed: microtask", "failed: listener", "branch", "none"],
   );
 });
 

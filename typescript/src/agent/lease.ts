@@ -44,9 +44,7 @@ const PROGRAM = `
 export type Held = { task_id: string; epoch: number };
 type Clocks = [wallMs: number, steadyMs: number];
 type Message =
-  | { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer }
-  | { problem: wire.Problem }
-  | { silentServer: number };
+  { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer } | { problem: wire.Problem } | { silentServer: number };
 
 /**
  * Returns the times of the wall clock and the monotonic clock. The lease must be valid on both, because the monotonic clock can

@@ -81,8 +81,7 @@ export class Output {
 
   #source(step: Identity | undefined): [string, { run: number; half: string }] {
     const label = step ? `${this.prefix}${step.key && `${step.key}/`}${step.name}${step.n ? `#${step.n + 1}` : ""}` : "";
-    const state = this.#runs.get(label) ?? { run: step ? this.#end.offset : 0, half: "" };
-    this.#runs.set(label, state);
+    const state = this.#runs.getOrInsert(label, { run: step ? this.#end.offset : 0, half: "" });
     return [label, state];
   }
 

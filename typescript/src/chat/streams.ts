@@ -44,7 +44,7 @@ export async function chatResponse(
     async pull(stream) {
       const timer = setInterval(() => closed.signal.aborted || stream.enqueue(encoder.encode(":\n\n")), KEEP_ALIVE_MS);
       try {
-        for (let text = ""; text === ""; ) {
+        for (let text = ""; text === "";) {
           const { done, value } = await events.next();
           const isCancelled = !done && value.type === "end" && value.status === "cancelled";
           if (isCancelled) value.result ??= await unlessMissing(storedReply(client, taskId));

@@ -74,7 +74,7 @@ export class Journal {
   /** Reads the rows that have changed since the last read. */
   async read(): Promise<void> {
     const rows = new Map<string, Row>();
-    for (let after: number | null = this.page.last_number; after !== null; ) {
+    for (let after: number | null = this.page.last_number; after !== null;) {
       const page: wire.StepPage = await this.#attempt.request("GET", "/steps", undefined, { after });
       const { items, next_after, cluster_us, ...rest } = page;
       for (const row of items) rows.set(idOf(row), row);

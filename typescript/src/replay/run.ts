@@ -153,8 +153,7 @@ export class Run {
     if (recorded !== undefined) notes.fingerprint = recorded.notes?.fingerprint;
     const key = recorded?.key ?? given;
     const group = idOf({ name, key, n: 0 });
-    const count = this.#counts.get(group) ?? { n: 0 };
-    this.#counts.set(group, count);
+    const count = this.#counts.getOrInsert(group, { n: 0 });
     if (kind === "step" && !("match" in options) && !hints.isOrdered) {
       // Reject two steps with the same name and key that start together. Only their order would distinguish them, and a replay
       // may start them in another order, for example because a cache makes one branch faster.

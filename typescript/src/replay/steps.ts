@@ -265,7 +265,7 @@ async function reserve(
   const { name, key, n } = call.entry;
   const borrows = quota !== undefined && quota === outer?.quota;
   const body = { name, key, n, round, quota, estimate, borrows, generation: journal.page.generation };
-  for (let polls = 0; ; ) {
+  for (let polls = 0; ;) {
     // Wait for pending journal writes, because they may release the quota or budget that this call needs.
     while (journal.isBusy) await sleep(2, signal);
     let response: wire.StepsChanged;

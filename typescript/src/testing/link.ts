@@ -27,9 +27,7 @@ export class MemoryLink extends Link {
   }
 
   session(name: string): TestSession {
-    const session = this.#sessions.get(name) ?? { items: [], state: null };
-    this.#sessions.set(name, session);
-    return session;
+    return this.#sessions.getOrInsert(name, { items: [], state: null });
   }
 
   updateSession(name: string, update: wire.SessionUpdate): void {

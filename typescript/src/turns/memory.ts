@@ -28,10 +28,7 @@ export type NewPart = [items: unknown[], restarts: boolean];
 
 /** A text, a call or a result of a response, or an item that the model has not produced and that is sent as it is. */
 export type Piece =
-  | { text: string }
-  | { id: string; tool: string; input: unknown }
-  | { id: string; result: string }
-  | { kept: unknown };
+  { text: string } | { id: string; tool: string; input: unknown } | { id: string; result: string } | { kept: unknown };
 
 export type Content = string | { data: Uint8Array; mediaType: string; filename?: string };
 

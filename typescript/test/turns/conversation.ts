@@ -182,7 +182,7 @@ export class Conversation extends Script {
   }
 
   get ending(): unknown {
-    return (this.page.lastMessage?.metadata as { ended?: string }).ended;
+    return (this.page.lastMessage?.metadata as { ended?: string } | undefined)?.ended;
   }
 
   /** Sends another message, and returns the history that the model gets with it. */

@@ -88,7 +88,7 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     if (chat.type === "ai-sdk") return assert.deepEqual([await chat.say("Hello", { status: 503 }), chat.ending], [[], "failed"]);
     chat.refuses = () => ({ status: 503 });
     await chat.start("Hello", DONE);
-    await until(() => (chat.page.lastMessage?.metadata as { waiting?: string }).waiting === "provider");
+    await until(() => (chat.page.lastMessage?.metadata as { waiting?: string } | undefined)?.waiting === "provider");
     chat.refuses = undefined;
     assert.deepEqual(await chat.finish(), ["Done."]);
   },

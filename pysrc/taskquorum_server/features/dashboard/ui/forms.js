@@ -34,7 +34,10 @@ export class InputError extends Error {
   }
 }
 
-/** @type {(value: unknown) => value is Record<string, unknown>} */
+/**
+ * @param {unknown} value
+ * @returns {value is Record<string, unknown>}
+ */
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 
 /** @type {(schema: unknown) => Schema} */

@@ -12,7 +12,7 @@ const BLOCK_LENGTH_MAX = 8_000;
  */
 export function blocksOf(text) {
   const blocks = [];
-  for (let start = 0; start < text.length; ) {
+  for (let start = 0; start < text.length;) {
     const longest = text.slice(start, start + BLOCK_LENGTH_MAX);
     const block = start + longest.length === text.length ? longest : longest.slice(0, breakIn(longest));
     blocks.push(block);

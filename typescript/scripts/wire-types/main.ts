@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { text as readText } from "node:stream/consumers";
 import openapiTypeScript, { astToString } from "openapi-typescript";
 
-const TARGET = new URL("../src/wire.ts", import.meta.url);
+const TARGET = new URL("../../src/wire.ts", import.meta.url);
 /** The schemas that the SDK uses. Types are also generated for the schemas that they refer to. */
 const USED =
   `AwaitBody BlobUpload BudgetPut BudgetShown CancelBody HeartbeatAnswer LogLine OutputAnswer OutputWrite Problem QuotaPut
