@@ -84,8 +84,8 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
     stop.abort();
     await serving;`;
   writeFileSync(join(folder, "rest.mts"), rest);
-  const options = ["--strict", "--skipLibCheck", "--module", "nodenext", "rest.mts", "agent.mts", "refund.test.mts"];
-  run(folder, [join(PACKAGE, "node_modules/.bin/tsc"), ...options]);
+  const options = ["--strict", "--skipLibCheck", "--module", "nodenext", "--types", "node"];
+  run(folder, [join(PACKAGE, "node_modules/.bin/tsc"), ...options, "rest.mts", "agent.mts", "refund.test.mts"]);
   run(folder, ["node", "refund.test.mjs"], { timeout: 60_000 });
   const env = { ...process.env, TASKQUORUM_SERVER: servers };
   assert.equal(run(folder, ["node", "rest.mjs"], { env, timeout: 60_000 }), "RECEIPT FOR 30 Hi\n");

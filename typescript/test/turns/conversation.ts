@@ -182,7 +182,9 @@ export class Conversation extends Script {
   }
 
   get ending(): unknown {
-    return (this.page.lastMessage?.metadata as { ended?: string } | undefined)?.ended;
+    const metadata = this.page.lastMessage?.metadata;
+    assert.ok(metadata, "the last message has no metadata");
+    return (metadata as { ended?: string }).ended;
   }
 
   /** Sends another message, and returns the history that the model gets with it. */

@@ -34,7 +34,7 @@ writeFileSync(join(folder, "sign_in.py"), 'import fastapi, typing\nUser = typing
 const tsc = (...args: string[]) =>
   execFileSync(join(PACKAGE, "node_modules/.bin/tsc"), args, { cwd: folder, timeout: 300_000, encoding: "utf8" });
 tsc("--project", PACKAGE, "--outDir", "dist");
-tsc("--strict", "--skipLibCheck", "--module", "nodenext", "agent.ts", "route.ts", "recipes.ts");
+tsc("--strict", "--skipLibCheck", "--module", "nodenext", "--types", "node", "agent.ts", "route.ts", "recipes.ts");
 execFileSync("sh", ["setup.sh"], {
   cwd: folder,
   timeout: 300_000,
