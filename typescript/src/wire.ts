@@ -77,9 +77,9 @@ export interface components {
          * AwaitBody
          * @description Suspends the task until a condition is met.
          *
-         *         The task becomes ready when a total of `calls_ended` of its children have finished, at the time `until_cluster_us`, or when
-         *         its budget can cover `needs`. It is also woken by an answer to an open question, including an answer recorded after
-         *         `seen_number`, the last step number that the agent has read. `notes` replaces the task's notes.
+         *     The task becomes ready when a total of `calls_ended` of its children have finished, at the time `until_cluster_us`, or when
+         *     its budget can cover `needs`. It is also woken by an answer to an open question, including an answer recorded after
+         *     `seen_number`, the last step number that the agent has read. `notes` replaces the task's notes.
          */
         AwaitBody: {
             agent_id: string;
@@ -143,16 +143,16 @@ export interface components {
          * BudgetPut
          * @description A budget's spending limits.
          *
-         *         `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as `"5.00
-         *         USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides whether
-         *         tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
+         *     `limits` maps a unit to its maximum. A unit is `tokens`, `money`, `calls` or any other name. Money is an amount such as `"5.00
+         *     USD"`, or an integer number of millionths. Spending also counts against the `parent` budget. `when_exhausted` decides whether
+         *     tasks that exceed the budget fail (`fail`), or wait while the budget's owner is asked for more (`ask`).
          *
-         *         With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
+         *     With a `period`, the spent amounts return to zero at each midnight, Monday or first of the month in `timezone` (default: UTC).
          *
-         *         `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
-         *         `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
+         *     `each` sets the limits of child budgets that are created on first use. If this budget is `support`, any name such as
+         *     `support/42` becomes a child with those limits and the same period. With `each`, `limits` is optional.
          *
-         *         With `split`, this budget and those below it record their spending by task type and model.
+         *     With `split`, this budget and those below it record their spending by task type and model.
          */
         BudgetPut: {
             limits?: {
@@ -259,7 +259,7 @@ export interface components {
         /**
          * CapabilityNeed
          * @description A capability that a task needs. `min` is the lowest level that an agent must declare. Without it, the capability is only
-         *         preferred.
+         *     preferred.
          */
         CapabilityNeed: {
             /** @default 0 */
@@ -281,7 +281,7 @@ export interface components {
         /**
          * Child
          * @description A child task listed within its parent. After the first 8 MiB of data and results, values over 256 bytes are replaced by
-         *         URLs.
+         *     URLs.
          */
         Child: {
             id: string;
@@ -396,7 +396,7 @@ export interface components {
         /**
          * ConflictRule
          * @description A conflict policy. Either `rule` (such as `priority` or `timestamp`) or `prefer` picks the winner, and `loser` sets what
-         *         happens to the other task.
+         *     happens to the other task.
          */
         ConflictRule: {
             /** @enum {string} */
@@ -429,7 +429,7 @@ export interface components {
          * EffectInDoubt
          * @description The name and key of an effect that may already have happened. A missing field matches every name or every key.
          *
-         *         `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
+         *     `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
          */
         EffectInDoubt: {
             name?: string;
@@ -553,7 +553,7 @@ export interface components {
          * Negotiate
          * @description Makes agents bid for the task before it is assigned (docs/guides/negotiation.md).
          *
-         *         A round ends when all agents have responded, or after `round_ms`. `otherwise` sets what happens if no agent bids.
+         *     A round ends when all agents have responded, or after `round_ms`. `otherwise` sets what happens if no agent bids.
          */
         Negotiate: {
             /** @enum {string} */
@@ -577,8 +577,8 @@ export interface components {
          * OutputEvent
          * @description An event that lies before the text at `offset`.
          *
-         *         `data` is the text of a JSON object. For a `custom` event it has `kind` and `value`. For a `wait` event it has the `reason`,
-         *         `name` and `step` of a wait, or is empty when the wait is over. A `discard` event withdraws the earlier output of `step`.
+         *     `data` is the text of a JSON object. For a `custom` event it has `kind` and `value`. For a `wait` event it has the `reason`,
+         *     `name` and `step` of a wait, or is empty when the wait is over. A `discard` event withdraws the earlier output of `step`.
          */
         OutputEvent: {
             /** @enum {string} */
@@ -595,7 +595,7 @@ export interface components {
          * OutputSpan
          * @description Attributes the text from `offset` up to the next span to a step.
          *
-         *         `step` is empty for text emitted outside steps. `run` distinguishes several runs of the same step within the attempt.
+         *     `step` is empty for text emitted outside steps. `run` distinguishes several runs of the same step within the attempt.
          */
         OutputSpan: {
             offset: number;
@@ -608,11 +608,11 @@ export interface components {
          * OutputWrite
          * @description A piece of an attempt's output that starts at `offset`.
          *
-         *         `oldest` is the lowest offset from which the agent can resend, and `size` is the number of bytes emitted so far. `last` means
-         *         that the attempt emits no more than `size` bytes.
+         *     `oldest` is the lowest offset from which the agent can resend, and `size` is the number of bytes emitted so far. `last` means
+         *     that the attempt emits no more than `size` bytes.
          *
-         *         Events are numbered from 0. `first_event` is the number of the first item of `events`, `oldest_event` is the lowest number
-         *         from which the agent can resend, and `event_count` is the number of events emitted so far.
+         *     Events are numbered from 0. `first_event` is the number of the first item of `events`, `oldest_event` is the lowest number
+         *     from which the agent can resend, and `event_count` is the number of events emitted so far.
          */
         OutputWrite: {
             task_id: string;
@@ -640,8 +640,8 @@ export interface components {
          * OutputWritten
          * @description The outcome of one write.
          *
-         *         After `ok`, continue at `offset`, which can be lower than the data already sent if the leader has changed. After `deferred`,
-         *         resend the write in `retry_after_ms`. `stale_epoch` means that the attempt no longer holds the task.
+         *     After `ok`, continue at `offset`, which can be lower than the data already sent if the leader has changed. After `deferred`,
+         *     resend the write in `retry_after_ms`. `stale_epoch` means that the attempt no longer holds the task.
          */
         OutputWritten: {
             /** @enum {string} */
@@ -670,12 +670,12 @@ export interface components {
          * Problem
          * @description An error response (RFC 9457).
          *
-         *         `field` is a JSON pointer into the body, or the name of a parameter or header. The remaining fields appear only with some
-         *         codes. `faults` lists all errors in a graph, and `cycle` the tasks in a dependency cycle. `limit` names the limit whose value
-         *         `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
-         *         describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
-         *         token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
-         *         until which a parent should be suspended, because there is no memory for its children.
+         *     `field` is a JSON pointer into the body, or the name of a parameter or header. The remaining fields appear only with some
+         *     codes. `faults` lists all errors in a graph, and `cycle` the tasks in a dependency cycle. `limit` names the limit whose value
+         *     `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
+         *     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
+         *     token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
+         *     until which a parent should be suspended, because there is no memory for its children.
          */
         Problem: {
             type: string;
@@ -722,11 +722,11 @@ export interface components {
          * QuestionBody
          * @description A question for a person, or a wait for a signal (docs/guides/approvals.md).
          *
-         *         A question has a `prompt` and optionally a `schema` for the answer. A wait has a `signal`. If there is no answer by the
-         *         `deadline`, the task continues with the value of `otherwise`, or fails with `input_timeout` if that is not set.
+         *     A question has a `prompt` and optionally a `schema` for the answer. A wait has a `signal`. If there is no answer by the
+         *     `deadline`, the task continues with the value of `otherwise`, or fails with `input_timeout` if that is not set.
          *
-         *         A step's question without a `schema` accepts only true or false, unless `otherwise` is a value of another type. The schema
-         *         `{}` accepts any JSON value, and so does a question without a `schema` that is sent to `/suspend`.
+         *     A step's question without a `schema` accepts only true or false, unless `otherwise` is a value of another type. The schema
+         *     `{}` accepts any JSON value, and so does a question without a `schema` that is sent to `/suspend`.
          */
         QuestionBody: {
             /** @default  */
@@ -759,8 +759,8 @@ export interface components {
          * QuotaShown
          * @description A quota and its usage.
          *
-         *         `running` is the number of tasks and steps that currently hold the quota. The provider accepts no requests before
-         *         `closed_until`.
+         *     `running` is the number of tasks and steps that currently hold the quota. The provider accepts no requests before
+         *     `closed_until`.
          */
         QuotaShown: {
             /** @default 0 */
@@ -826,7 +826,7 @@ export interface components {
          * ReportedItem
          * @description The outcome of one reported item: either `accepted` is true, or `problem` says why the item was rejected.
          *
-         *         `task_id` and `epoch` are null if the item could not be parsed.
+         *     `task_id` and `epoch` are null if the item could not be parsed.
          */
         ReportedItem: {
             task_id: string | null;
@@ -865,8 +865,8 @@ export interface components {
          * Retried
          * @description A retried or forked task.
          *
-         *         `kept` (the first 256 kept effects) and `kept_count` are present if the request had `from_step`. The status is `deleted` if
-         *         the idempotency key belongs to a fork that no longer exists.
+         *     `kept` (the first 256 kept effects) and `kept_count` are present if the request had `from_step`. The status is `deleted` if
+         *     the idempotency key belongs to a fork that no longer exists.
          */
         Retried: {
             id: string;
@@ -882,10 +882,10 @@ export interface components {
          * RetryBody
          * @description Options for retrying a task.
          *
-         *         `task_data` replaces the task's data. `budget` sets new limits for the task's budget, and needs the `operate` scope.
-         *         `from_step` is the `number` of the step from which the task runs again. With `from_step`, completed and cancelled tasks can be
-         *         retried too. `max_cost` replaces the limit of a task that was submitted with one. `result` replaces the result of the step
-         *         `from_step`, whose function then does not run.
+         *     `task_data` replaces the task's data. `budget` sets new limits for the task's budget, and needs the `operate` scope.
+         *     `from_step` is the `number` of the step from which the task runs again. With `from_step`, completed and cancelled tasks can be
+         *     retried too. `max_cost` replaces the limit of a task that was submitted with one. `result` replaces the result of the step
+         *     `from_step`, whose function then does not run.
          */
         RetryBody: {
             task_data?: unknown;
@@ -903,8 +903,8 @@ export interface components {
          * RetryPolicy
          * @description A task's retry policy.
          *
-         *         `max_attempts` includes the first attempt. The delay before retry k is `backoff_ms · factor^(k−1)`, up to `max_backoff_ms`.
-         *         The default maximum is one minute or `backoff_ms`, whichever is longer.
+         *     `max_attempts` includes the first attempt. The delay before retry k is `backoff_ms · factor^(k−1)`, up to `max_backoff_ms`.
+         *     The default maximum is one minute or `backoff_ms`, whichever is longer.
          */
         RetryPolicy: {
             /** @default 3 */
@@ -921,9 +921,9 @@ export interface components {
          * Schedule
          * @description Submits a task at recurring times.
          *
-         *         Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
-         *         sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
-         *         A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
+         *     Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
+         *     sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+         *     A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
          */
         Schedule: {
             task: unknown;
@@ -994,10 +994,10 @@ export interface components {
          * SessionItems
          * @description Consecutive items, oldest first. If `more` is true, pass `last_number` as `after` to get the next ones.
          *
-         *         `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
-         *         again from the start if `dropped` has changed since your last request.
+         *     `dropped` counts the items that turns have ever removed from the end. New items reuse the numbers of removed ones, so read
+         *     again from the start if `dropped` has changed since your last request.
          *
-         *         The last page of a request without `before` has `held`: the items that clients have appended during the current turn.
+         *     The last page of a request without `before` has `held`: the items that clients have appended during the current turn.
          */
         SessionItems: {
             items: unknown[];
@@ -1017,12 +1017,12 @@ export interface components {
          * SessionShown
          * @description A session. A list of sessions leaves out `state`, `recent_turns` and `late_items`.
          *
-         *         Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
-         *         `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
-         *         `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
-         *         `late_items` places those turns among the items, unless more than 100 items or 256 KiB follow them.
-         *         `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
-         *         `revision` grows with every change.
+         *     Items are numbered from 1, and `last_number` is the number of the newest. `turns` counts all turns that were ever submitted.
+         *     `current_turn` is the oldest unfinished one. `used_at` is when a turn was last submitted or ended, or a client wrote.
+         *     `recent_turns` has the ids of the last 100 turns that follow the newest one that has returned, oldest first.
+         *     `late_items` places those turns among the items, unless more than 100 items or 256 KiB follow them.
+         *     `newest_turn` is empty if there has been no turn. `retryable_turn` is the only turn whose function may run again.
+         *     `revision` grows with every change.
          */
         SessionShown: {
             id: string;
@@ -1050,8 +1050,8 @@ export interface components {
          * SessionUpdate
          * @description A turn's changes to its session, which are committed with its result.
          *
-         *         `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
-         *         is added. The state and the new items may take 1 MiB together.
+         *     `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+         *     is added. The state and the new items may take 1 MiB together.
          */
         SessionUpdate: {
             state?: unknown;
@@ -1065,10 +1065,10 @@ export interface components {
          * SessionWrite
          * @description A client's changes to a session. The state and the new items may take 1 MiB together.
          *
-         *         `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
-         *         is added. An empty `title` removes the title. With `create` set to false, a missing session gives 404.
+         *     `state` replaces the state. The last `drop_last` items are removed first, then all but the last `keep_last`, and then `append`
+         *     is added. An empty `title` removes the title. With `create` set to false, a missing session gives 404.
          *
-         *         While a turn that has started is unfinished, only `title` and `append` are accepted, and the items follow the turn's own.
+         *     While a turn that has started is unfinished, only `title` and `append` are accepted, and the items follow the turn's own.
          */
         SessionWrite: {
             state?: unknown;
@@ -1085,8 +1085,8 @@ export interface components {
          * SessionWritten
          * @description `held` is true if the items wait for the end of a turn.
          *
-         *         `deleted` is present if the request repeats an update whose session has since been deleted. Nothing is stored then, so use a
-         *         new idempotency key.
+         *     `deleted` is present if the request repeats an update whose session has since been deleted. Nothing is stored then, so use a
+         *     new idempotency key.
          */
         SessionWritten: {
             revision: number;
@@ -1172,14 +1172,14 @@ export interface components {
          * StepRecord
          * @description A record of one step. A step is identified by `name`, `key` and `n`, the number of earlier calls with that name and key.
          *
-         *         The status `begun` records that an effect is about to run, and `open` marks a step that contains other entries. `sleeping`
-         *         needs `sleep_ms` or `until`, and `asked` needs a `question`. `abandoned` records nothing and settles the reservation of
-         *         `round`; its `retry_after_ms` closes the quota for that long. With `advances`, a newly completed entry resets the task's count
-         *         of failed attempts.
+         *     The status `begun` records that an effect is about to run, and `open` marks a step that contains other entries. `sleeping`
+         *     needs `sleep_ms` or `until`, and `asked` needs a `question`. `abandoned` records nothing and settles the reservation of
+         *     `round`; its `retry_after_ms` closes the quota for that long. With `advances`, a newly completed entry resets the task's count
+         *     of failed attempts.
          *
-         *         Three statuses modify an existing entry. `cancel` stores `cancelled_after` next to any outcome, and with `cancel_child` also
-         *         cancels an unfinished child task. `reopen` removes an error and a cancellation. `reopen_at_retry` does the same when the task
-         *         is next retried.
+         *     Three statuses modify an existing entry. `cancel` stores `cancelled_after` next to any outcome, and with `cancel_child` also
+         *     cancels an unfinished child task. `reopen` removes an error and a cancellation. `reopen_at_retry` does the same when the task
+         *     is next retried.
          */
         StepRecord: {
             name: string;
@@ -1229,7 +1229,7 @@ export interface components {
          * StepShown
          * @description A recorded step.
          *
-         *         It gets a higher `number` each time it changes. Steps recorded by SDKs without the journal have no `kind`.
+         *     It gets a higher `number` each time it changes. Steps recorded by SDKs without the journal have no `kind`.
          */
         StepShown: {
             number: number;
@@ -1275,8 +1275,8 @@ export interface components {
          * StepSummary
          * @description A summary of a task's steps.
          *
-         *         `cost` is the total charged for steps. `cost_unrecorded` is the part of it that no step shows: the cost of calls that were
-         *         stopped, tried again, or lost with their attempt.
+         *     `cost` is the total charged for steps. `cost_unrecorded` is the part of it that no step shows: the cost of calls that were
+         *     stopped, tried again, or lost with their attempt.
          */
         StepSummary: {
             count: number;
@@ -1322,9 +1322,9 @@ export interface components {
          * StreamLine
          * @description One line of an agent's stream. Exactly one field is set.
          *
-         *         `ping` is the first line, and is sent again after 5 s without other lines. `end` gives the reason why the stream closes. After
-         *         `stopping`, connect to another node. After `stale_agent` or `unknown_agent`, register again. `superseded` means that the agent
-         *         has opened a newer stream.
+         *     `ping` is the first line, and is sent again after 5 s without other lines. `end` gives the reason why the stream closes. After
+         *     `stopping`, connect to another node. After `stale_agent` or `unknown_agent`, register again. `superseded` means that the agent
+         *     has opened a newer stream.
          */
         StreamLine: {
             assign?: components["schemas"]["Assignment"];
@@ -1448,9 +1448,9 @@ export interface components {
          * TaskCost
          * @description The cost of a task by unit, including all of its attempts and steps. Money is in millionths of `currency`.
          *
-         *         `own` is the cost of the task alone, and `total` includes the descendants that retention has not deleted. `tasks` is the
-         *         number of tasks that were added up. If there are more than 20,000, `complete` is false and `total` covers only a part of them.
-         *         `max_cost` is the state of the task's limit, if it has one.
+         *     `own` is the cost of the task alone, and `total` includes the descendants that retention has not deleted. `tasks` is the
+         *     number of tasks that were added up. If there are more than 20,000, `complete` is false and `total` covers only a part of them.
+         *     `max_cost` is the state of the task's limit, if it has one.
          */
         TaskCost: {
             task_id: string;
@@ -1504,7 +1504,7 @@ export interface components {
          * TaskList
          * @description A page of tasks. A search takes a limited time, so a page can be short or empty and still have a `next_cursor`.
          *
-         *         `searched_until` is the creation time that the search has reached, if it has a `next_cursor`.
+         *     `searched_until` is the creation time that the search has reached, if it has a `next_cursor`.
          */
         TaskList: {
             items: components["schemas"]["Task"][];
@@ -1527,11 +1527,11 @@ export interface components {
          * TaskSubmit
          * @description One task. With `decompose` it becomes the parent of a graph.
          *
-         *         `max_cost` limits the spending of the task and all its children. It is an amount of money such as `"0.50 USD"`, an integer
-         *         number of millionths, or an object with a limit for each unit (docs/guides/budgets.md).
+         *     `max_cost` limits the spending of the task and all its children. It is an amount of money such as `"0.50 USD"`, an integer
+         *     number of millionths, or an object with a limit for each unit (docs/guides/budgets.md).
          *
-         *         With `session`, the task is the next turn of that session. If an earlier turn is unfinished, `when_busy` decides whether the
-         *         task waits, is rejected, cancels the turn that has started, or cancels those that have not (docs/guides/conversations.md).
+         *     With `session`, the task is the next turn of that session. If an earlier turn is unfinished, `when_busy` decides whether the
+         *     task waits, is rejected, cancels the turn that has started, or cancels those that have not (docs/guides/conversations.md).
          */
         TaskSubmit: {
             task_type: string;
@@ -1654,8 +1654,8 @@ export interface components {
          * Timeouts
          * @description A task's timeouts in milliseconds, where 0 means no timeout.
          *
-         *         `queue_ms` limits the time in the status `ready`, `run_ms` one attempt, and `total_ms` the time from submit until the task
-         *         finishes.
+         *     `queue_ms` limits the time in the status `ready`, `run_ms` one attempt, and `total_ms` the time from submit until the task
+         *     finishes.
          */
         Timeouts: {
             /** @default 0 */
