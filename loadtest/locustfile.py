@@ -2,7 +2,7 @@
 
     TASKQUORUM_TOKEN=... locust -f loadtest/locustfile.py --headless -u 24 -r 24 -t 30s -H https://node-1:8080,https://node-2:8080
 
-It deletes its tasks when it stops. The exit code is 1 if a target is missed or a request fails.
+It deletes its tasks when it stops. The exit code is 1 if a target is missed or a request fails, and 2 if it cannot run.
 """
 
 import dataclasses
@@ -60,6 +60,7 @@ def stop_cleanly_on_interrupt(**_: Any) -> None:
 def start(environment: Environment, **_: Any) -> None:
     given = environment.host or os.environ.get("TASKQUORUM_SERVERS") or os.environ.get("TASKQUORUM_SERVER") or DEFAULT_SERVER
     target = Target(servers_in(given), uuid.uuid4().hex[:12])
+    environment.process_exit_code = 2  # Only a run that has measured something replaces this.
     try:
         if not isinstance(environment.runner, LocalRunner):
             raise UnusableCluster("it runs in one process. For more load, start it several times")
@@ -67,8 +68,10 @@ def start(environment: Environment, **_: Any) -> None:
             target.check()
     except UnusableCluster as error:
         print(f"The load test cannot start, because {error}", file=sys.stderr)
-        environment.process_exit_code = 2
         raise StopTest from None
+    except gevent.GreenletExit:
+        print("The load test measured nothing, because it ended before the cluster had responded", file=sys.stderr)
+        raise
     environment.run = Run(target)
 
 

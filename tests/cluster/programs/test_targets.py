@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -55,12 +56,10 @@ def guarded():
         yield cluster
 
 
-def locust(cluster, token, folder):
-    command = [sys.executable, "-m", "locust", "-f", str(LOCUSTFILE), "--headless", "-u", "8", "-r", "8", "-t", "2s"]
+def locust(servers, token, folder, duration):
+    command = [sys.executable, "-m", "locust", "-f", str(LOCUSTFILE), "--headless", "-u", "8", "-r", "8", "-t", duration]
     environment = {**os.environ, "TASKQUORUM_TOKEN": token}
-    return subprocess.run(
-        [*command, "-H", cluster.servers], env=environment, cwd=folder, capture_output=True, text=True, timeout=120
-    )
+    return subprocess.run([*command, "-H", servers], env=environment, cwd=folder, capture_output=True, text=True, timeout=120)
 
 
 @pytest.mark.slow
@@ -72,7 +71,7 @@ def test_locust_leaves_the_work_of_a_cluster_alone(guarded, serving, tmp_path):
         done = client.submit(Task("load", "mine"), wait=True)
         waiting = client.submit(Task("loadtest"))
         token = client.create_token(["read", "submit", "work", "operate"])["token"]
-        ended = locust(guarded, token, tmp_path)
+        ended = locust(guarded.servers, token, tmp_path, "5s")
         assert ended.returncode == 1, ended.stderr
         assert "MISSED  Tasks submitted singly and completed" in ended.stdout
         assert "met     Failed requests: 0" in ended.stdout, ended.stderr[-2000:]
@@ -87,9 +86,15 @@ def test_locust_does_not_start_without_a_scope_that_it_needs(guarded, tmp_path, 
     with Client(guarded.servers, token=ADMIN) as client:
         before = client.list().items
         scopes = [scope for scope in ("read", "submit", "work", "operate") if scope != missing]
-        ended = locust(guarded, client.create_token(scopes)["token"], tmp_path)
+        ended = locust(guarded.servers, client.create_token(scopes)["token"], tmp_path, "60s")  # A refusal ends it at once.
         assert ended.returncode == 2 and problem in ended.stderr and missing in ended.stderr
         assert client.list().items == before
+
+
+def test_locust_fails_if_its_time_ends_before_the_cluster_responds(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        ended = locust(f"127.0.0.1:{silent.getsockname()[1]}", ADMIN, tmp_path, "1s")
+    assert (ended.returncode, "measured nothing" in ended.stderr) == (2, True), ended.stderr
 
 
 @pytest.mark.slow
