@@ -136,7 +136,7 @@ impl OpenGroup {
 
     /// Visits the remaining keys that sort before `end`. Returns false if `visit` did.
     fn visit_before(&mut self, end: Option<&[u8]>, visit: &mut dyn FnMut(&[u8]) -> bool) -> bool {
-        for ending in self.endings[self.visited_bytes..].chunks_exact(ENDING_BYTES) {
+        for ending in self.endings[self.visited_bytes..].as_chunks::<ENDING_BYTES>().0 {
             let ending_at = self.key.len() - ENDING_BYTES;
             self.key[ending_at..].copy_from_slice(ending);
             if end.is_some_and(|end| *self.key >= *end) {

@@ -93,7 +93,7 @@ impl ApplyContext<'_> {
     pub(crate) fn answer_by_id(&mut self, id: TaskId, command: &GiveInput) -> ApplyResult<Outcome> {
         check_answer("an answer", &command.value)?;
         let dialogue = self.dialogue_of(id)?;
-        let named = Some(command.question).filter(|_| !mutant::active("answer-to-oldest-question"));
+        let named = (!mutant::active("answer-to-oldest-question")).then_some(command.question);
         let Some(number) = dialogue.open.iter().find(|open| named.is_none_or(|id| open.id == id)).map(|open| open.number) else {
             let detail = format!(
                 "the task has no open question {}: it was answered or withdrawn, so read the task again",

@@ -104,7 +104,7 @@ impl Subscriptions {
             self.events.fetch_add(1, Ordering::SeqCst);
         } else {
             // An unbalanced unsubscribe is a bug in the caller, but it must not wrap the counter around.
-            let _ = self.events.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+            let _ = self.events.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         }
     }
 

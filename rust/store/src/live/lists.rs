@@ -12,7 +12,7 @@ use super::BY_LIVE_STATUS;
 use super::placement::Placement;
 
 /// A whole index key. It is stored inline unless its tenant or agent has a long name.
-pub(super) type Key = SmallVec<[u8; 64]>;
+pub(super) type Key = SmallVec<u8, 64>;
 /// The prefix that all keys of a list share. No list's prefix is the beginning of another's.
 type Prefix = Arc<[u8]>;
 /// The rest of a key as big-endian words, which compare faster than bytes. Lists of agents leave out the first word.
@@ -139,9 +139,9 @@ impl Toggle {
 }
 
 fn prefix_of(index: &[u8], name: &[u8]) -> Key {
-    let mut prefix = Key::from_slice(index);
+    let mut prefix = Key::from(index);
     prefix.push(name.len() as u8);
-    prefix.extend_from_slice(name);
+    prefix.extend(name);
     prefix
 }
 
@@ -162,8 +162,8 @@ fn unused_words(list: &[u8]) -> usize {
 }
 
 fn key_of(list: &[u8], suffix: &Suffix) -> Key {
-    let mut key = Key::from_slice(list);
-    suffix[unused_words(list)..].iter().for_each(|word| key.extend_from_slice(&word.to_be_bytes()));
+    let mut key = Key::from(list);
+    suffix[unused_words(list)..].iter().for_each(|word| key.extend(&word.to_be_bytes()));
     key
 }
 

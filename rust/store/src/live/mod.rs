@@ -124,7 +124,7 @@ impl LiveIndex {
     fn scan_at(&self, mut sequence: u64, prefix: &[u8], start: &[u8], visit: Visit<'_>) -> Option<Key> {
         // For each key that a later write has changed, whether it existed at `sequence`.
         let mut existed = BTreeMap::<Key, bool>::new();
-        let (mut next, mut size) = (Key::from_slice(start.max(prefix)), CHUNK_KEYS_MIN);
+        let (mut next, mut size) = (Key::from(start.max(prefix)), CHUNK_KEYS_MIN);
         loop {
             let current = self.current.read();
             if sequence < current.undo_from {

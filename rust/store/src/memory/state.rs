@@ -15,7 +15,7 @@ use crate::{StateStore, StoreError, meta_of};
 
 /// A row key. Keys of up to 36 bytes, which is almost all of them, are stored inline so that comparing them needs no pointer
 /// lookup.
-type Key = SmallVec<[u8; 36]>;
+type Key = SmallVec<u8, 36>;
 type Family = BTreeMap<Key, Vec<u8>>;
 
 /// The column families, in the order of [`Cf::ALL`]. Cloning is cheap, because each family is copied on write.
@@ -108,7 +108,7 @@ impl MemoryState {
         self.live.publish(now.writes, changes.iter().map(|c| (c.cf, &*c.key, c.value.as_deref())));
         now.writes += 1;
         for Change { cf, key, value } in changes {
-            let key = Key::from_slice(&key);
+            let key = Key::from(&key[..]);
             let before = now.rows.put(cf, key.clone(), value);
             if cf == Cf::Meta && mutant::active("applied-index-apart") {
                 continue;

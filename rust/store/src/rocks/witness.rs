@@ -32,7 +32,7 @@ impl WitnessFile {
     pub fn create(directory: &Path, path: &Path, position: Position, hard_state: &HardState) -> Result<Self, StoreError> {
         let current = witness(position, hard_state, 1);
         let mut bytes = vec![0; 2 * SLOT_BYTES];
-        for slot in bytes.chunks_exact_mut(SLOT_BYTES) {
+        for slot in bytes.as_chunks_mut::<SLOT_BYTES>().0 {
             let frame = to_frame(FrameKind::Witness, &current);
             slot[..frame.len()].copy_from_slice(&frame);
         }

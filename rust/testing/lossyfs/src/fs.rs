@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, Mode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
 
@@ -131,24 +131,8 @@ impl Filesystem for LossyFs {
         });
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let SetAttr { mode, size, mtime, .. } = changes;
         let operation = if size.is_some() { Operation::Resize } else { Operation::Look };
         self.call(operation, ino, None, reply, move |model, reply, _| {
             let changed_us = match mtime {
@@ -157,7 +141,7 @@ impl Filesystem for LossyFs {
                 None => None,
             };
             let mut change = || {
-                mode.map_or(Ok(()), |mode| model.set_mode(ino.0, mode))?;
+                mode.map_or(Ok(()), |mode| model.set_mode(ino.0, mode.bits().into()))?;
                 size.map_or(Ok(()), |bytes| model.resize(ino.0, bytes, now_us()))?;
                 changed_us.map_or(Ok(()), |us| model.set_changed(ino.0, us))?;
                 attributes(model, ino.0)
@@ -169,21 +153,43 @@ impl Filesystem for LossyFs {
         });
     }
 
-    fn mknod(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: u32, reply: ReplyEntry) {
-        if mode & libc::S_IFMT != libc::S_IFREG {
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
+        _: u32,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        if kind != FileType::RegularFile {
             return reply.error(Errno::EPERM);
         }
         let new = name.to_owned();
         self.call(Operation::Create, parent, Some(name), reply, move |model, reply, _| {
-            let made = model.make(parent.0, &new, false, mode & !umask, now_us());
+            let made = model.make(parent.0, &new, false, (mode - umask).bits().into(), now_us());
             entry(model, reply, made);
         });
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let new = name.to_owned();
         self.call(Operation::Create, parent, Some(name), reply, move |model, reply, _| {
-            let made = model.make(parent.0, &new, true, mode & !umask, now_us());
+            let made = model.make(parent.0, &new, true, (mode - umask).bits().into(), now_us());
             entry(model, reply, made);
         });
     }
@@ -210,6 +216,7 @@ impl Filesystem for LossyFs {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
@@ -232,11 +239,23 @@ impl Filesystem for LossyFs {
         });
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
         let new = name.to_owned();
         self.call(Operation::Create, parent, Some(name), reply, move |model, reply, _| {
             let mut make = || {
-                let ino = model.make(parent.0, &new, false, mode & !umask, now_us())?;
+                let ino = model.make(parent.0, &new, false, (mode - umask).bits().into(), now_us())?;
                 model.opened(ino)?;
                 attributes(model, ino)
             };
@@ -247,7 +266,7 @@ impl Filesystem for LossyFs {
         });
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         self.call(Operation::Open, ino, None, reply, move |model, reply, _| match model.opened(ino.0) {
             Ok(()) => reply.opened(FileHandle(ino.0), DIRECT),
             Err(errno) => reply.error(Errno::from_i32(errno)),
@@ -365,8 +384,8 @@ impl Filesystem for LossyFs {
 
     /// Accepts requests that only reserve space, which needs no work here. Rejects requests that would change the size or punch a
     /// hole.
-    fn fallocate(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, _: u64, mode: i32, reply: ReplyEmpty) {
-        if mode & libc::FALLOC_FL_KEEP_SIZE != 0 && mode & libc::FALLOC_FL_PUNCH_HOLE == 0 {
+    fn fallocate(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, _: u64, mode: FallocateFlags, reply: ReplyEmpty) {
+        if mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) && !mode.contains(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {
             reply.ok();
         } else {
             reply.error(Errno::EOPNOTSUPP);

@@ -144,7 +144,7 @@ impl Scenario {
         let tenant = words.number("tenant").map_or("default".into(), |bytes| "t".repeat(bytes as usize));
         let idempotency_key = words.options.get("key").map(|key| (*key).to_owned()).unwrap_or_default();
         let mut txn = Txn { tenant, idempotency_key, body_hash: vec![1; 16], ..Txn::default() };
-        for condition in words.plain[1..].chunks_exact(5) {
+        for condition in words.plain[1..].as_chunks::<5>().0 {
             let subject = match (condition[1].strip_suffix('?'), condition[1].split_once('/')) {
                 (Some(task), _) => TxnSubject::Task(self.task(task).to_vec()),
                 (_, Some(("lock", name))) => TxnSubject::Lock(name.into()),
