@@ -92,7 +92,7 @@ def _compile_previous(progress: Progress) -> None:
         shutil.copytree(environment["CARGO_TARGET_DIR"], target, symlinks=True)
         progress.say(f"compiling {PREVIOUS}. Later runs reuse the result from {_KEPT}")
         command = ["maturin", "build", "--release", "--locked", "--interpreter", environment["PYO3_PYTHON"]]
-        command += ["--out", str(source / "dist"), *wheel.without_optimisation(source)]
+        command += ["--out", str(source / "dist"), *wheel.without_optimisation(source), *wheel.platform_options()]
         progress.run(PREVIOUS, command, source, environment | {"CARGO_TARGET_DIR": str(target)})
         (built,) = (source / "dist").glob("*.whl")
         _KEPT.mkdir(parents=True, exist_ok=True)

@@ -5,13 +5,13 @@
 # linked statically and its symbols are hidden, because the version on those systems is too old for RocksDB.
 set -euo pipefail
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/taskquorum
-COMPILERS=$CACHE/manylinux
+COMPILERS=$CACHE/manylinux-gcc16
 MACHINE=$(uname -m)
 PREFIX=$COMPILERS/bin/$MACHINE-conda-linux-gnu
 if [ ! -x "$PREFIX-g++" ]; then
     command -v micromamba >/dev/null || { echo "tools/manylinux.sh: install micromamba first" >&2; exit 1; }
     platform=linux-${MACHINE/x86_64/64}
-    micromamba create --quiet --yes --prefix "$COMPILERS" --channel conda-forge "gxx_$platform=12" "sysroot_$platform=2.28"
+    micromamba create --quiet --yes --prefix "$COMPILERS" --channel conda-forge "gxx_$platform=16" "sysroot_$platform=2.28"
 fi
 # The linker uses the first folder that contains the library, whether it is static or shared.
 mkdir -p "$COMPILERS/static"

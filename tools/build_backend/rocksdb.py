@@ -29,9 +29,12 @@ UNITS = 8
 UNUSED = re.compile(
     r"tools/|test_util/transaction|util/build_version|utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror"
     r"|fault_injection|option_change_migration|persistent_cache|secondary_index|simulator_cache|sorted_run_builder"
-    r"|transactions/(?!snapshot_checker))"
+    r"|transactions/(?!snapshot_checker|write_prepared_txn_db))"
 )
-"""Sources that are skipped because the linker would drop them. If `store` starts to need one, its tests fail to link."""
+"""Sources that are skipped because the linker would drop them. If `store` starts to need one, its tests fail to link.
+
+Nothing opens a `write_prepared_txn_db`, but GCC guesses the targets of virtual calls and so refers to it.
+"""
 
 DEFINITIONS = [
     "LZ4=1",

@@ -39,7 +39,7 @@ class Options:
     server_only: bool = False
     """Whether to leave out the files of taskquorum-client and depend on that package instead, for publishing to an index."""
     manylinux: str | None = None
-    """The manylinux tag. maturin fails if the wheel needs newer libraries. With None, it picks the oldest compatible tag."""
+    """The manylinux tag. maturin fails if the wheel needs newer libraries. With None, the wheel is only for this machine."""
 
 
 def build(out: Path, options: Options, progress: Progress) -> Path:
@@ -91,6 +91,15 @@ def without_optimisation(root: Path) -> list[str]:
     return [f"--config=profile.release.package.{Path(member).name}.{setting}" for member in members for setting in settings]
 
 
+def platform_options(manylinux: str | None = None) -> list[str]:
+    """Returns maturin's options for the wheel's platform tag.
+
+    maturin would infer a manylinux tag from the C++ library. With a compiler that is newer than the system, pip on the same
+    machine would reject that tag.
+    """
+    return ["--compatibility", manylinux or "linux"] if sys.platform == "linux" else []
+
+
 def _server_project(files: dict[str, bytes]) -> bytes:
     import tomli_w
 
@@ -113,8 +122,7 @@ def _maturin(out: Path, options: Options, progress: Progress) -> None:
         command += without_optimisation(_COPY)
     if options.whole_program:
         command += ['--config=profile.release.lto="fat"', "--config=profile.release.codegen-units=1"]
-    if options.manylinux and sys.platform == "linux":
-        command += ["--compatibility", options.manylinux]
+    command += platform_options(options.manylinux)
     crates = 0
 
     def on_line(line: str) -> None:
