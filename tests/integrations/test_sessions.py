@@ -511,13 +511,17 @@ def test_calls_that_a_limit_has_prevented_are_not_remembered(provider):
     assert chat.remembered() == ["Why?"]
 
 
-def test_a_processor_that_is_listed_first_causes_a_warning_and_loses_no_history(provider):
+@pytest.mark.parametrize("place", ["before", "after"])
+def test_a_processor_masks_the_stored_messages_wherever_it_is_listed(provider, place):
     provider.script = tool_then_text
-    chat = Chat(provider, before=[ProcessHistory(lambda messages: [ModelRequest([UserPromptPart("Note")]), *messages])])
-    chat.say("Why?")
+    unmasked = Chat(provider)
+    unmasked.say("1234")
+    chat = Chat(provider, **{place: [ProcessHistory(mask)]})
+    chat.session.items = unmasked.session.items
     chat.say("Again")
-    assert chat.sent().count("Why?") == 1
-    assert [warning["code"] for warning in chat.task.warnings] == ["history_not_processed"]
+    assert chat.sent() == [RULE, "****", "sunny", TEXT, "Again", "sunny"]
+    assert len(chat.session.items) == 8
+    assert chat.task.warnings == []
 
 
 def test_a_result_has_only_the_messages_of_its_run(provider):

@@ -527,10 +527,6 @@ WARNINGS: Final = {
         "A TypeScript task completed with a tool call that neither ran nor was put to a person. Pass `toolApproval` to "
         "`durableTools`, unless the next turn handles the approval."
     ),
-    "history_not_processed": (
-        "A Pydantic AI history processor is listed before `SessionHistory`, so the stored messages reach the model unprocessed. "
-        "List it after `SessionHistory`."
-    ),
     "cost_not_bounded": (
         "A model call has cost more than it reserved, or runs in the background. Its true cost is charged, and can overdraw the "
         "budget. The guide to budgets lists these cases."

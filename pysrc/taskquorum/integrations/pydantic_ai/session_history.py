@@ -11,10 +11,8 @@ from pydantic_ai import Agent, AgentRunResult, CallToolsNode, ModelRequestNode, 
 from pydantic_ai.capabilities import (
     AbstractCapability,
     AgentNode,
-    Hooks,
     NodeResult,
     WrapModelRequestHandler,
-    WrapperCapability,
     WrapRunHandler,
     WrapToolExecuteHandler,
 )
@@ -34,7 +32,7 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model, ModelRequestContext
 
 from taskquorum import Cancelled, current_or_none
-from taskquorum.agent.for_adapters import read_history, warn
+from taskquorum.agent.for_adapters import read_history
 from taskquorum.integrations.pydantic_ai.chat_memory import is_prompt, is_refusal
 from taskquorum.integrations.pydantic_ai.durability import TaskquorumDurability
 
@@ -89,9 +87,6 @@ class SessionHistory(AbstractCapability[Any]):
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if (task := current_or_none()) is None:
             return await handler()
-        if (processor := _processor_listed_earlier(ctx)) is not None:
-            message = f"{type(processor).__name__} does not see the stored messages. List it after SessionHistory."
-            warn(task, "history_not_processed", message)
         # If the caller has passed a message history, it already contains the messages of this turn's earlier agent runs. Read the
         # session without them, so that the model does not get them twice.
         reading = read_history(
@@ -156,6 +151,10 @@ class SessionHistory(AbstractCapability[Any]):
         self._outputs = {}
         self._has_reached_calls = False
         self._started_calls = set()
+        self._history = ctx.messages
+        if self._earlier:  # The history processors run inside `handler`, so all of them see the stored messages.
+            self._first = next(iter(ctx.messages), None)
+            request_context.messages = _with_earlier(request_context.messages, self._earlier)
         try:
             return await handler(request_context)
         finally:
@@ -166,19 +165,10 @@ class SessionHistory(AbstractCapability[Any]):
         self._history = ctx.messages
         self._has_requested = True
         self._note_own_start(ctx.run_step)
-        if not self._earlier:
-            return request_context
-        self._first = next(iter(ctx.messages), None)
-        first, *rest = request_context.messages
-        if isinstance(first, ModelRequest) and (system := [part for part in first.parts if isinstance(part, SystemPromptPart)]):
-            others = [part for part in first.parts if not isinstance(part, SystemPromptPart)]
-            request_context.messages = [ModelRequest(system), *self._earlier, replace(first, parts=others), *rest]
-        else:
-            request_context.messages = [*self._earlier, first, *rest]
         return request_context
 
     def _notice_replaced_history(self) -> None:
-        """Stops adding the stored messages once a later processor has made its version of them part of the run's history."""
+        """Stops adding the stored messages once a processor has made its version of them part of the run's history."""
         if self._first is None or not self._history:
             return
         if _identity(self._history[0]) == _identity(self._first):
@@ -244,6 +234,15 @@ class SessionHistory(AbstractCapability[Any]):
         return ToolReturnPart(call.tool_name, _INTERRUPTED, call.tool_call_id, outcome="interrupted")
 
 
+def _with_earlier(messages: list[ModelMessage], earlier: list[ModelMessage]) -> list[ModelMessage]:
+    """Returns a request's messages with the earlier ones inserted after the system prompts."""
+    first, *rest = messages
+    if isinstance(first, ModelRequest) and (system := [part for part in first.parts if isinstance(part, SystemPromptPart)]):
+        others = [part for part in first.parts if not isinstance(part, SystemPromptPart)]
+        return [ModelRequest(system), *earlier, replace(first, parts=others), *rest]
+    return [*earlier, *messages]
+
+
 def _is_stop(error: BaseException) -> bool:
     return isinstance(error, Cancelled | RunCancelled) or not isinstance(error, Exception)
 
@@ -259,18 +258,6 @@ def _has_further_capabilities(ctx: RunContext[Any]) -> bool:
     """Returns whether the run has a capability other than ours and those that every agent has."""
     plain = {SessionHistory, TaskquorumDurability, *map(type, _capabilities_in(Agent().root_capability))}
     return any(type(capability) not in plain for capability in _capabilities_in(ctx.root_capability))
-
-
-def _processor_listed_earlier(ctx: RunContext[Any]) -> AbstractCapability[Any] | None:
-    # `Hooks` and wrappers define the method whether or not they have a processor.
-    neutral = (AbstractCapability.process_history, Hooks.process_history, WrapperCapability.process_history)
-    processor = None
-    for capability in _capabilities_in(ctx.root_capability):
-        if isinstance(capability, SessionHistory):
-            return processor
-        if type(capability).process_history not in neutral:
-            processor = capability
-    return None
 
 
 async def _system_messages(ctx: RunContext[Any]) -> list[ModelMessage]:
