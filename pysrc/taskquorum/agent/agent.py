@@ -50,7 +50,6 @@ from taskquorum.common.switches import switch
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])
-V = TypeVar("V")
 log = logging.getLogger("taskquorum.agent")
 
 
@@ -438,8 +437,8 @@ class Agent:
             ProblemError: The cluster rejected the agent, for example because its token is invalid.
             ServerUnreachableError: The cluster was unreachable when `max_idle_s` had passed.
         """
-        if child_process.is_importing():
-            return self.counts  # An isolated child process imports the program only to load its task functions.
+        if child_process.is_importing() or forks.is_loading_main_module():
+            return self.counts  # A child process imports the program only to load its functions.
         keep_loops_apart()
         try:
             asyncio.get_running_loop()
@@ -456,8 +455,6 @@ class Agent:
         apply_environment(self.config)
         retirement = Retirement(self.config)
         self.config.validate()
-        if threading.current_thread() is threading.main_thread():
-            forks.reset_signals_in_forks()
         stop = asyncio.Event()  # It outlives a restart, so that a restart cannot undo a request to stop.
         with (
             collector.room_for(int(self.config.slots)),
@@ -563,6 +560,7 @@ class Agent:
 
         with contextlib.ExitStack() as handlers:
             if threading.current_thread() is threading.main_thread():
+                handlers.enter_context(forks.with_default_signals())
                 for number in (signal.SIGTERM, signal.SIGINT):
                     try:
                         loop.add_signal_handler(number, on_signal, number)
@@ -575,7 +573,7 @@ class Agent:
         return counts
 
 
-def _as_dict(option: str, given: Mapping[str, V] | None, example: str) -> dict[str, V]:
+def _as_dict[V](option: str, given: Mapping[str, V] | None, example: str) -> dict[str, V]:
     try:
         return dict(given or {})
     except (TypeError, ValueError) as error:

@@ -110,3 +110,25 @@ def test_terminating_a_forked_process_does_not_stop_the_agent(site, tmp_path):
     with Process([sys.executable, "-c", FORKING, site.cluster.url], tmp_path / "log"):
         for _ in range(3):
             assert site.client.submit(Task("fork"), wait=True, timeout_s=60).result == -signal.SIGTERM
+
+
+POOLING = """
+import concurrent.futures, sys, taskquorum
+
+def square(number):
+    return number * number
+
+def work(ctx, numbers):
+    with concurrent.futures.ProcessPoolExecutor(2) as pool:
+        return list(pool.map(square, numbers))
+
+(agent := taskquorum.Agent(sys.argv[1])).add("pool", work)
+agent.run()
+"""
+
+
+def test_a_process_pool_does_not_run_the_agent_of_a_script_again(site, tmp_path):
+    (script := tmp_path / "script.py").write_text(POOLING)
+    with Process([sys.executable, str(script), site.cluster.url], tmp_path / "log"):
+        assert site.client.submit(Task("pool", [2, 3]), wait=True, timeout_s=60).result == [4, 9]
+        assert sum("pool" in agent["task_types"] for agent in site.client.agents().items) == 1
