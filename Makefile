@@ -9,7 +9,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-PYTHON ?= $(firstword $(wildcard .venv/bin/python) $(shell command -v python3.11) python3)
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= $(firstword $(wildcard .venv/bin/python) $(shell command -v python$(PYTHON_VERSION)) python3)
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/taskquorum
 BIN := .venv/bin
 BACKEND := PATH="$$PWD/$(BIN):$$PATH" $(BIN)/python -m tools.build_backend
@@ -24,8 +25,8 @@ WITH_MYPY_CACHE := env MYPY_CACHE_DIR=$(CACHE)/mypy
 CARGO_ENVIRONMENT := $(shell $(PYTHON) -m tools.build_backend env 2>/dev/null)
 $(foreach variable,$(CARGO_ENVIRONMENT),$(eval export $(variable)))
 
-# Prefix for a command that needs Node.js. It prefers the one that `make javascript` installs.
-WITH_NODE := env PATH="$(CURDIR)/typescript/node_modules/.bin:$(CACHE)/node/bin:$$PATH"
+# Prefix for a command that needs the programs that `make javascript` installs.
+WITH_NODE := env PATH="$(CURDIR)/typescript/node_modules/.bin:$$PATH"
 NPM_PACKAGES := $(addsuffix /node_modules/.package-lock.json,typescript examples/chat)
 
 CORES := $(shell getconf _NPROCESSORS_ONLN)
@@ -57,7 +58,8 @@ help:
 
 .PHONY: tools
 tools:
-	@test -n "$(PYO3_PYTHON)" || { echo "make: '$(PYTHON)' is not CPython 3.11 or newer: set PYTHON=/path/to/python"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' \
+		|| { echo "make: '$(PYTHON)' is not CPython 3.14 or newer. Delete any old .venv, or set PYTHON=/path/to/python"; exit 1; }
 	@$(PYTHON) -m tools.build_backend check
 
 ##: env	Print the environment that cargo needs: run eval "$(make env)" before you call cargo yourself
@@ -193,14 +195,12 @@ manifests: kubernetes
 nextest:
 	@test -x $(CACHE)/nextest/bin/cargo-nextest || micromamba create --yes --quiet --prefix $(CACHE)/nextest --channel conda-forge cargo-nextest
 
-##: javascript	Install the oldest supported Node.js from conda-forge (needs micromamba), and the packages from npm
+##: javascript	Install the packages from npm (needs Node.js 26)
 .PHONY: javascript
-javascript:
-	@test -x $(CACHE)/node/bin/node || micromamba create --yes --quiet --prefix $(CACHE)/node --channel conda-forge nodejs=22
-	@$(MAKE) --no-print-directory $(NPM_PACKAGES)
+javascript: $(NPM_PACKAGES)
 
 $(NPM_PACKAGES): %/node_modules/.package-lock.json: %/package-lock.json
-	@cd $* && $(WITH_NODE) npm ci --silent --no-audit --no-fund --ignore-scripts
+	@cd $* && npm ci --silent --no-audit --no-fund --ignore-scripts
 	@touch $@
 
 # ---- checking ----------------------------------------------------------------------------------------------------
@@ -242,7 +242,8 @@ test-slow: build linear-check
 # Optimising the test programs would take longer than it saves. Dependencies keep the wheel's settings.
 OWN_CRATES := $(filter-out lossyfs testing,$(notdir $(wildcard rust/* rust/testing/*)))
 TEST_PROFILE := $(foreach crate,$(OWN_CRATES),$(foreach set,opt-level=0 debug=false,--config profile.release.package.$(crate).$(set)))
-RUST_TESTS := --release $(TEST_PROFILE) --workspace --locked --lib --bins --tests
+# The crate `native` has no tests, and would need a libpython to link with.
+RUST_TESTS := --release $(TEST_PROFILE) --workspace --exclude native --locked --lib --bins --tests
 
 # At the lowest priority, the compiler uses the time in which the Python tests wait.
 .PHONY: compile-rust-tests
@@ -280,14 +281,14 @@ test-python: build linear-check
 	$(BIN)/python -m tests.integrations $(IN_PART) --numprocesses 3 --dist loadfile $(call pytest-options,integrations$(PART:%=-%))
 	$(BIN)/python -m pytest bench/micro -q -p no:cacheprovider --override-ini testpaths=bench/micro --benchmark-disable
 
-##: test-typescript	Run the tests of the TypeScript SDK against real nodes, if Node.js 22.18 or newer is installed [PART=fast|slow]
+##: test-typescript	Run the tests of the TypeScript SDK against real nodes, if Node.js 26 or newer is installed [PART=fast|slow]
 .PHONY: test-typescript
 test-typescript: build
-	@if $(WITH_NODE) node -e 'process.exit(process.features.typescript ? 0 : 1)' 2>/dev/null; then \
+	@if node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' 2>/dev/null; then \
 		$(MAKE) --no-print-directory $(NPM_PACKAGES); \
 		cd typescript && $(WITH_NODE) PYTHON="$(CURDIR)/$(BIN)/python" npm run --silent test-files -- $(TYPESCRIPT_TESTS_$(PART)); \
 	else \
-		echo "make: the TypeScript tests were skipped, because they need Node.js 22.18 or newer. 'make javascript' installs it."; \
+		echo "make: the TypeScript tests were skipped, because they need Node.js 26 or newer."; \
 		test -z "$(CI)"; fi
 
 # These tests keep two cores busy for minutes, so they run alone. Beside them, Ray can miss its own time limit for starting.
@@ -307,8 +308,8 @@ test-external: build javascript
 test-failpoints: build-failpoints lossyfs
 	$(BIN)/python -m pytest tests/failpoints $(ORDINARY) --numprocesses 3 --dist loadfile $(call pytest-options,failpoints)
 
-NEWEST := 3.14
-NEWEST_PYTHON ?= $(CACHE)/python-$(NEWEST)/bin/python
+NEWEST := 3.15
+NEWEST_PYTHON ?= python$(NEWEST)
 NEWEST_BIN := build/python-$(NEWEST)/bin
 NEWEST_TARGET := $(CACHE)/target-python-$(NEWEST)
 NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/*/test_%.py,replay_* steps step_costs step_output \
@@ -316,13 +317,12 @@ NEWEST_TESTS := tests/sdk tests/replay $(wildcard $(patsubst %,tests/cluster/*/t
 
 .PHONY: newest-python
 newest-python:
-	@test -x $(NEWEST_PYTHON) || micromamba create --yes --quiet --prefix $(CACHE)/python-$(NEWEST) --channel conda-forge python=$(NEWEST)
 	@test -x $(NEWEST_BIN)/python || $(NEWEST_PYTHON) -m venv build/python-$(NEWEST)
 	@$(NEWEST_BIN)/pip install --quiet --disable-pip-version-check --no-compile --constraint tools/requirements/dev.txt \
 		$(addprefix -r tools/requirements/,runtime.txt build.txt sdk-tests.in)
 
 # The nodes of these tests interpret the scheduler's kernels, which would take minutes to compile again for this Python.
-##: test-newest-python	Run the tests of the SDK and of replay on Python 3.14 (from conda-forge) [NEWEST_PYTHON=path]
+##: test-newest-python	Run the tests of the SDK and of replay on Python 3.15, for which it compiles orjson [NEWEST_PYTHON=path]
 .PHONY: test-newest-python
 test-newest-python: build newest-python
 	@test -d $(NEWEST_TARGET) || $(BACKEND) copy-target $(NEWEST_TARGET)
@@ -396,13 +396,12 @@ test-install: build client
 	@$(BACKEND) wheel build/server-wheel --server-only
 	$(BIN)/python -m pytest -m install -s tests/packaging
 
-##: test-release	Build the release wheels for Python 3.11 and 3.14, audit them, and run the demo from each (needs micromamba)
+##: test-release	Build the release wheels, audit them, and run the demo from them (needs micromamba)
 .PHONY: test-release
-test-release: .venv/.runtime newest-python
+test-release: .venv/.runtime
 	@rm -rf dist/release
-	for bin in $(BIN) $(NEWEST_BIN); do \
-		tools/manylinux.sh $(MAKE) --no-print-directory -o .venv/.runtime release BIN=$$bin; \
-		$$bin/python -m tests.packaging.release dist/release; done
+	tools/manylinux.sh $(MAKE) --no-print-directory -o .venv/.runtime release
+	$(BIN)/python -m tests.packaging.release dist/release
 
 ##: test-arm64	Cross-compile for Linux arm64, and run the tests of store, node and transport under qemu (see tools/cross.sh)
 .PHONY: test-arm64
@@ -480,7 +479,7 @@ docs: .venv/.installed
 reference: dev javascript
 	$(BIN)/python -m tools.response_types
 	$(BIN)/python -m tools.docs
-	$(BIN)/python -m tools.docs.openapi | $(WITH_NODE) node typescript/scripts/wire-types.ts
+	$(BIN)/python -m tools.docs.openapi | $(WITH_NODE) node typescript/scripts/wire-types/main.ts
 	$(WITH_NODE) node typescript/scripts/reference.ts
 
 # ---- measuring ---------------------------------------------------------------------------------------------------
@@ -625,9 +624,11 @@ trust-cut: sim-cut mutants-cut trust-processes
 trust-processes: build-failpoints lossyfs linear-check
 	$(if $(SUDO),$(SUDO) --preserve-env env "PATH=$$PATH:/usr/sbin" "HOME=$$HOME") $(BIN)/python -m tests.fault_suites run --cut
 
-##: docker-image	Build the image task-coordinator:latest (needs a Docker daemon, and root for the base image)
+##: docker-image	Build the image task-coordinator:latest (needs a Docker daemon, micromamba, and root for the base image)
 .PHONY: docker-image
-docker-image: wheel .venv/.installed
+docker-image: .venv/.installed
+	@# The machine's own compiler could need newer libraries than the base image has.
+	tools/manylinux.sh $(MAKE) --no-print-directory wheel
 	docker/build.sh
 
 ##: docker-test	Test the image, docker/compose.yaml and the Kubernetes pods as containers (3 to 5 minutes after the build)

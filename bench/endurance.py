@@ -306,7 +306,7 @@ class Minute:
     fixed_work_s: float
 
     @classmethod
-    async def measure(cls, cluster: Cluster, rate: float, seconds: float, aside: Executor) -> "Minute":
+    async def measure(cls, cluster: Cluster, rate: float, seconds: float, aside: Executor) -> Minute:
         seen: list[tuple[float, float, float]] = []
 
         async def watch() -> None:

@@ -146,7 +146,7 @@ def marks(figures: dict[str, Any]) -> list[dict[str, object]]:
             continue
         try:
             value = pick(figures[source])
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             value = None
         passed = value is not None and (value >= limit if sense == "≥" else value <= limit)
         rows.append({"figure": name, "measured": value, "sense": sense, "limit": limit, "pass": passed})

@@ -22,7 +22,7 @@ class Histogram:
         self.count += 1
         self.max_s = max(self.max_s, seconds)
 
-    def add(self, other: "Histogram") -> None:
+    def add(self, other: Histogram) -> None:
         """Merges the counts of another histogram into this one."""
         for bucket, count in other.counts.items():
             self.counts[bucket] = self.counts.get(bucket, 0) + count

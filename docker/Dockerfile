@@ -2,7 +2,7 @@
 #
 # docker/build.sh prepares the build context, so that the build needs no package index. `wheelhouse/` holds the dependencies
 # locked in `tools/requirements/`, and `dist/` holds our wheel, which is installed last because it changes most often.
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.14-slim-bookworm
 
 FROM ${BASE} AS environment
 # Debug symbols make up a tenth of the environment, so they are stripped. The base image from docker/base.sh already has `strip`.
@@ -17,8 +17,9 @@ RUN python3 -m venv /opt/taskquorum \
 COPY dist /build/dist
 # If the wheel's placement kernels do not match this environment, compile them now rather than when each container first starts.
 RUN /opt/taskquorum/bin/pip install --no-index --no-deps /build/dist/*.whl \
+    && /opt/taskquorum/bin/python -c "import taskquorum_server._native" \
     && /opt/taskquorum/bin/python -m taskquorum_server.scheduling.warmup \
-    && /opt/taskquorum/bin/pip uninstall --yes --quiet setuptools pip
+    && /opt/taskquorum/bin/pip uninstall --yes --quiet pip
 COPY prune.py slim.py /build/
 RUN /opt/taskquorum/bin/python /build/prune.py && /opt/taskquorum/bin/python /build/slim.py /slim && mkdir /build/data
 

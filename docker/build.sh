@@ -3,8 +3,8 @@
 #
 #   docker/build.sh [IMAGE…]      default task-coordinator:latest, and taskquorum:dev for the suites of tests/fault_suites/
 #
-# Run `make wheel` first. Set BASE to use a base image other than the one from docker/base.sh. The build context is kept in the
-# cache, outside the checkout. The wheelhouse is downloaded again only when the requirements change.
+# `make docker-image` builds the wheel first. Set BASE to use a base image other than the one from docker/base.sh. The context
+# is kept in the cache, outside the checkout. The wheelhouse is downloaded again only when the requirements change.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 IMAGES=("${@:-task-coordinator:latest}")
@@ -12,10 +12,10 @@ IMAGES=("${@:-task-coordinator:latest}")
 CONTEXT=${XDG_CACHE_HOME:-$HOME/.cache}/taskquorum/docker/context
 PYTHON=${PYTHON:-.venv/bin/python}
 WHEELS=(dist/taskquorum-*.whl)
-[ -f "${WHEELS[0]}" ] || { echo "docker/build.sh: dist/taskquorum-*.whl was not found. Run make wheel first." >&2; exit 1; }
+[ -f "${WHEELS[0]}" ] || { echo "docker/build.sh: dist/taskquorum-*.whl was not found. Run make docker-image." >&2; exit 1; }
 
 if [ -z "${BASE:-}" ]; then
-    BASE=taskquorum-base:bookworm
+    BASE=taskquorum-base:$(cat .python-version)
     docker/base.sh "$BASE"
 fi
 mkdir -p "$CONTEXT/wheelhouse" "$CONTEXT/requirements"
@@ -23,7 +23,7 @@ if ! cat tools/requirements/{runtime,image}.txt | cmp -s - <(cat "$CONTEXT"/requ
     rm -rf "$CONTEXT/wheelhouse"
     # The wheels must fit the image's glibc 2.36, even if this machine has a newer one.
     PLATFORMS=(--platform=manylinux{2014,_2_{17..36}}_"$(uname -m)")
-    "$PYTHON" -m pip download --quiet --only-binary :all: "${PLATFORMS[@]}" --python-version 3.11 \
+    "$PYTHON" -m pip download --quiet --only-binary :all: "${PLATFORMS[@]}" --python-version "$(cat .python-version)" \
         -r tools/requirements/image.txt -d "$CONTEXT/wheelhouse"
     cp tools/requirements/{runtime,image}.txt "$CONTEXT/requirements/"
 fi

@@ -48,7 +48,7 @@ async def read_event(request: Request, verifier: Webhook) -> dict[str, Any]:
         event = verifier.verify(bytes(body), dict(request.headers))
     except WebhookVerificationError as error:
         raise HTTPException(401, str(error)) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         event = None
     if not isinstance(event, dict):
         raise HTTPException(400, "the body must be a JSON object")

@@ -67,7 +67,7 @@ def pytest_collection_finish() -> None:
 def repaired_asyncio_server() -> Iterator[None]:
     """Makes an asyncio server wake its waiters only once.
 
-    On Python 3.14, a server that closes while it accepts a connection wakes them again when that connection is garbage
+    A server that closes while it accepts a connection wakes them again when that connection is garbage
     collected. The second call raises a TypeError, which would fail an unrelated test.
     """
     wake = asyncio.Server._wakeup

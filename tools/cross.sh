@@ -35,7 +35,7 @@ macos)
     export BINDGEN_EXTRA_CLANG_ARGS="$BINDGEN_EXTRA_CLANG_ARGS -isystem$ZIG/ziglang/lib/libc/include/any-darwin-any"
     printf '#!/bin/sh\nexec "%s" cc -target aarch64-macos "$@"\n' "$ZIG/ziglang/zig" >"$ZIG/cc"
     chmod +x "$ZIG/cc"
-    export CC_aarch64_apple_darwin=$ZIG/cc CRATE_CC_NO_DEFAULTS=1 PYO3_CROSS_PYTHON_VERSION=3.11
+    export CC_aarch64_apple_darwin=$ZIG/cc CRATE_CC_NO_DEFAULTS=1 PYO3_CROSS_PYTHON_VERSION=3.14
     ;;
 *)
     echo "tools/cross.sh: the platform must be arm64 or macos, got $PLATFORM" >&2

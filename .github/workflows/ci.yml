@@ -26,7 +26,10 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3 # .ci/run installs programs from conda-forge with it.
       # The cache mainly saves the time to compile RocksDB. The Makefile uses the same directory on every machine.
       - uses: actions/cache@v5

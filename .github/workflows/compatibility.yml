@@ -20,8 +20,9 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v3 # `make test-newest-python` installs that Python with it.
+          python-version: |
+            3.15
+            3.14
       - uses: actions/cache/restore@v5
         with:
           path: |

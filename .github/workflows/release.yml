@@ -39,7 +39,7 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: python tools/readme_links.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_SHA"
       - run: make sdist
       - name: The source archive builds and runs the demo in an empty environment
@@ -61,12 +61,11 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v3
-      # The runner's own compiler would require a newer glibc than the base image has.
-      - run: tools/manylinux.sh make docker-test
+      - run: make docker-test
         env:
-          BASE: python:3.11-slim-bookworm
+          BASE: python:3.14-slim-bookworm
       - run: docker save --output image.tar task-coordinator:latest
       - uses: actions/upload-artifact@v7
         with:
@@ -109,7 +108,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-node@v6
         with:
-          node-version: 24 # Trusted publishing needs npm 11.5.
+          node-version: 26
       - run: npm ci --ignore-scripts
       # npm checks that the package names the repository that publishes it.
       - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"

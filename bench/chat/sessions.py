@@ -181,7 +181,7 @@ def erasure(cluster: Cluster, client: Client, agents: Agents) -> Figures:
         for path in cluster.data[cluster.leader().name].rglob("*"):
             try:
                 found += [path.name] * (marker.encode() in path.read_bytes())
-            except (FileNotFoundError, IsADirectoryError):
+            except FileNotFoundError, IsADirectoryError:
                 continue
         return found
 

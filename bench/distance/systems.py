@@ -66,7 +66,8 @@ KEYS: Final = {"taskquorum": Keys, "etcd": EtcdKeys}
 
 def _taskquorum_nodes(folder: Path) -> list[Process]:
     library = folder / "redirect.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("redirect.c")], check=True, timeout=60)
+    source = Path(__file__).with_name("redirect.c")
+    subprocess.run(["cc", "-std=c23", "-shared", "-fPIC", "-o", library, source], check=True, timeout=60)
     settings = folder / "node.toml"
     settings.write_text(_PATIENT)
     members = ",".join(f"n{node}={HOST}:{port}" for node, port in enumerate(PEER_PORTS))
@@ -113,7 +114,7 @@ async def started(name: str, etcd: str) -> AsyncIterator[Keys]:
 async def _accepts_write(keys: Keys, node: int) -> bool:
     try:
         await asyncio.wait_for(keys.write(node), 2)
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return False
     return True
 

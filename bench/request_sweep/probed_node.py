@@ -17,7 +17,7 @@ TICK_S = 0.004
 _new_event_loop = uvloop.new_event_loop
 
 
-def open_probe(path: Path) -> "memoryview[float]":
+def open_probe(path: Path) -> memoryview[float]:
     """Maps the probe file into memory as a single float, which holds the longest blocking time in seconds."""
     with path.open("r+b") as file:
         return memoryview(mmap.mmap(file.fileno(), 8)).cast("d")

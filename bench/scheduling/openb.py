@@ -81,7 +81,7 @@ def read_nodes(path: Path) -> Cluster:
     for line, row in _rows(path, ("sn", "cpu_milli", "memory_mib", "gpu", "model")):
         try:
             cpu, memory, gpus = (int(row[name]) for name in ("cpu_milli", "memory_mib", "gpu"))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise BadInput(path, line, "cpu_milli, memory_mib and gpu must be whole numbers") from None
         resources = [["slots", _NO_SLOTS], ["cpu_milli", cpu], ["memory_mb", memory]]
         if gpus > 0:
@@ -101,7 +101,7 @@ def read_pods(path: Path) -> list[Pod]:
     for line, row in _rows(path, ("name", "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")):
         try:
             cpu, memory, gpus, part = (int(row[name] or 0) for name in ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise BadInput(path, line, "cpu_milli, memory_mib, num_gpu and gpu_milli must be whole numbers") from None
         gpu = part if gpus == 1 else gpus * GPU
         pods.append(Pod(cpu, memory, gpu, (row.get("gpu_spec") or "") if gpus > 0 else ""))

@@ -26,7 +26,7 @@ def read(path: Path) -> Graph:
     ]
     try:
         count = int(lines[0][1][0]) + 2
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         raise BadInput(path, lines[0][0] if lines else None, "the first line must be the number of tasks") from None
     if len(lines) < count + 1:
         raise BadInput(path, None, f"the first line implies {count} tasks, but the file has only {len(lines) - 1}")

@@ -90,7 +90,7 @@ def main() -> int:
             for name in summary.in_turn(list(versions), index):
                 try:
                     figures, threads = trial.run(SYSTEMS[name], given.only, given.seconds, given.stored)
-                except (OSError, RuntimeError):
+                except OSError, RuntimeError:
                     print(f"round {index + 1}, {name}: FAILED\n{traceback.format_exc()}", flush=True)
                     failed = True
                     continue

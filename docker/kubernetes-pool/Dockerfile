@@ -1,7 +1,7 @@
 # The image of the pool process, which can also be the base of your agents' image. The nodes' image lacks the extra `kubernetes`.
 #
 #   make client && docker build --tag taskquorum-pool --file docker/kubernetes-pool/Dockerfile dist/release
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.14-slim-bookworm
 FROM ${BASE}
 COPY taskquorum_client-*.whl /wheel/
 RUN python3 -m venv /opt/taskquorum && /opt/taskquorum/bin/pip install --no-cache-dir "$(echo /wheel/*.whl)[cli,kubernetes]"

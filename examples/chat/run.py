@@ -1,6 +1,6 @@
 """Starts the support assistant: `python examples/chat/run.py [--agent python|typescript]`.
 
-It needs Node.js 22.18 or newer. The Python agent also needs `taskquorum[pydantic-ai,openai]`.
+It needs Node.js 26 or newer. The Python agent also needs `taskquorum[pydantic-ai,openai]`.
 
 | Variable | Effect |
 |---|---|
@@ -41,7 +41,7 @@ def check_setup(language: str) -> None:
         sys.exit("The Python agent needs Pydantic AI and openai. Run: pip install 'pydantic-ai-slim[openai]'")
     has_types = ["node", "--eval", "process.exit(process.features.typescript ? 0 : 1)"]
     if not shutil.which("node") or subprocess.run(has_types, check=False).returncode:
-        sys.exit("The example needs Node.js 22.18 or newer on the PATH.")
+        sys.exit("The example needs Node.js 26 or newer on the PATH.")
     if os.environ.get("CHAT_MODEL") and not os.environ.get("OPENAI_API_KEY"):
         sys.exit("CHAT_MODEL needs OPENAI_API_KEY too. For a local server, set it to any text, and set OPENAI_BASE_URL.")
     price = os.environ.get("CHAT_PRICE")

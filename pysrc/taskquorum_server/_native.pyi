@@ -4,7 +4,7 @@ Most read methods return a tuple whose first item is the revision of this node's
 """
 
 from enum import IntEnum
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
@@ -295,7 +295,7 @@ def verify_backup(path: str) -> bytes:
 def restore_backup(path: str, data_dir: str, node_id: str, cluster: list[str]) -> bytes:
     """Restores a backup into a new data directory and returns its manifest. On failure, cleans up and raises NativeError."""
 
-_Withheld: TypeAlias = tuple[list[bytes], list[tuple[bytes, int]]]
+type _Withheld = tuple[list[bytes], list[tuple[bytes, int]]]
 
 @final
 class AgentStream:

@@ -17,7 +17,7 @@ OTHER = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f507"
 WORK = json.dumps([{"task_id": ID, "epoch": 1}]).encode()
 
 
-def poll(api: Api, **body: Any) -> "asyncio.Task[Answer]":
+def poll(api: Api, **body: Any) -> asyncio.Task[Answer]:
     return asyncio.create_task(api.call("POST", "/agents/a/poll", {"agent_epoch": 3, **body}))
 
 

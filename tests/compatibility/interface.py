@@ -6,6 +6,7 @@ metrics. test_interface.py checks that the current version still supports everyt
 
 from __future__ import annotations
 
+import annotationlib
 import ast
 import enum
 import inspect
@@ -57,7 +58,7 @@ def functions() -> dict[str, Any]:
 def _members(kind: type) -> dict[str, Any]:
     members: dict[str, Any] = {}
     for base in kind.__mro__:
-        members |= dict.fromkeys(vars(base).get("__annotations__", ()))
+        members |= dict.fromkeys(annotationlib.get_annotations(base, format=annotationlib.Format.FORWARDREF))
         members |= dict.fromkeys(_instance_attributes(base))
     for name, found in inspect.getmembers(kind):
         if _is_internal(getattr(found, "__doc__", None)):
@@ -98,7 +99,7 @@ def _parameters(function: Any) -> list[list[Any]] | None:
     """Returns `[name, kind, has a default]` for each parameter except `self`, or None if there is no signature."""
     try:
         found = list(inspect.signature(function).parameters.values())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [[p.name, p.kind.name, p.default is not p.empty] for p in found if p.name != "self"]
 

@@ -40,7 +40,7 @@ class Lists:
         """The keys of all lists that the clients may have appended to in this run."""
         return [f"{self._run}/{number:05}" for number in range(max(self._names) + 1)]
 
-    def clients(self) -> list["asyncio.Task[None]"]:
+    def clients(self) -> list[asyncio.Task[None]]:
         """Starts the clients."""
         return [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
 

@@ -62,7 +62,7 @@ class Client:
         try:
             async with asyncio.timeout(timeout_s):
                 status, raw = await connection.call(method, path, body, headers)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             connection.close()
             status, raw = 0, b""
             await asyncio.sleep(PAUSE_S)

@@ -119,7 +119,7 @@ class FrameProxy(LoopbackProxy):
             end.transport.abort()
 
     async def _read(
-        self, reader: asyncio.StreamReader, queue: "asyncio.Queue[tuple[float, bytes]]", injector: FaultInjector
+        self, reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, bytes]], injector: FaultInjector
     ) -> None:
         cutter, due = FrameCutter(), 0.0
         with contextlib.suppress(OSError):
@@ -132,7 +132,7 @@ class FrameProxy(LoopbackProxy):
                         await queue.put((due, passed))
 
     async def _write(
-        self, writer: asyncio.StreamWriter, queue: "asyncio.Queue[tuple[float, bytes]]", injector: FaultInjector
+        self, writer: asyncio.StreamWriter, queue: asyncio.Queue[tuple[float, bytes]], injector: FaultInjector
     ) -> None:
         with contextlib.suppress(OSError):
             while True:

@@ -30,7 +30,7 @@ class History:
         self._next_process = 0
         self._file = path.open("wb")
 
-    def __enter__(self) -> "History":
+    def __enter__(self) -> History:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

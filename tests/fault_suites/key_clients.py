@@ -45,7 +45,7 @@ class Keys:
         self._values += 1
         return self._values
 
-    def clients(self) -> list["asyncio.Task[None]"]:
+    def clients(self) -> list[asyncio.Task[None]]:
         """Starts the clients."""
         return [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
 

@@ -50,7 +50,7 @@ class Locks:
             self._used[slot] = 0
             self._names[slot] = max(self._names) + 1
 
-    def clients(self) -> list["asyncio.Task[None]"]:
+    def clients(self) -> list[asyncio.Task[None]]:
         """Starts the clients."""
         return [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
 

@@ -41,7 +41,7 @@ class LossyDisk:
         self._log = directory / "lossyfs.log"
         self._process: subprocess.Popen[bytes] | None = None
 
-    def __enter__(self) -> "LossyDisk":
+    def __enter__(self) -> LossyDisk:
         command = [str(self._binary), str(self.root), "--control", str(self._socket)]
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)

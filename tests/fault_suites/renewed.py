@@ -3,17 +3,15 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from tests.fault_suites.suite import Counts, RunOne
 from tests.support.cluster import Cluster
 
 RUNS_A_CLUSTER = 60
-C = TypeVar("C", bound=Cluster)
 
 
 @contextmanager
-def renewed(directory: Path, make: Callable[[Path], C], run_one: Callable[[C, int], Counts]) -> Iterator[RunOne]:
+def renewed[C: Cluster](directory: Path, make: Callable[[Path], C], run_one: Callable[[C, int], Counts]) -> Iterator[RunOne]:
     """Yields a function that calls `run_one(cluster, seed)` on a running cluster.
 
     The cluster is created with `make`, replaced after every `RUNS_A_CLUSTER` runs, and stopped when the context exits.

@@ -24,7 +24,7 @@ def delays(nodes: Iterable[Node]) -> Delays:
         for thread in Path(f"/proc/{node.pid}/task").glob("*/schedstat"):
             try:
                 found[node.name, thread.parent.name] = int(thread.read_text().split()[1]) / 1e9
-            except (OSError, IndexError):
+            except OSError, IndexError:
                 continue
     return found
 

@@ -61,7 +61,7 @@ class Tasks:
         """Records the id of the task `name`. Only the first id is kept."""
         self.ids.setdefault(name, task_id)
 
-    def clients(self) -> list["asyncio.Task[None]"]:
+    def clients(self) -> list[asyncio.Task[None]]:
         """Starts clients and agents."""
         clients = [asyncio.create_task(self._client(number)) for number in range(CLIENTS)]
         return clients + [asyncio.create_task(self._agent(number)) for number in range(AGENTS)]

@@ -76,6 +76,6 @@ class Writers(ABC):
         try:
             async with asyncio.timeout(timeout_s):
                 return await connection.call("POST", "/tasks/distributed", body)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             connection.close()
             return 0, b""

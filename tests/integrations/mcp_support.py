@@ -231,7 +231,7 @@ class StdioClient:
         self._reader.start()
         self._ids = itertools.count(1)
 
-    def __enter__(self) -> "StdioClient":
+    def __enter__(self) -> StdioClient:
         return self
 
     def __exit__(self, *_: object) -> None:

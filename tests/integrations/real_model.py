@@ -2,7 +2,7 @@
 
 The first run installs llama.cpp from conda-forge with `micromamba`, and downloads and converts SmolLM2-135M-Instruct. Both are
 kept in the project's cache. The checks then run in a network namespace that has only loopback. They compare the settled cost with
-the server's own counters. The example needs Node.js 22.18 or newer on the PATH.
+the server's own counters. The example needs Node.js 26 or newer on the PATH.
 """
 
 import json

@@ -37,7 +37,7 @@ USED_UP = "Not enough of this month's allowance is left for this reply."
 def missing() -> str:
     has_types = ["node", "--eval", "process.exit(process.features.typescript ? 0 : 1)"]
     if not (shutil.which("node") and (EXAMPLE / "node_modules").exists()) or subprocess.run(has_types, check=False).returncode:
-        return "the example needs its packages, and node 22.18 on the PATH. Run `make test-external`."
+        return "the example needs its packages, and Node.js 26 on the PATH. Run `make test-external`."
     return browser.missing()
 
 

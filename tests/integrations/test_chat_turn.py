@@ -60,6 +60,7 @@ def test_a_session_of_an_older_adapter_continues():
 
     TaskEnvironment(session=old.session).run(old_turn, "Look")
     chat = Chat()
+    chat.agent.tool_plain(name="look")(lambda: "seen")
     chat.session.items = [*old.session.items, 17, {"note": "unrelated"}, {"role": "assistant", "content": "An operator here."}]
     chat.say("Hi")
     assert chat.sent == ["Look", *["seen"] * 12, "Done.", "An operator here.", "Hi"]

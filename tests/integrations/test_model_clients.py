@@ -147,7 +147,7 @@ def test_a_call_returns_the_same_outside_a_task_inside_it_and_in_a_replay(
 
 
 @pytest.mark.parametrize("loop", [openai_loop, anthropic_loop], ids=["openai", "anthropic"])
-def test_a_tool_loop_with_an_approval_pays_once_for_each_turn(site: "Site", provider: FakeProvider, loop: Any) -> None:
+def test_a_tool_loop_with_an_approval_pays_once_for_each_turn(site: Site, provider: FakeProvider, loop: Any) -> None:
     site.client.put_quota(loop.QUOTA, concurrency=2)
     task = site.run(loop.run, "Plan a trip. [turns=6]")
     site.client.give_input(task.id, True)

@@ -21,7 +21,7 @@ def node_runs_typescript() -> bool:
 @pytest.mark.timeout(400)
 def test_the_quick_start_runs_as_printed(node: Node, tmp_path: Path) -> None:
     if not node_runs_typescript():
-        pytest.skip("needs Node.js 22.18 or newer")
+        pytest.skip("needs Node.js 26 or newer")
     blocks = read_blocks(ROOT / "docs/guides/typescript-agents.md")
     agent_file, client_file, expected = (block for block in blocks if Path(__file__).name in block.instruction)
     for block in (agent_file, client_file):

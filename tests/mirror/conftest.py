@@ -41,7 +41,7 @@ class Database:
 
         try:
             return [tuple(row) for row in await self.session.fetch(query)]
-        except (asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError):
+        except asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError:
             return []
 
     async def shows(self, query: str, expected: list[tuple[Any, ...]], timeout_s: float = 45.0) -> None:

@@ -89,7 +89,7 @@ async def read(database: Database, table: str, columns: tuple[str, ...]) -> list
 
 
 @contextmanager
-def mirror(database: Database, cluster: Cluster) -> Iterator["subprocess.Popen[bytes]"]:
+def mirror(database: Database, cluster: Cluster) -> Iterator[subprocess.Popen[bytes]]:
     """Runs `taskquorum mirror` with the leader as its first server, and kills it when the context exits."""
     leader = cluster.leader()
     servers = [leader.url, *(node.url for node in cluster.nodes.values() if node is not leader)]

@@ -79,7 +79,7 @@ class Scripted:
         await self.answers_steps.wait()
         return msgspec.structs.replace(whole, items=items[:2], next_after=items[1].number if items[2:] else None)
 
-    async def entries(self, start: int) -> AsyncGenerator[list[LogRow], None]:
+    async def entries(self, start: int) -> AsyncGenerator[list[LogRow]]:
         while True:
             if start < self.first:
                 raise GoneError("compacted", oldest=self.first)
@@ -89,7 +89,7 @@ class Scripted:
             else:
                 await self._moved.wait()
 
-    async def changes(self, start: int) -> AsyncGenerator[tuple[list[TaskRow], list[ForgottenTask], int], None]:
+    async def changes(self, start: int) -> AsyncGenerator[tuple[list[TaskRow], list[ForgottenTask], int]]:
         while True:
             if start < self.oldest:
                 raise GoneError("compacted", oldest=self.oldest)

@@ -19,7 +19,7 @@ class Cut(Link):
 
     async def stream(
         self, path: str, params: Mapping[str, str], headers: Mapping[str, str] | None = None
-    ) -> AsyncGenerator[list[SseMessage], None]:
+    ) -> AsyncGenerator[list[SseMessage]]:
         oldest = self._first[self.server]
         if int(params["from"]) < oldest:
             raise GoneError("compacted", oldest=oldest)

@@ -62,8 +62,7 @@ def test_an_install_from_git_runs_the_demo(empty):
 def test_an_install_from_a_folder_works_with_the_lowest_dependency_versions(empty, tmp_path):
     subprocess.run(["git", "clone", "--quiet", ROOT, clone := tmp_path / "a checkout"], check=True)
     bounds = tomllib.loads((clone / "pyproject.toml").read_text())["project"]["dependencies"]
-    # The lowest versions of some dependencies have no wheels for Python 3.12 and later.
-    lowest = [bound.replace(">=", "==") for bound in bounds] if sys.version_info[:2] == (3, 11) else []
+    lowest = [bound.replace(">=", "==") for bound in bounds]
     empty.pip("install", "--no-compile", clone, *lowest, "pytest", "pytest-asyncio", "pytest-timeout")
     left = subprocess.check_output(["git", "status", "--porcelain", "--ignored"], cwd=clone, text=True).splitlines()
     # Python writes these folders before the backend runs.

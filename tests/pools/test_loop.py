@@ -41,7 +41,7 @@ class LocalEngine:
         self.opening_error: Exception | None = None
         self.command: tuple[str, ...] = ()
 
-    def open(self, pool: Any) -> "LocalEngine":
+    def open(self, pool: Any) -> LocalEngine:
         if self.opening_error is not None:
             raise self.opening_error
         self.command = pool.command

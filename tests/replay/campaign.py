@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.replay.driver import Plan, Run
 from tests.replay.oracle import Allowed, allowed_outcomes
@@ -18,8 +18,6 @@ from tests.replay.programs import Mix, Program, generate
 from tests.replay.sdks import CurrentSdk, Sdk, sdk_in
 from tests.replay.verdicts import CAUTIONED, KINDS, RIGHT, SILENTLY_WRONG, STUCK, WARNED, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
-
-T = TypeVar("T")
 
 MODES: Final = {
     "strict": "this SDK with strict replay",
@@ -170,12 +168,12 @@ def check_seed(setup: Setup, seed: int) -> Tally:
         return tally
 
 
-def for_each_seed(check: Callable[[int], T], seeds: range, processes: int) -> Iterator[T]:
+def for_each_seed[T](check: Callable[[int], T], seeds: range, processes: int) -> Iterator[T]:
     """Yields the results in the order of the seeds, so that the figures do not depend on the number of processes."""
     if processes == 1:
         yield from map(check, seeds)
         return
-    with multiprocessing.Pool(processes) as pool:
+    with multiprocessing.get_context("fork").Pool(processes) as pool:  # The workers need the bugs that were planted here.
         yield from pool.imap(check, seeds, chunksize=4)
 
 

@@ -89,7 +89,7 @@ class _UninterruptedRun:
             return await Interpreter(program, self).run(program.root, "")
         except asyncio.CancelledError:
             return CANCELLED
-        except (ServiceDown, TimeoutError, ExceptionGroup):
+        except ServiceDown, TimeoutError, ExceptionGroup:
             return FAILED
 
     async def leaf(self, node: Node, value: str) -> str:

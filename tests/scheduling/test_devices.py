@@ -39,7 +39,7 @@ class Node:
         fitting = [(free, at) for at, free in enumerate(self.free) if free >= gpu]
         return [min(fitting)[1]] if fitting else None
 
-    def place(self, memory: int, gpu: int, devices: list[int]) -> "Node":
+    def place(self, memory: int, gpu: int, devices: list[int]) -> Node:
         after = Node(self.memory, 0)
         after.free_memory = self.free_memory - memory
         after.free = [free - min(gpu, SIZE) if at in devices else free for at, free in enumerate(self.free)]

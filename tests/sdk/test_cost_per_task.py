@@ -133,7 +133,7 @@ async def test_results_that_come_one_at_a_time_are_not_held_back_for_a_batch(
 @pytest.fixture
 def default_threshold() -> Iterator[None]:
     before = gc.get_threshold()
-    gc.set_threshold(700)
+    gc.set_threshold(2_000)
     yield
     gc.set_threshold(*before)
 
@@ -148,10 +148,10 @@ def test_the_collectors_threshold_is_raised_only_while_the_agent_owns_the_proces
 
     look(100)
     look(9_000)
-    assert gc.get_threshold()[0] == 700
+    assert gc.get_threshold()[0] == 2_000
     beside = threading.Thread(target=look, args=(100,))
     beside.start()
     beside.join()
     gc.set_threshold(300)
     look(100)
-    assert seen == [5_700, 50_700, 700, 300]
+    assert seen == [7_000, 52_000, 2_000, 300]

@@ -38,7 +38,7 @@ class Server:
         return web.json_response({"token": 7, "expires_in_ms": 30_000, "revision": 7})
 
     @contextlib.asynccontextmanager
-    async def serving(self) -> AsyncIterator["Server"]:
+    async def serving(self) -> AsyncIterator[Server]:
         app = web.Application()
         app.router.add_post("/api/v1/locks/{name}/{verb}", self._respond)
         async with TestServer(app) as site:

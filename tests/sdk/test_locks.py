@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -26,7 +26,6 @@ from taskquorum import (
 from taskquorum.client import fencing_token, lock_hold, locks
 from taskquorum.client.transport import Link
 
-T = TypeVar("T")
 TTL = 6.0
 EXPIRES_IN_MS = 4_200
 """A lock is renewed when two thirds of its TTL are left. With this lifetime, a renewal is due soon but the expiry is far off."""
@@ -70,7 +69,7 @@ async def lock_server() -> AsyncIterator[tuple[LockServer, str]]:
 
 
 @contextmanager
-def in_a_thread(serving: AbstractAsyncContextManager[T]) -> Iterator[T]:
+def in_a_thread[T](serving: AbstractAsyncContextManager[T]) -> Iterator[T]:
     """Runs a server on a background thread, for tests that make blocking calls."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)

@@ -80,7 +80,7 @@ def test_wait_for_is_part_of_its_callers_branch(is_old_journal):
         first = order(ctx)
         if ctx.attempt == 1 and is_old_journal:  # This is how a3fc37f recorded `wait_for` on Python 3.11.
             ctx._state.ensure_replay()
-            ctx._state.branches.inlines_wait_for = False
+            ctx._state.branches.has_old_names = True
             first = asyncio.ensure_future(first)
         numbers = [await (asyncio.wait_for(first, 60) if ctx.attempt == 1 else first), await order(ctx), await order(ctx)]
         await ctx.sleep(60)

@@ -5,10 +5,7 @@ import gc
 import socket
 import sys
 
-import pytest
 
-
-@pytest.mark.skipif(sys.version_info < (3, 13), reason="a collected transport wakes its server only from Python 3.13 on")
 def test_a_server_can_close_while_it_accepts_a_connection(monkeypatch):
     """asyncio can wake a closed server twice, which raises an error. That needs exact timing, so the test closes the server after
     0 to 4 loop iterations.

@@ -55,7 +55,7 @@ class Busy(Exception):
 class Slotted(Exception):
     __slots__ = ("code", "hint", "unset")
 
-    def __new__(cls, code: int) -> "Slotted":
+    def __new__(cls, code: int) -> Slotted:
         return super().__new__(cls)
 
     def __init__(self, code: int) -> None:

@@ -19,5 +19,4 @@ def pack(archive: Path, folder: Path, *names: str) -> None:
 
 def unpack(archive: Path, folder: Path) -> None:
     with tarfile.open(archive) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Filters exist from Python 3.11.4 on.
         tar.extractall(folder)

@@ -80,7 +80,7 @@ class HttpProxy:
                 await response.prepare(request)
                 async for chunk in upstream.content.iter_any():
                     await response.write(chunk)
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             if not response.prepared:
                 return self._page(request, 502)
             if request.transport is not None:

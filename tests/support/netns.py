@@ -87,7 +87,7 @@ class Namespaces:
         """Returns the address at which the test reaches this node, regardless of any cuts."""
         return f"10.{self._block}.{self.names.index(name) + 1}.2"
 
-    def __enter__(self) -> "Namespaces":
+    def __enter__(self) -> Namespaces:
         try:
             self._block = free_block()
             self._add(self.switch)

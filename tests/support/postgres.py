@@ -33,7 +33,7 @@ class Postgres:
         primary: A running server. If it is given, this server is a streaming standby of it.
     """
 
-    def __init__(self, settings: Sequence[str] = (), primary: "Postgres | None" = None) -> None:
+    def __init__(self, settings: Sequence[str] = (), primary: Postgres | None = None) -> None:
         self._options = [f"--{setting}" for setting in ("listen_addresses=", *settings)]
         self._primary = primary
         found = programs()
@@ -52,7 +52,7 @@ class Postgres:
         assert self._process is not None
         return self._process.pid
 
-    def _run(self, name: str, *arguments: object, log: str) -> "subprocess.Popen[bytes]":
+    def _run(self, name: str, *arguments: object, log: str) -> subprocess.Popen[bytes]:
         command = [str(self._programs / name), "-D", str(self.directory / "data"), *map(str, arguments)]
         with (self.directory / log).open("ab") as output:
             return subprocess.Popen(
@@ -67,7 +67,7 @@ class Postgres:
                 preexec_fn=end_with_parent,
             )
 
-    def __enter__(self) -> "Postgres":
+    def __enter__(self) -> Postgres:
         if self._primary is None:
             command = ["initdb", "-A", "trust", "-U", "postgres", "-E", "UTF8", "--locale=C"]
         else:

@@ -19,7 +19,7 @@ STOP_S = 30.0
 SIGKILL = getattr(signal, "SIGKILL", signal.SIGTERM)
 """Windows has no SIGKILL, but its SIGTERM ends a process at once."""
 
-_started: weakref.WeakSet["Process"] = weakref.WeakSet()
+_started: weakref.WeakSet[Process] = weakref.WeakSet()
 
 
 class Process:

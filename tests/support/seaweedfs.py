@@ -76,7 +76,7 @@ class SeaweedFs(Process):
                 if not self.client.list_buckets()["Buckets"]:
                     self.client.create_bucket(Bucket=BUCKET)
                 self.client.put_object(Bucket=BUCKET, Key="another-program/file", Body=os.urandom(1 << 16))
-            except (BotoCoreError, ClientError):
+            except BotoCoreError, ClientError:
                 return False
             return True
 

@@ -7,17 +7,15 @@ import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 PATIENCE = float(os.environ.get("TASKQUORUM_TESTS_PATIENCE") or 1)
 _USUAL_S = 30.0
 TIMEOUT_S = _USUAL_S * PATIENCE
 """The timeout for waits that do not poll, such as a wait for a `threading.Event`."""
 POLL_S = 0.01
-T = TypeVar("T")
 
 
-def until(condition: Callable[[], T | None], what: str, timeout_s: float = _USUAL_S) -> T:
+def until[T](condition: Callable[[], T | None], what: str, timeout_s: float = _USUAL_S) -> T:
     """Polls `condition` until it returns a true value, and returns that value. On a timeout, the error mentions `what`."""
     started = time.monotonic()
     while not (value := condition()):
@@ -28,7 +26,7 @@ def until(condition: Callable[[], T | None], what: str, timeout_s: float = _USUA
     return value
 
 
-async def eventually(read: Callable[[], Awaitable[T]], expected: T, timeout_s: float = _USUAL_S) -> None:
+async def eventually[T](read: Callable[[], Awaitable[T]], expected: T, timeout_s: float = _USUAL_S) -> None:
     """Polls the async function `read` until it returns the expected value. On a timeout, the error shows its last value."""
     deadline = time.monotonic() + timeout_s * PATIENCE
     while (found := await read()) != expected and time.monotonic() < deadline:

@@ -98,6 +98,8 @@ def _render(item: Any, **options: Any) -> str:
     """Returns the signature and the docstring of a class or function, without a heading and without members."""
     template = _TEMPLATES.get_template(f"{item.kind.value}.md.jinja")
     text = mdformat.text(template.render(**griffe2md.prepare_context(item, OPTIONS | options)))
+    # It writes a type parameter with its owner, as `[step[F]](#...)`.
+    text = re.sub(r"\[\w+\\?\[(\w+)\\?\]\]\(#[^)]*\)", r"\1", text)
     # griffe2md links every type name to an anchor on this page, although most types are not described here.
     text = re.sub(r"\[([^\[\]]+)\]\(#[^)]*\)", r"\1", text.partition("\n")[2])
     text = re.sub(r"<code>(.*?)</code>", lambda code: "`" + code[1].replace("\\", "") + "`", text)

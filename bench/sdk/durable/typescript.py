@@ -1,4 +1,4 @@
-"""Compares one TypeScript agent with one Python agent, in turn. It needs Node.js 22.18 or newer on the PATH."""
+"""Compares one TypeScript agent with one Python agent, in turn. It needs Node.js 26 or newer on the PATH."""
 
 from __future__ import annotations
 

@@ -6,7 +6,6 @@ import contextlib
 import functools
 import inspect
 import logging
-import sys
 import threading
 from collections.abc import Callable, Mapping
 from datetime import timedelta
@@ -45,7 +44,7 @@ def current_or_none() -> Context | None:
 
 
 @overload
-def step(name: F) -> F: ...
+def step[F: Callable[..., Any]](name: F) -> F: ...
 
 
 @overload
@@ -63,7 +62,7 @@ def step(
 ) -> Callable[[F], F]: ...
 
 
-def step(
+def step[F: Callable[..., Any]](
     name: F | str | None = None,
     *,
     key: Callable[..., str | int] | None = None,
@@ -135,7 +134,8 @@ def step(
             with _UNCHANGED if record_inputs is None else recorded_inputs.choosing(record_inputs):
                 return found._work("step", step_name, own_key, work, matched, returns() if typed else None, blocks=blocks)
 
-        return cast(F, _marked_as_async(wrapper) if awaited else wrapper)
+        # The wrapper cannot be an `async def`, because it assigns the step's position when it is called, not when it is awaited.
+        return cast(F, inspect.markcoroutinefunction(wrapper) if awaited else wrapper)
 
     return decorate(name) if callable(name) else decorate
 
@@ -146,15 +146,3 @@ def _may_belong_to_a_task() -> bool:
     if threading.current_thread() is threading.main_thread():
         return False
     return any(one._state.requests.loop is not loop for one in list(invocation.running))
-
-
-def _marked_as_async(wrapper: Callable[..., Any]) -> Callable[..., Any]:
-    """Makes `inspect.iscoroutinefunction` return True for the wrapper, as frameworks expect.
-
-    The wrapper cannot be an `async def`, because it must assign the step's position when it is called, not when it is awaited.
-    """
-    if sys.version_info >= (3, 12):
-        return inspect.markcoroutinefunction(wrapper)
-    # In Python 3.11, only `inspect` reads this flag. Setting it does not make the wrapper a real coroutine function.
-    wrapper.__code__ = wrapper.__code__.replace(co_flags=wrapper.__code__.co_flags | inspect.CO_COROUTINE)
-    return wrapper

@@ -13,10 +13,8 @@ import re
 import sys
 import traceback
 from collections.abc import Callable
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
-P = ParamSpec("P")
-T = TypeVar("T")
 log = logging.getLogger("taskquorum.agent")
 
 _CONTEXT_NAMES: Final = ("ctx", "context")
@@ -82,7 +80,7 @@ def warn_once(message: str) -> None:
     log.warning("%s", message)
 
 
-def explains_unknown_options(method: Callable[P, T]) -> Callable[P, T]:
+def explains_unknown_options[**P, T](method: Callable[P, T]) -> Callable[P, T]:
     """Decorator that adds advice to the TypeError for a keyword argument that the method does not have."""
     parameters = inspect.signature(method).parameters
     known = [name for name in parameters if name != "self"]

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import typer
 
 from taskquorum.cli.files import read_json
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, amounts_text, print_fields, print_json, print_rows, say
 from taskquorum.client.sync_client import Client
-
-V = TypeVar("V")
 
 TypesOption = Annotated[
     list[str] | None, typer.Option("--task-type", "--type", help="A task type that the agent accepts. Can be repeated.")
@@ -35,7 +33,7 @@ def register(app: typer.Typer) -> None:
     app.add_typer(types, name="types")
 
 
-def _pairs(option: str, given: list[str] | None, convert: Callable[[str], V], example: str) -> dict[str, V]:
+def _pairs[V](option: str, given: list[str] | None, convert: Callable[[str], V], example: str) -> dict[str, V]:
     pairs = {}
     for item in given or ():
         try:

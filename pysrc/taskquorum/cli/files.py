@@ -137,7 +137,7 @@ def _is_lenient_json(text: str) -> bool:
     """Returns whether Python's lenient `json` parses the text as an array or object, for example one that contains NaN."""
     try:
         return isinstance(json.loads(text), dict | list)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

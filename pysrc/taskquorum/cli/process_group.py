@@ -130,7 +130,7 @@ class Job:
     def _is_running(self) -> bool:
         try:
             os.killpg(self._group, 0)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
         return True
 

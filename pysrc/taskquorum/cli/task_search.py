@@ -75,7 +75,7 @@ def _moment(flag: str, text: str) -> datetime:
         return datetime.now(UTC) - timedelta(seconds=float(age[1]) * _UNIT_SECONDS[age[2]])
     try:
         return datetime.fromisoformat(text.strip()).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{flag} must be an age such as 2h, or a time such as 2030-01-31T09:00:00Z, got {text!r}") from None
 
 
@@ -99,7 +99,8 @@ def change_all(
         if result.matched and not dry_run:
             if not yes:
                 _confirm(action, f"{'at least ' * result.more}{result.matched:,} task{'s' * (result.matched != 1)}")
-            result = change(**filters | {"created_before": result.created_before})
+            counted: dict[str, Any] = {**filters, "created_before": result.created_before}
+            result = change(**counted)
     counts = {"matched": result.matched, "done": result.done}
     if json:
         errors = {task_id: {"code": error.code, "detail": error.detail} for task_id, error in result.errors.items()}

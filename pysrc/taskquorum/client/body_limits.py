@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import orjson
 
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import BlobAccess, offload
 from taskquorum.errors import ProblemError
-
-T = TypeVar("T")
 
 MOVED_BYTES_MIN: Final = 1 << 10
 """Values below this size stay in the request, because replacing them with a reference would save little."""
@@ -31,7 +29,7 @@ def is_too_large_for_proxy(error: BaseException) -> bool:
     return isinstance(error, ProblemError) and error.code == "proxy_too_large"
 
 
-async def send_fitted(
+async def send_fitted[T](
     send: Callable[[Mapping[str, Any]], Awaitable[T]], wire: Mapping[str, Any], blobs: Callable[[], BlobAccess]
 ) -> T:
     """Sends a request body, and retries with smaller forms of it while a proxy rejects it as too large.

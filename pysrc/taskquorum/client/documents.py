@@ -53,9 +53,9 @@ class Documents:
             except PreconditionFailedError:
                 if time.monotonic() >= deadline:
                     raise
-            except (StillBusyError, StillUnavailableError):
+            except StillBusyError, StillUnavailableError:
                 raise
-            except (ServerUnreachableError, OutcomeUnknownError):
+            except ServerUnreachableError, OutcomeUnknownError:
                 if before is None or time.monotonic() >= deadline:
                     raise
                 # The response was lost. If the revision has changed, either this write or someone else's later write was applied.

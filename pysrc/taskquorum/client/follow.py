@@ -53,7 +53,7 @@ class TaskEvent:
 
 async def follow_task(
     link: Link, task_id: str, after: str | None, fetch_result: Callable[[], Awaitable[Any]], descendants: bool = False
-) -> AsyncGenerator[TaskEvent, None]:
+) -> AsyncGenerator[TaskEvent]:
     """Yields a task's events up to `end`, or until the link is closed. `fetch_result` loads a result that `end` only links to."""
     if not isinstance(after, str | None):
         raise TypeError(f"after must be the id of an event, got {type(after).__name__}. Pass event.id")

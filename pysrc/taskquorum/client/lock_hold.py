@@ -302,7 +302,7 @@ class Hold:
             await self.link.call("POST", path, json=self._holder_fields(), params=self._params, safe=False, timeout_s=within_s)
         except ConflictError as error:
             raise self._lost_error(error) from error
-        except (OutcomeUnknownError, ServerUnreachableError):
+        except OutcomeUnknownError, ServerUnreachableError:
             # Retry the release, because a lock without a time limit would stay held until its attempt ends.
             await self._release(math.inf if self._ttl_s is None else within_s)
 
@@ -317,7 +317,7 @@ class Hold:
         path = f"{self._path}/release"
         try:
             await self.link.call("POST", path, json=self._holder_fields(), params=self._params, safe=True, timeout_s=within_s)
-        except (ConflictError, ServerUnreachableError):
+        except ConflictError, ServerUnreachableError:
             return
 
 

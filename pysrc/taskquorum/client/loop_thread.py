@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import contextlib
 import os
 import threading
 import weakref
@@ -20,11 +19,6 @@ from taskquorum.common.greenlets import keep_loops_apart
 T = TypeVar("T")
 END_S = 5.0
 """How long `close` waits for the loop's remaining work, and then for its thread."""
-SLICE_S = 0.25
-"""A blocking call wakes up at this interval, in seconds, to notice Ctrl-C.
-
-On Windows before Python 3.14, Ctrl-C does not interrupt a waiting thread.
-"""
 
 
 class ClosedError(RuntimeError):
@@ -60,9 +54,6 @@ class LoopThread:
             raise
         future = asyncio.run_coroutine_threadsafe(work, loop)
         try:
-            while not future.done():
-                with contextlib.suppress(TimeoutError):
-                    future.exception(SLICE_S)
             return future.result()
         except concurrent.futures.CancelledError:
             if self._closed:

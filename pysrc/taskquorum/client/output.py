@@ -55,7 +55,7 @@ def _chunk(body: Mapping[str, Any], runs: dict[str, tuple[int, int]]) -> OutputC
     return OutputChunk(attempt, body["text"], body["dropped"], step, run, begins)
 
 
-async def follow_output(link: Link, task_id: str) -> AsyncGenerator[OutputChunk, None]:
+async def follow_output(link: Link, task_id: str) -> AsyncGenerator[OutputChunk]:
     """Yields a task's output until the task has finished or is parked, or until the link is closed."""
     runs: dict[str, tuple[int, int]] = {}
     async with aclosing(resumed_stream(link, task_id, "output")) as messages:
@@ -68,7 +68,7 @@ async def follow_output(link: Link, task_id: str) -> AsyncGenerator[OutputChunk,
 
 async def resumed_stream(
     link: Link, task_id: str, name: str, after: str | None = None, **options: str
-) -> AsyncGenerator[SseMessage, None]:
+) -> AsyncGenerator[SseMessage]:
     """Yields the messages with data from one of a task's streams, through outages, until the link is closed."""
     path = f"/tasks/{segment(task_id)}/{name}"
     params = options | ({"after": after} if after else {})

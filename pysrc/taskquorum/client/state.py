@@ -218,7 +218,7 @@ def _written_keys(body: Mapping[str, Any]) -> set[str]:
             for verb in ("put", "delete")
             if verb in one
         }
-    except (TypeError, KeyError):  # The server explains what is wrong with the body.
+    except TypeError, KeyError:  # The server explains what is wrong with the body.
         return set()
 
 

@@ -65,10 +65,10 @@ class SyncBase:
         while True:
             try:
                 item = self._run(_next(stream))
-            except (ClosedError, StopAsyncIteration):
+            except ClosedError, StopAsyncIteration:
                 return
             yield item
 
 
-async def _next(stream: AsyncIterator[T]) -> T:
+async def _next[T](stream: AsyncIterator[T]) -> T:
     return await anext(stream)

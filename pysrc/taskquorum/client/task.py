@@ -12,8 +12,7 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from operator import attrgetter
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
 
 from taskquorum import responses
 from taskquorum.client.plan_schema import plan_schema
@@ -79,7 +78,7 @@ def _mapping(owner: Task | Dag, name: str) -> dict[str, Any]:
     value = getattr(owner, name)
     try:
         return dict(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(f"{name} must be a dict, got {value!r:.80}. Example: {name}={_MAPPING_EXAMPLES[name]}") from None
 
 
@@ -692,16 +691,8 @@ def warned(found: Iterable[tuple[Sequence[str], Sequence[Mapping[str, Any]]]]) -
     return [one_line(first) + more * (count > 1) for first, count in lines.values()]
 
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    Item_co = typing_extensions.TypeVar("Item_co", bound=Mapping[str, Any], covariant=True, default=Mapping[str, Any])
-else:  # Python 3.11 has no defaults for type variables.
-    Item_co = TypeVar("Item_co", bound=Mapping[str, Any], covariant=True)
-
-
 @dataclass(frozen=True, slots=True)
-class Page(Generic[Item_co]):
+class Page[Item_co: Mapping[str, Any] = Mapping[str, Any]]:
     """One page of a list. To get the next page, pass `next_cursor` as `cursor`. It is None on the last page."""
 
     items: Sequence[Item_co]
@@ -712,10 +703,6 @@ class Page(Generic[Item_co]):
     """The cluster's revision at which the page was read."""
     count: int | None = None
     """The total number of matching objects, if it was requested."""
-
-    def __class_getitem__(cls, item: Any) -> GenericAlias:
-        # On Python 3.11, `Page[dict](...)` would otherwise raise TypeError, because this is a frozen dataclass with slots.
-        return GenericAlias(cls, item)
 
 
 @dataclass(frozen=True, slots=True)

@@ -645,7 +645,7 @@ class Link:
 
     async def stream(
         self, path: str, params: Mapping[str, str], headers: Mapping[str, str] | None = None
-    ) -> AsyncGenerator[list[SseMessage], None]:
+    ) -> AsyncGenerator[list[SseMessage]]:
         """Yields batches of server-sent events from one connection to the current server, until the connection ends.
 
         Every message has an id. A slow reader applies backpressure to the server. The exceptions are the same as for `once`.
@@ -680,7 +680,7 @@ class Link:
                     # as an HTTP response.
                     return
 
-    async def read_bytes(self, path: str, params: Mapping[str, str], offset: int) -> AsyncGenerator[bytes, None]:
+    async def read_bytes(self, path: str, params: Mapping[str, str], offset: int) -> AsyncGenerator[bytes]:
         """Downloads from the current server, starting at `offset`. Raises the same exceptions as `once`, also in mid-transfer."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=ATTEMPT_S)
         headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={offset}-"} if offset else {})

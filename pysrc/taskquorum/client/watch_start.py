@@ -37,7 +37,7 @@ async def next_revision(link: Link, tenant: str | None) -> int | None:
         server = link.server
         try:
             answer = await link.once("GET", "/state", params=params, timeout_s=min(server_timeout_s, left_s))
-        except (TaskquorumError, aiohttp.ClientError, OSError):
+        except TaskquorumError, aiohttp.ClientError, OSError:
             link.next_server(server)
         else:
             return page(answer).revision + 1

@@ -9,12 +9,9 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from taskquorum.common.imported import imported
-
-_TASK_IS_PER_THREAD: Final[bool] = sys.version_info >= (3, 14)
-"""Whether asyncio stores the current task per thread. Before Python 3.14, it stores it per event loop."""
 
 
 def is_patched() -> bool:
@@ -43,7 +40,7 @@ class _Running(NamedTuple):
 
 
 def _swap_task(loop: asyncio.AbstractEventLoop | None, task: asyncio.Task[Any] | None) -> asyncio.Task[Any] | None:
-    if loop is None or not _TASK_IS_PER_THREAD:
+    if loop is None:
         return None
     earlier: asyncio.Task[Any] | None = vars(asyncio.tasks)["_swap_current_task"](loop, task)
     return earlier

@@ -317,7 +317,7 @@ class _Encoder:
             return {name: value}
         try:
             return {name: self._inner(value)._plain(value, "", JSON_DEPTH_MAX // 2)}
-        except (NotJsonError, RecursionError):
+        except NotJsonError, RecursionError:
             return {}
         except _HoldsItself:
             if self._enclosing:

@@ -7,14 +7,14 @@ in-memory journal.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from taskquorum.errors import InvalidError
 
-EntryId: TypeAlias = tuple[str, str, int]
+type EntryId = tuple[str, str, int]
 """The name, key and count that identify an entry."""
-Rows: TypeAlias = Mapping[EntryId, Mapping[str, Any]]
-Action: TypeAlias = Literal["keep", "run_again", "replace", "verify"]
+type Rows = Mapping[EntryId, Mapping[str, Any]]
+type Action = Literal["keep", "run_again", "replace", "verify"]
 
 OUTCOMES: Final = ("completed", "failed")
 REPLACEMENT_SIGNAL: Final = "taskquorum.result"

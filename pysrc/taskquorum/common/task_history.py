@@ -154,7 +154,7 @@ def _check_rows(rows: Sequence[Any]) -> None:
 def _content(sha256: str, text: Any) -> bytes:
     try:
         content = base64.b64decode(text)
-    except (binascii.Error, TypeError, ValueError):
+    except binascii.Error, TypeError, ValueError:
         content = None
     if content is None or hashlib.sha256(content).hexdigest() != sha256:
         raise ValueError(f"the content of the blob {sha256:.64} is damaged")

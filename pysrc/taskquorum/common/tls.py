@@ -107,7 +107,7 @@ class Ends:
         for kind, file in self._files.items():
             try:
                 self.at[kind] = _end(file, kind)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
 
 

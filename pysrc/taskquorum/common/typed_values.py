@@ -33,8 +33,6 @@ from taskquorum.common.model_libraries import Mismatch
 from taskquorum.common.wrapped_floats import round_trip
 from taskquorum.errors import TaskquorumError
 
-T = TypeVar("T")
-
 Converter = Callable[[Any, str], Any]
 """A function that takes decoded JSON and its name in errors, such as "result". It returns the object or raises WrongTypeError."""
 _Tried = dict[tuple[int, int], Any]
@@ -66,7 +64,7 @@ class WrongTypeError(TaskquorumError, ValueError):
 
 
 @overload
-def convert(value: Any, kind: type[T], what: str = "value") -> T: ...
+def convert[T](value: Any, kind: type[T], what: str = "value") -> T: ...
 
 
 @overload
@@ -351,7 +349,7 @@ def _mapping(key: _Convert, item: _Convert) -> _Convert:
             try:
                 # JSON keys are always strings, so the key may be an encoded number, boolean or null.
                 return key(_NON_FINITE_KEYS[name] if name in _NON_FINITE_KEYS else decode(name), {})
-            except (ValueError, RecursionError, Mismatch):
+            except ValueError, RecursionError, Mismatch:
                 raise Mismatch(f"invalid key: {mismatch.reason}") from None
 
     def mapping(value: Any, tried: _Tried) -> Any:
@@ -448,7 +446,7 @@ def _parsed(wanted: str, written_as: tuple[type, ...], parse: Callable[[Any], An
             raise _expected(wanted, value)
         try:
             return parse(value)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             raise _expected(wanted, value) from None
 
     return scalar

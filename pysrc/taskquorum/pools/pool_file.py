@@ -10,14 +10,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from taskquorum.agent.config import TASK_TYPE_MAX
 from taskquorum.common.protocol import HELD_MAX
 from taskquorum.common.urls import parse_servers, without_userinfo
 from taskquorum.pools.yaml_section import Section, parse, read_bytes
 
-V = TypeVar("V")
 ENGINES: Final = ("ray", "kubernetes")
 JOBS_MAX: Final = 1_000
 TASK_TYPES_MAX: Final = 100
@@ -134,7 +133,7 @@ def read_variables(section: Section) -> dict[str, str]:
     return {name: section.text(name) or "" for name in section}
 
 
-def _required(root: Section, key: str, value: V | None, example: str) -> V:
+def _required[V](root: Section, key: str, value: V | None, example: str) -> V:
     if value is None:
         raise root.error(f"{key} is missing. Add a line such as `{key}: {example}`", key)
     return value
@@ -233,7 +232,7 @@ def _agent(section: Section) -> AgentSettings:
     )
 
 
-def _entries(section: Section, read: Callable[[str], V | None]) -> dict[str, V]:
+def _entries[V](section: Section, read: Callable[[str], V | None]) -> dict[str, V]:
     entries: dict[str, V] = {}
     for name in section:
         if len(entries) == ENTRIES_MAX:

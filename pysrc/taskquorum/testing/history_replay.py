@@ -168,7 +168,7 @@ class _Run:
         try:
             returned = await invoke(attempt.context, self._watched(), as_json(self._history.data, "data"))
             result = decode((await completed(attempt.state, returned)).result or b"null")
-        except (KeyboardInterrupt, bdb.BdbQuit):
+        except KeyboardInterrupt, bdb.BdbQuit:
             raise
         except BaseException as raised:
             if isinstance(raised, asyncio.CancelledError) and (own := asyncio.current_task()) and own.cancelling():

@@ -187,7 +187,7 @@ async def _skip(client: AsyncClient, skip_ms: int) -> None:
     before = await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": skip_ms - last_ms}, safe=False)
     await client.acquire_lock(marker, "skip_time", ttl=_MARKER_TTL_MS / 1000)
     await client.link.call("POST", "/cluster/skip-time", json={"skip_ms": last_ms}, safe=False)
-    events = cast("AsyncGenerator[WatchEvent, None]", client.watch(kinds=["lock"], from_revision=before.revision))
+    events = cast("AsyncGenerator[WatchEvent]", client.watch(kinds=["lock"], from_revision=before.revision))
     async with asyncio.timeout(TIMEOUT_S), contextlib.aclosing(events):
         async for event in events:
             if (event.id, event.type) == (marker, "expired"):

@@ -11,16 +11,14 @@ import threading
 import time
 import weakref
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from taskquorum.agent.runner import task_factory as exit_guard
-
-T = TypeVar("T")
 
 _shared: Final = threading.local()
 
 
-def run_on_shared_loop(work: Coroutine[Any, Any, T]) -> T:
+def run_on_shared_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Works like `asyncio.run`, but keeps one loop for each thread, because a module-level client is bound to its first loop."""
     if getattr(_shared, "pid", None) != os.getpid():
         _shared.pid, _shared.runner = os.getpid(), asyncio.Runner(loop_factory=asyncio.new_event_loop)

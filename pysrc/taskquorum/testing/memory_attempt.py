@@ -399,7 +399,7 @@ def _spent(task: TestedTask, unit: str) -> int:
     return task.environment.cost.get(unit, 0) + task.charged_estimates[unit]
 
 
-def _done(value: T, error: BaseException | None = None) -> Future[T]:
+def _done[T](value: T, error: BaseException | None = None) -> Future[T]:
     done: Future[T] = Future()
     if error is None:
         done.set_result(value)

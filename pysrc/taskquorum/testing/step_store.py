@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from taskquorum.common.protocol import CLOSE_SIGNAL
 from taskquorum.common.rewind import OUTCOMES as OUTCOMES
@@ -19,7 +19,7 @@ from taskquorum.common.rewind import is_detail_row, is_input_row
 from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 from taskquorum.errors import ConflictError, InvalidError, StaleEpochError
 
-Row: TypeAlias = dict[str, Any]
+type Row = dict[str, Any]
 """An entry as `GET /tasks/{id}/steps` shows it."""
 
 WAITING: Final = ("sleeping", "called", "asked")

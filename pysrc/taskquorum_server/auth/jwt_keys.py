@@ -101,7 +101,7 @@ def verified_claims(token: str, keys: Sequence[Key], source: str, audience: str,
     for key, algorithm, name in keys:
         if name is None or kid is None or name == kid:
             try:
-                return jwt.decode(token, key, algorithms=[algorithm], audience=audience, leeway=leeway_s, options=options)
+                return jwt.decode(token, jwt.Key.load(key, algorithm), audience=audience, leeway=leeway_s, options=options)
             except (jwt.InvalidSignatureError, jwt.InvalidAlgorithmError) as error:
                 problem = error
     raise problem
@@ -119,7 +119,7 @@ def load_jwk_set(data: bytes) -> list[Key]:
     for item in items:
         try:
             keys.append((jwt.PyJWK(item).key, item.get("kid")))
-        except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError, KeyError):  # See RFC 7517, section 5.
+        except jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError, KeyError:  # See RFC 7517, section 5.
             _log_unusable(f"{item.get('kid')!r:.100}")
     return [Key(key, _algorithm(key), kid) for key, kid in keys if _algorithm(key)]
 

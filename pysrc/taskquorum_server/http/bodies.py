@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec import Raw, Struct
@@ -23,8 +23,6 @@ from taskquorum_server._http import json_path, scan_json
 from taskquorum_server.http import json_pieces, money_fields, problems
 from taskquorum_server.http.money_fields import CurrencySource
 from taskquorum_server.process.turns import paced, pause
-
-T = TypeVar("T")
 
 REPAIRS_MAX: Final = 16
 """Maximum number of distinct fields in one body that `_decode_repaired` corrects."""
@@ -88,13 +86,13 @@ def _pointer(text: bytes, offset: int) -> str:
     for step in json_path(text, offset)[:_STEPS_SHOWN_MAX]:
         try:
             name = str(step) if isinstance(step, int) else msgspec.json.decode(step, type=str)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             break  # The error is in the field name itself.
         steps.append("/" + problems.step(name[:200]))
     return "".join(steps)
 
 
-def decode(decoder: msgspec.json.Decoder[T], text: bytes, base: str = "", currency: CurrencySource = None) -> T:
+def decode[T](decoder: msgspec.json.Decoder[T], text: bytes, base: str = "", currency: CurrencySource = None) -> T:
     """Decodes JSON text that has passed `check_text`. `base` is the text's JSON pointer in the request body.
 
     Amounts of money must be in the currency that `currency` returns. Raises ProblemError 400 or 422 with the field and the
@@ -107,7 +105,7 @@ def decode(decoder: msgspec.json.Decoder[T], text: bytes, base: str = "", curren
     return cast(T, json_pieces.decode(decoder.type, well_formed, base, partial(_decode_at_once, currency=currency)))
 
 
-def _decode_at_once(decoder: msgspec.json.Decoder[T], text: bytes, base: str, currency: CurrencySource = None) -> T:
+def _decode_at_once[T](decoder: msgspec.json.Decoder[T], text: bytes, base: str, currency: CurrencySource = None) -> T:
     try:
         try:
             value = decoder.decode(text)
@@ -146,7 +144,7 @@ def _check_names(value: Any, at: str) -> None:
 # ---- accepting the output of other languages' serializers ----
 
 
-def _decode_repaired(
+def _decode_repaired[T](
     decoder: msgspec.json.Decoder[T], text: bytes, base: str, first: msgspec.ValidationError, currency: CurrencySource
 ) -> T:
     """Decodes a body that failed validation, after correcting two habits of some serializers: `5.0` for 5, and null for an

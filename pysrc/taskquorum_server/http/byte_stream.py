@@ -53,7 +53,7 @@ def answer_later(call: Call, work: Callable[[], Awaitable[None]]) -> None:
     call.lifetime.run(run())
 
 
-async def send_bytes(call: Call, chunks: AsyncGenerator[bytes, None], extra: bytes = b"", status: int = 200) -> None:
+async def send_bytes(call: Call, chunks: AsyncGenerator[bytes], extra: bytes = b"", status: int = 200) -> None:
     """Streams `chunks` as the response. An error before the first chunk is raised; a later OSError or ProblemError is logged."""
     async with aclosing(chunks):
         chunk = await anext(chunks, b"")

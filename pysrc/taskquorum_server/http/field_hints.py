@@ -182,7 +182,7 @@ def value_at(text: bytes, path: Sequence[str]) -> str:
     try:
         for step in path:
             text = bytes(_decode_array(text)[int(step)] if step.isdigit() else _decode_object(text)[step])
-    except (LookupError, ValueError, msgspec.DecodeError, RecursionError):
+    except LookupError, ValueError, msgspec.DecodeError, RecursionError:
         return ""
     shown = re.sub(r"\s*\n\s*", " ", text.decode(errors="replace").strip())
     return shown if len(shown) <= _VALUE_SHOWN_MAX else shown[:_VALUE_SHOWN_MAX] + "…"

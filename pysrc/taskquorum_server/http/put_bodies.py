@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Raw, Struct
@@ -13,14 +13,13 @@ from taskquorum.errors import InvalidError
 from taskquorum_server.http import bodies
 from taskquorum_server.http.call import Call
 
-T = TypeVar("T", bound=Struct)
 Fields = dict[str, Raw]
 
 _fields: Final = msgspec.json.Decoder(Fields)
 _tenant: Final = msgspec.json.Decoder(str)
 
 
-def decode_put(
+def decode_put[T: Struct](
     call: Call, decoder: msgspec.json.Decoder[T], shown: type[Struct], restore: Callable[[Fields], None] = lambda fields: None
 ) -> T:
     """Decodes the body of a PUT, which may be a copy of the response to a GET.

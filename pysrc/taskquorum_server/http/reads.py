@@ -9,15 +9,13 @@ from __future__ import annotations
 from asyncio import Future, Semaphore, get_running_loop
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from taskquorum_server._native import LongRead, limit_reads
 from taskquorum_server.http.caller import Caller, until
 from taskquorum_server.node.node import guarded
 from taskquorum_server.process import turns
-
-T = TypeVar("T")
 
 LOOP_ROWS_MAX: Final = 2_000
 """Maximum number of rows that one read may touch on the event loop. Every 2 KiB of a value counts as one row."""
@@ -28,7 +26,7 @@ _WORKERS: Final = ThreadPoolExecutor(THREADS, "taskquorum-reads")
 """Thread pool for long reads. It has few threads, which also limits the memory that such reads use at once."""
 
 
-def run(call: Caller, read: Callable[[], T], then: Callable[[T], None]) -> None:
+def run[T](call: Caller, read: Callable[[], T], then: Callable[[T], None]) -> None:
     """Calls `read`, then calls `then` with its result on the event loop.
 
     `read` may be called twice, and on another thread. It must have no side effects and use only the native node and its own
@@ -45,13 +43,13 @@ def run(call: Caller, read: Callable[[], T], then: Callable[[T], None]) -> None:
     then(found)
 
 
-async def result(caller: Caller, read: Callable[[], T], *, is_long: bool = False) -> T:
+async def result[T](caller: Caller, read: Callable[[], T], *, is_long: bool = False) -> T:
     """Works like `run` inside an operation, and returns the result of `read`. With `is_long`, it starts on a worker thread."""
     found: T = await until(lambda then: (_run_on_worker if is_long else run)(caller, read, then))
     return found
 
 
-def in_turns(read: Callable[[], T]) -> T:
+def in_turns[T](read: Callable[[], T]) -> T:
     """Runs a read that is known to be slow.
 
     Inside a large request (see `turns.py`), the request is suspended while a worker thread does the read. Otherwise the read runs
@@ -64,7 +62,7 @@ def in_turns(read: Callable[[], T]) -> T:
     return future.result()
 
 
-def _run_on_worker(call: Caller, read: Callable[[], T], then: Callable[[T], None]) -> None:
+def _run_on_worker[T](call: Caller, read: Callable[[], T], then: Callable[[T], None]) -> None:
     def finish(done: Future[T]) -> None:
         if not done.cancelled():
             call.on_gone = None

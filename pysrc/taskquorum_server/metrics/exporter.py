@@ -162,7 +162,7 @@ class Metrics(Collector):
     def record_response(self, request: Request) -> None:
         """Counts a response and records its time to the first byte, which includes any long-poll wait."""
         route = request.route
-        name = (request.method, route.path) if route is not None else ("other", "unknown")
+        name: tuple[str, str] = (request.method, route.path) if route is not None else ("other", "unknown")
         key = (*name, request.status)
         self._statuses[key] = self._statuses.get(key, 0) + 1
         latency = self._routes.get(name)

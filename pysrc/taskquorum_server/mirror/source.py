@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from datetime import datetime
-from typing import Final, TypeVar
+from typing import Final
 
 import aiohttp
 import msgspec
@@ -28,8 +28,6 @@ from taskquorum_server.features.tasks.rows import (
 )
 from taskquorum_server.mirror.steps import StepPage
 from taskquorum_server.mirror.storable import without_half_pairs
-
-T = TypeVar("T")
 
 LOG = logging.getLogger("taskquorum.mirror")
 
@@ -73,14 +71,14 @@ class ClusterView(Struct):
         return self.leader is not None and self.lagging is None
 
 
-def _decoder(kind: type[T]) -> Callable[[bytes | str], T]:
+def _decoder[T](kind: type[T]) -> Callable[[bytes | str], T]:
     """Returns a JSON decoder that replaces unpaired surrogates, which msgspec rejects but earlier releases may have stored."""
     decoder = msgspec.json.Decoder(kind)
 
     def decode(text: bytes | str) -> T:
         try:
             return decoder.decode(text)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             return decoder.decode(without_half_pairs(text if isinstance(text, str) else text.decode(errors="replace")))
 
     return decode
@@ -101,7 +99,7 @@ class Source:
     def __init__(self, link: Link) -> None:
         self._link = link
 
-    async def entries(self, start: int) -> AsyncGenerator[list[LogRow], None]:
+    async def entries(self, start: int) -> AsyncGenerator[list[LogRow]]:
         """Yields non-empty batches of committed log entries from index `start`.
 
         Each server compacts its log independently, so GoneError is only raised when none of them has the entries.
@@ -122,7 +120,7 @@ class Source:
                     raise min(failures, key=lambda one: int(one.extra["oldest"])) from error
                 self._link.next_server(self._link.server)
 
-    async def changes(self, start: int) -> AsyncGenerator[tuple[list[TaskRow], list[ForgottenTask], int], None]:
+    async def changes(self, start: int) -> AsyncGenerator[tuple[list[TaskRow], list[ForgottenTask], int]]:
         """Yields batches of changes from revision `start`, as (changed tasks, deleted tasks, revision reached).
         Raises GoneError.
         """
@@ -177,7 +175,7 @@ class Source:
                 body: bytes = answer.body
                 return body
 
-    async def _follow(self, path: str, params: dict[str, str], place: str, start: int) -> AsyncGenerator[list[SseMessage], None]:
+    async def _follow(self, path: str, params: dict[str, str], place: str, start: int) -> AsyncGenerator[list[SseMessage]]:
         """Follows an event stream. If a server fails, the stream resumes after the last event id on the next server."""
         attempt = 0
         while True:

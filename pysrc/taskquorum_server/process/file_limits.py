@@ -40,7 +40,7 @@ def raise_limit() -> int:
     if soft != hard:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        except (OSError, ValueError):  # Some systems allow less than their hard limit.
+        except OSError, ValueError:  # Some systems allow less than their hard limit.
             return soft
     return hard if hard != resource.RLIM_INFINITY else 1 << 30
 

@@ -14,12 +14,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from time import monotonic
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from greenlet import getcurrent, greenlet
 
 LOG = logging.getLogger("taskquorum.api")
-T = TypeVar("T")
 
 TURN_S: Final = 0.005
 """Length of a turn. After this time, the work yields to the event loop at its next `pause`."""
@@ -117,20 +116,20 @@ def pause() -> None:
         work.give_way()
 
 
-def paced(items: Iterable[T]) -> Iterable[T]:
+def paced[T](items: Iterable[T]) -> Iterable[T]:
     """Iterates over the items, calling `pause` before each one."""
     work = getcurrent()
     return _paced(items, work) if type(work) is _Work else items
 
 
-def _paced(items: Iterable[T], work: _Work) -> Iterator[T]:
+def _paced[T](items: Iterable[T], work: _Work) -> Iterator[T]:
     for item in items:
         if monotonic() >= work.turn_ends:
             pause()
         yield item
 
 
-def paced_runs(items: Sequence[T]) -> Iterable[Sequence[T]]:
+def paced_runs[T](items: Sequence[T]) -> Iterable[Sequence[T]]:
     """Iterates over consecutive slices of the items, calling `pause` before each one.
 
     It suits work that costs little more for each item than `paced` would spend on reading the clock.

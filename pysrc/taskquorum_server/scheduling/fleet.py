@@ -6,7 +6,7 @@ Its row is rewritten when the name gets a column.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -32,7 +32,6 @@ from taskquorum_server.scheduling.fleet_arrays import aligned, no_agents, no_cla
 from taskquorum_server.scheduling.kernels.match_kernels import match_mix
 from taskquorum_server.scheduling.name_columns import ANY_TYPE, NOBODY, SHARED, SLOTS, TENANT, NameColumns
 
-_Item = TypeVar("_Item", bound=tuple[Any, ...])
 _DEVICE = "/device"
 """Suffix of the resource that gives a device size. For example, `gpu_milli/device` is the `gpu_milli` of one device."""
 _MEASURED = {"cpu_milli": 0, "memory_mb": 1}
@@ -530,5 +529,5 @@ class Fleet:
         return opened
 
 
-def _sorted(items: Iterable[_Item]) -> tuple[_Item, ...]:
+def _sorted[Item: tuple[Any, ...]](items: Iterable[Item]) -> tuple[Item, ...]:
     return tuple(sorted(items))

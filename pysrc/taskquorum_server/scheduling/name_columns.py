@@ -11,7 +11,7 @@ which frees the columns that no task uses any more.
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from taskquorum.common.protocol import VERSION_LABEL
 from taskquorum_server.scheduling.agent_description import satisfies
@@ -36,7 +36,6 @@ _ALTERNATIVES: Final = "|"
 """Separates the alternatives in a required label value, as in `T4|A10`."""
 
 Label = tuple[str, str]
-Name = TypeVar("Name", bound=Hashable)
 
 
 class TablesOutgrownError(Exception):
@@ -46,7 +45,7 @@ class TablesOutgrownError(Exception):
     """
 
 
-class Table(Generic[Name]):
+class Table[Name: Hashable]:
     """Assigns array columns to one kind of requirement name: resources, capabilities, labels or task types."""
 
     def __init__(self, first: int, class_bits: int, agent_bits: int, least: int, most: int) -> None:

@@ -138,7 +138,7 @@ async def _unreadable_blob(link: Link, draft: Path) -> str | None:
             reason = error.detail
         except aiohttp.ClientPayloadError:
             reason = "see the node's log for the cause"
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return None
         if digest.hexdigest() != blob["sha256"]:
             return (

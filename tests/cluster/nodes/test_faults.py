@@ -31,7 +31,7 @@ class Writer:
         self.stop = threading.Event()
         self.threads = [threading.Thread(target=self._run, args=(seed,)) for seed in range(threads)]
 
-    def __enter__(self) -> "Writer":
+    def __enter__(self) -> Writer:
         for thread in self.threads:
             thread.start()
         return self

@@ -92,7 +92,7 @@ def sdk(request: pytest.FixtureRequest) -> str:
     if request.param == "typescript":
         probe = ["node", "--eval", "process.exit(process.features.typescript ? 0 : 1)"]
         if shutil.which("node") is None or subprocess.run(probe, check=False, timeout=TIMEOUT_S).returncode:
-            pytest.skip("needs Node.js 22.18 or newer")
+            pytest.skip("needs Node.js 26 or newer")
     return str(request.param)
 
 

@@ -78,7 +78,7 @@ def test_a_node_with_a_damaged_log_rejoins_automatically(cluster: Cluster) -> No
     assert answer["complete"] and answer["agrees"] and len(answer["nodes"]) == 3
 
 
-def _quorum_of_three(node: Node) -> "dict[str, int] | None":
+def _quorum_of_three(node: Node) -> dict[str, int] | None:
     quorum = node.call("GET", "/cluster/status").body["quorum"]
     return quorum if quorum["voters"] == 3 and quorum["healthy"] == 3 else None
 

@@ -23,12 +23,12 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 END_S = 120
 
 
-def start(name: str, *arguments: object) -> "subprocess.Popen[str]":
+def start(name: str, *arguments: object) -> subprocess.Popen[str]:
     command = [sys.executable, str(EXAMPLES / name), *map(str, arguments)]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def printed(example: "subprocess.Popen[str]") -> str:
+def printed(example: subprocess.Popen[str]) -> str:
     """Waits for the example to exit successfully and returns its output."""
     output, errors = example.communicate(timeout=END_S)
     assert example.returncode == 0, errors

@@ -361,7 +361,7 @@ def test_an_async_step_is_a_coroutine_function_inside_and_outside_a_task(site):
     async def work(ctx, data):
         return await asyncio.create_task(Shop().price("tea"))
 
-    assert inspect.iscoroutinefunction(Shop().price) and asyncio.iscoroutinefunction(Shop.price)
+    assert inspect.iscoroutinefunction(Shop().price) and inspect.iscoroutinefunction(Shop.price)
     assert asyncio.run(Shop().price("tea")) == ["tea", False]
     assert result_of(site.run(work)) == ["tea", True]
 

@@ -333,7 +333,7 @@ def test_an_interrupted_turn_can_keep_its_partial_reply(site, name):
             if text == "long":
                 started.set()
                 await asyncio.sleep(HOUR)
-        except (asyncio.CancelledError, Cancelled):
+        except asyncio.CancelledError, Cancelled:
             text = "partial"
         ctx.session.append(text)
 

@@ -37,7 +37,7 @@ class Writers:
         self.stop = threading.Event()
         self.threads = [threading.Thread(target=self._run, args=(random.Random(seed * 31 + n),)) for n in range(WRITERS)]
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self.threads:
             thread.start()
         return self
@@ -80,7 +80,7 @@ def take(cluster: Cluster, file: Path, choice: random.Random, kill: bool) -> boo
         try:
             asyncio.run(save_backup(servers, file))
             break
-        except (TaskquorumError, OSError):
+        except TaskquorumError, OSError:
             cut = True
             if file.exists():
                 raise Violation("a failed backup left its output file behind") from None

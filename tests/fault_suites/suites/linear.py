@@ -103,7 +103,7 @@ class Clients:
                 await task_clients.read(reader, name, task_id)
             reader.close()
 
-    async def _until_full(self, clients: list["asyncio.Task[None]"]) -> None:
+    async def _until_full(self, clients: list[asyncio.Task[None]]) -> None:
         """Waits until the clients are asked to stop. Re-raises any exception from a client."""
         while not self._stop.is_set():
             done, _ = await asyncio.wait(clients, timeout=0.05, return_when=asyncio.FIRST_EXCEPTION)

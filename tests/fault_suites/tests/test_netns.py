@@ -35,7 +35,7 @@ def needs_namespaces() -> None:
 
 
 @pytest.fixture(scope="module")
-def pair(needs_namespaces: None) -> Iterator[tuple[Namespaces, "subprocess.Popen[str]"]]:
+def pair(needs_namespaces: None) -> Iterator[tuple[Namespaces, subprocess.Popen[str]]]:
     with Namespaces(["a", "b"]) as network:
         listener = subprocess.Popen(
             [*network.inside("b"), sys.executable, "-c", ECHO], stdout=subprocess.PIPE, text=True, bufsize=1
@@ -56,7 +56,7 @@ def ask(command: list[str], address: str, text: str, timeout_s: float) -> str:
     return asked.stdout.strip()
 
 
-def test_a_cut_blocks_only_its_own_direction(pair: tuple[Namespaces, "subprocess.Popen[str]"]) -> None:
+def test_a_cut_blocks_only_its_own_direction(pair: tuple[Namespaces, subprocess.Popen[str]]) -> None:
     """A cut from b to a drops only the replies, and a cut in both directions also drops the requests.
 
     The management link is never cut, and healing restores all traffic.
@@ -76,7 +76,7 @@ def test_a_cut_blocks_only_its_own_direction(pair: tuple[Namespaces, "subprocess
     assert heard == ["one", "two", "from the suite", "four"]
 
 
-def test_a_lossy_cut_drops_some_packets(pair: tuple[Namespaces, "subprocess.Popen[str]"]) -> None:
+def test_a_lossy_cut_drops_some_packets(pair: tuple[Namespaces, subprocess.Popen[str]]) -> None:
     """With 50% packet loss, some requests get a reply and some do not."""
     network, _ = pair
     network.cut({("b", "a")}, loss_percent=50)

@@ -27,7 +27,7 @@ def check(data: bytes) -> None:
     assert found is None or 0 <= found[1] < len(text)
     try:
         value = _loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     assert (found is None) == _survives(value, DEPTH_MAX), found
     if isinstance(value, list):

@@ -86,7 +86,7 @@ def check(data: bytes) -> None:
     try:
         value = convert(decoded, kind)
         stored = encode(value, "value")
-    except (WrongTypeError, NotJsonError):
+    except WrongTypeError, NotJsonError:
         return
     again = convert(decode(stored), kind)
     # Two kinds of value do not come back equal. NaN is never equal to itself. A huge number (an integer beyond 64 bits, or a

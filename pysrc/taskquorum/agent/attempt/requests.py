@@ -158,7 +158,7 @@ class AgentRequests:
         return True
 
 
-async def for_attempt(state: AttemptState, request: Callable[[], Awaitable[T]]) -> T:
+async def for_attempt[T](state: AttemptState, request: Callable[[], Awaitable[T]]) -> T:
     """Sends a request for a task function and retries it through outages.
 
     Errors for exceeded limits are raised instead of retried, because the function may want to handle them.

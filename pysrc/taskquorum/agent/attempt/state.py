@@ -10,7 +10,7 @@ import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from taskquorum.agent.attempt.emitting import Emitter
 from taskquorum.agent.attempt.hold import Hold
@@ -60,7 +60,7 @@ class AttemptRequests(Requests, Protocol):
     def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock: ...
 
 
-class _OnFirstUse(Generic[T]):
+class _OnFirstUse[T]:
     """An attribute that is created when it is first read. Unlike with `functools.cached_property`, all threads get one value."""
 
     def __init__(self, create: Callable[[], T]) -> None:

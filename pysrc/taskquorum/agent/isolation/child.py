@@ -75,7 +75,7 @@ async def _serve(connection: socket.socket) -> None:
                 writer.write(MEMBER_BYTES)
             else:
                 getattr(child, kind)(**more)
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         os._exit(1)  # The agent has exited, so its attempts are over.
 
 

@@ -275,7 +275,7 @@ class ChildProcess:
                 head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
                 if (ended := self._take(attempt, orjson.loads(head), value)) is not None:
                     return ended
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return await self._died(attempt)
         finally:
             attempt.interrupt = attempt.announce = None

@@ -105,8 +105,8 @@ class Branches:
     """Counts how often code outside steps has been resumed."""
     around_timed_run: Callable[[Branch], Callable[[], None]] | None = None
     """Is called before a timer or I/O resumes a branch, and returns a function to call when the branch waits again."""
-    inlines_wait_for = True
-    """False if the journal comes from a release in which `asyncio.wait_for` on Python 3.11 started a branch of its own."""
+    has_old_names = False
+    """True if the journal comes from a release in which `asyncio.wait_for` on Python 3.11 started a branch of its own."""
 
     def __init__(self, task_type: str) -> None:
         self.task_type = task_type
@@ -146,7 +146,6 @@ class Branch(Coroutine[Any, Any, Any]):
         "_branches",
         "_inner",
         "_interruption",
-        "_is_inline",
         "_opened",
         "_traps_exit",
         "awaits",
@@ -178,7 +177,6 @@ class Branch(Coroutine[Any, Any, Any]):
         self.then: Callable[[], None] | None = None
         """A callback that is called once, the next time the coroutine has run and starts to wait again."""
         self._opened: Turn | None = None
-        self._is_inline = False
         self.lineage: Lineage = self._descend_from(branches.running) if is_spawned else Lineage()
         branches.live[self] = None
         branches.outside_steps += self.home is None
@@ -190,10 +188,7 @@ class Branch(Coroutine[Any, Any, Any]):
             return Lineage().child(self._inner)
         if parent._opened is None and branches.turn is None:
             parent._opened = Turn(branches, asyncio.get_running_loop())
-        # `asyncio.wait_for` starts an asyncio task on Python 3.11 only. Sharing the caller's lineage gives calls the same
-        # branch on every version.
-        self._is_inline = branches.inlines_wait_for and self.home is parent.home and interpreter.is_started_by_wait_for()
-        return parent.lineage if self._is_inline else parent.lineage.child(self._inner)
+        return parent.lineage.child(self._inner)
 
     def _note_wake_up(self) -> None:
         branches = self._branches
@@ -274,8 +269,7 @@ class Branch(Coroutine[Any, Any, Any]):
             del branches.live[self]
             if self._traps_exit:
                 branches.spawned -= 1
-                if not self._is_inline:
-                    self.lineage.end()
+                self.lineage.end()
             if self.timers and branches.live:  # The branch may have rescheduled the timeout of a block that encloses it.
                 next(iter(branches.live)).timers += [one for one in self.timers if one.is_pending and one.is_reschedulable]
             if self.home is None:

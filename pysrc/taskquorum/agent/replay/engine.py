@@ -144,7 +144,7 @@ class Replay:
         self._startable: dict[DurableCall, None] = {}
         self._last_called: list[Entry] = []
         self._last_recorded = 0
-        state.branches.inlines_wait_for = not ledger.matcher.has_old_branches
+        state.branches.has_old_names = ledger.matcher.has_old_branches
         if not (entries := list(self.history.entries.values())):
             return
         for entry in entries:

@@ -214,7 +214,7 @@ class Execution:
                     self._note_recovery(call, work)
                 result = values.encode_result(value)
                 call.returned = value
-            except (LeaseLost, Cancelled):
+            except LeaseLost, Cancelled:
                 self._abandon(call, work, round_)
                 raise
             except Exception as error:  # noqa: BLE001 — it is the step's outcome.

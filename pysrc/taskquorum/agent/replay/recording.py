@@ -175,7 +175,7 @@ class Recording:
                     await (
                         journal.write(wire, whole) if len(whole) <= INLINE_ERROR_BYTES_MAX else self.record_offloaded(wire, whole)
                     )
-            except (TaskFailed, TaskquorumError):
+            except TaskFailed, TaskquorumError:
                 lost.append(CUT)
             finally:
                 call.activity = Activity.NONE

@@ -3,27 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypedDict
 
-Kind: TypeAlias = Literal["step", "effect", "sleep", "child", "question", "signal"]
-EntryKind: TypeAlias = Kind | Literal["legacy"]
+type Kind = Literal["step", "effect", "sleep", "child", "question", "signal"]
+type EntryKind = Kind | Literal["legacy"]
 """`legacy` is never stored. It stands for an entry from before machine version 7, which has no kind (see legacy/rows.py)."""
 
-Status: TypeAlias = Literal["open", "begun", "sleeping", "called", "asked", "completed", "failed"]
+type Status = Literal["open", "begun", "sleeping", "called", "asked", "completed", "failed"]
 """The status of a journal entry.
 
 An effect is recorded as `begun` before its function runs. A call that waits is `sleeping` (for a timer), `called` (for a child
 task) or `asked` (for input). A call that has ended is `completed` or `failed`.
 """
-Mark: TypeAlias = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
+type Mark = Literal["abandoned", "cancel", "defer", "reopen", "reopen_at_retry"]
 """An instruction that a record sends in place of a status."""
-Doubt: TypeAlias = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
+type Doubt = Literal["lost", "repeat", "checkpoint", "unverifiable", "restart"]
 """The reason why an effect may already have happened. `_PROMPTS` in effects/prompts.py describes the reasons.
 
 `checkpoint` means that a task has resumed from a checkpoint and reached an effect that it may have run before saving it.
 `unverifiable` is the same case with possibly different arguments in the two calls, so `verify` could miss the first call.
 """
-Shared: TypeAlias = Literal["key", "inputs", "line"]
+type Shared = Literal["key", "inputs", "line"]
 """What an effect has in common with a record that it may repeat, besides its name (see effects/comparison.py)."""
 
 

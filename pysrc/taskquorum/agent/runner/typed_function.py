@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 import typing
+from annotationlib import Format
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -87,11 +87,7 @@ def return_type(function: Callable[..., Any]) -> Any:
 
 
 def _signature(function: Callable[..., Any]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def _resolved(function: Any, annotation: Any) -> Any:

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future
 from queue import SimpleQueue
-from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from taskquorum.agent.exceptions import LeaseLost, Suspended
 from taskquorum.agent.mistakes import warn_once
@@ -55,7 +55,7 @@ def is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 
 
-def spawn(
+def spawn[T](
     loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None
 ) -> asyncio.Task[T]:
     """Starts an internal asyncio task. It bypasses the loop's task factory, so it is not tracked as user code."""
@@ -74,7 +74,7 @@ def call_on(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *a
             loop.call_soon_threadsafe(function, *arguments, context=contextvars.Context())
 
 
-def submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
+def submit[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
     """Runs an internal coroutine on the loop, from any thread. Cancelling the returned future cancels the coroutine."""
     done: Future[T] = Future()
 
@@ -104,7 +104,7 @@ def submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Fut
     return done
 
 
-def await_or_block(result: Future[T]) -> Any:
+def await_or_block[T](result: Future[T]) -> Any:
     """Returns an awaitable when called from an async function. Otherwise blocks and returns the future's value."""
     if running_loop() is None:
         return result.result()
@@ -126,7 +126,9 @@ def _start_in_pool(work: Callable[[], None]) -> None:
     _threads.call(tracked)
 
 
-def run_in_thread(function: Callable[[], T], start: Callable[[Callable[[], None]], None] = _start_in_pool) -> asyncio.Future[T]:
+def run_in_thread[T](
+    function: Callable[[], T], start: Callable[[Callable[[], None]], None] = _start_in_pool
+) -> asyncio.Future[T]:
     """Calls a plain function in another thread, with the caller's context variables."""
     loop = asyncio.get_running_loop()
     context = contextvars.copy_context()
@@ -218,7 +220,7 @@ class OtherLoopCaller(Caller):
         return await asyncio.wrap_future(submit(self._loop, in_context()))
 
 
-class Reply(Generic[T]):
+class Reply[T]:
     """The pending response to a request that is sent immediately, such as `ctx.read` or `ctx.save_checkpoint`.
 
     An async function awaits the reply. A plain function reads `value` or calls `wait`.
@@ -359,7 +361,7 @@ class DeferredCall(Coroutine[Any, Any, T]):
             self._calls.misused("was never awaited, so it did not run")
 
 
-async def await_from(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+async def await_from[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Awaits a coroutine that must run on the agent's event loop. The caller may be on that loop or on another one."""
     awaitable: Awaitable[T] = work if running_loop() is loop else asyncio.wrap_future(submit(loop, work))
     return await awaitable

@@ -19,7 +19,7 @@ import threading
 import types
 
 # These names are bound at import, because a user's test may replace `asyncio.sleep` while the probes are being checked.
-from asyncio import as_completed, gather, sleep, timeout, wait, wait_for
+from asyncio import as_completed, gather, sleep, timeout, wait
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
 
@@ -55,14 +55,6 @@ def wait_of(coroutine: Any) -> Awaited:
     if "as_completed" in names[0] or "AsCompleted" in names[0] or names[-1] in _WAITS_FOR_BRANCHES:
         return Awaited.BRANCHES
     return Awaited.UNCLEAR if names[-1] in _WAITS_FOR_ANYTHING else Awaited.WORK
-
-
-def is_started_by_wait_for() -> bool:
-    """Returns whether `asyncio.wait_for` is creating the asyncio task for which a task factory has been called."""
-    frame = inspect.currentframe() if sys.version_info < (3, 12) else None
-    while frame is not None and not frame.f_code.co_flags & inspect.CO_COROUTINE:
-        frame = frame.f_back
-    return frame is not None and frame.f_code is wait_for.__code__
 
 
 def is_in_block(coroutine: Any) -> bool:
@@ -163,10 +155,11 @@ def _chain(at: Any) -> Iterator[tuple[Any, types.FrameType]]:
 def _open_blocks(coroutine: Any) -> Iterator[Any]:
     """Yields the context managers of the `with` blocks that one coroutine has entered and not yet left.
 
-    They can only be found through the exit methods on the coroutine's stack. Up to Python 3.13, the stack holds a bound method.
-    From 3.14 on, it holds the plain function followed by its object.
+    They can only be found through the exit methods on the coroutine's stack, which holds either a bound method, or the plain
+    function followed by its object.
     """
-    for one, following in itertools.pairwise([*gc.get_referents(coroutine), None]):
+    stack: list[Any] = [*gc.get_referents(coroutine), None]
+    for one, following in itertools.pairwise(stack):
         if type(one) not in _METHOD_TYPES or "exit__" not in getattr(one, "__name__", ""):
             continue
         if hasattr(one, "__self__"):

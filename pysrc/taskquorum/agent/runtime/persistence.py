@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from taskquorum.common.lease import Key
 from taskquorum.errors import ProblemError, ServerUnreachableError
-
-T = TypeVar("T")
 
 RETRY_FIRST_S: Final = 0.1
 RETRY_MAX_S: Final = 2.0
@@ -26,7 +24,7 @@ class HeldAttempt(Protocol):
     def check_held(self) -> None: ...
 
 
-async def persist(
+async def persist[T](
     state: HeldAttempt, request: Callable[[], Awaitable[T]], *, gives_up_on: Callable[[Exception], bool] | None = None
 ) -> T:
     """Retries a request until the cluster itself accepts or rejects it.

@@ -308,7 +308,7 @@ class _Writer:
     def _dict(self, value: dict[Any, Any], depth: int) -> Any:
         entries = islice(((key, item) for key, item in value.items() if not secret_values.is_secret_key(key)), self._limits.items)
         written = ((self._value(key, depth + 1), self._member(key, item, depth)) for key, item in entries)
-        pairs = [[key, None if item is _LOST else item] for key, item in written if key is not _LOST]
+        pairs: list[Any] = [[key, None if item is _LOST else item] for key, item in written if key is not _LOST]
         return dict(pairs) if all(type(key) is str and key != "$" for key, _ in pairs) else _tagged("dict", pairs)
 
 

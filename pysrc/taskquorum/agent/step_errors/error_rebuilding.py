@@ -114,7 +114,7 @@ def _fill(error: Exception, attributes: Mapping[str, Any]) -> Exception:
     response = imported("urllib.response")
     if response is not None and isinstance(error, response.addinfourl):
         # urllib's HTTPError also acts as a file and forwards unknown attributes to an underlying file, so give it an empty one.
-        # The file wrapper is created as a separate object and copied. On Python 3.14, initialising the error itself would call
+        # The file wrapper is created as a separate object and copied. Initialising the error itself would call
         # `repr(error)`, which fails if the error's attributes were not recorded.
         vars(error).update(vars(response.addbase(io.BytesIO())))
     return error
@@ -145,7 +145,7 @@ def _validation_error(kind: Any, details: Mapping[str, Any]) -> Exception:
         line = {name: problem[name] for name in ("type", "loc", "input", "ctx") if name in problem}
         try:
             is_standard = core.ValidationError.from_exception_data(title, [line]).errors()[0]["msg"] == problem["msg"]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             is_standard = False
         custom = {"type": core.PydanticCustomError(problem["type"], problem["msg"], problem.get("ctx"))}
         lines.append(line if is_standard else line | custom)

@@ -13,12 +13,10 @@ from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
 from types import FunctionType, MemberDescriptorType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 from taskquorum.agent.step_inputs.fingerprint import Inputs
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 UNKNOWN: Final = "?"
 """Takes the place of the digest of a request that could not be read."""
@@ -47,7 +45,7 @@ def noted(*request: Any, match: Any = None) -> Noted:
     return Noted(lambda: _Copier().copy(request), match)
 
 
-def bookkeeping(function: F) -> F:
+def bookkeeping[F: Callable[..., Any]](function: F) -> F:
     """Marks a step's function as the SDK's own. It touches nothing outside the task, so a rerun may call it."""
     vars(function)["is_bookkeeping"] = True
     return function

@@ -146,7 +146,7 @@ async def _read_at(state: AttemptState, key: str, revision: int) -> tuple[Any, i
         return None, 0
     try:
         return await persist(state.hold, old_value), revision
-    except (GoneError, NotFoundError):
+    except GoneError, NotFoundError:
         return await asyncio.wrap_future(state.requests.read(state, key))
 
 

@@ -7,7 +7,7 @@ import contextlib
 import contextvars
 from collections.abc import Coroutine, Generator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import DurableCall, Outcome, Stage, Waiter, scope
@@ -20,10 +20,8 @@ if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
     from taskquorum.common.typed_values import Converter
 
-T = TypeVar("T")
 
-
-class OpenStep(Generic[T]):
+class OpenStep[T]:
     """A step whose work is a block of code. It is returned by `Context.open_step`.
 
     Use it with `async with`, or await it and call `close` or `fail` later.

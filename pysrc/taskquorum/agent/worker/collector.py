@@ -1,6 +1,6 @@
 """Keeps an agent's own short-lived objects from triggering Python's garbage collector.
 
-The collector runs whenever the number of objects has grown by a threshold, 700 in Python 3.11. An agent with many slots exceeds
+The collector runs whenever the number of objects has grown by a threshold, 2,000 by default. An agent with many slots exceeds
 that with every batch of assignments, although reference counting frees those objects a moment later.
 """
 
@@ -16,8 +16,7 @@ OBJECTS_PER_SLOT: Final = 50
 """Upper bound on the number of objects that the collector counts for an attempt whose function has not started."""
 ADDED_MAX: Final = 50_000
 """Limit on the increase of the threshold, which also delays the collection of the task functions' reference cycles."""
-_DEFAULT_THRESHOLDS: Final = (700, 2_000)
-"""Python's default for the first threshold, which is 700 up to version 3.12 and 2,000 from 3.13 on."""
+_DEFAULT_THRESHOLD: Final = 2_000
 
 
 @contextmanager
@@ -28,7 +27,7 @@ def room_for(slots: int) -> Iterator[None]:
     the program in another thread.
     """
     before = gc.get_threshold()[0]
-    if before not in _DEFAULT_THRESHOLDS or threading.current_thread() is not threading.main_thread():
+    if before != _DEFAULT_THRESHOLD or threading.current_thread() is not threading.main_thread():
         yield
         return
     raised = before + min(OBJECTS_PER_SLOT * slots, ADDED_MAX)

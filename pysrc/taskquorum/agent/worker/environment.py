@@ -5,11 +5,9 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from taskquorum.agent.config import AgentConfig
-
-V = TypeVar("V")
 
 
 def _seconds(text: str) -> float:
@@ -91,7 +89,7 @@ def apply_pool_environment(config: AgentConfig) -> None:
         apply_environment(config)
 
 
-def parse_pairs(source: str, given: Iterable[str] | None, convert: Callable[[str], V], example: str) -> dict[str, V]:
+def parse_pairs[V](source: str, given: Iterable[str] | None, convert: Callable[[str], V], example: str) -> dict[str, V]:
     """Parses items of the form NAME=VALUE. Raises ValueError, naming the option or variable `source`."""
     pairs: dict[str, V] = {}
     for item in given or []:

@@ -189,7 +189,7 @@ class HeartbeatThread:
         sent_at = lease_clock()
         try:
             status, reply = self._post(body)
-        except (OSError, http.client.HTTPException, orjson.JSONDecodeError):
+        except OSError, http.client.HTTPException, orjson.JSONDecodeError:
             return False
         # A proxy may respond with 404 while no node is behind it, so only trust a 404 that comes from a node.
         if status in (401, 403) or (status in (404, 409) and problem_error(status, reply).is_from_node):

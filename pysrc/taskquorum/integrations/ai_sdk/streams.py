@@ -34,7 +34,7 @@ _QUESTION: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}):([
 
 async def chat_stream(
     client: AsyncClient, task_id: str, *, error_text: Callable[[TaskEvent], str] | None = None
-) -> AsyncGenerator[str, None]:
+) -> AsyncGenerator[str]:
     """Returns the response body for `useChat`. It streams the task's whole output as one assistant message with the task's id.
 
     Call it again with the same task to resume after a reload.
@@ -53,7 +53,7 @@ async def chat_stream(
     return _stream(client, task_id, Reply(error_text or (lambda _: "The reply could not be completed.")))
 
 
-async def _stream(client: AsyncClient, task_id: str, reply: Reply) -> AsyncGenerator[str, None]:
+async def _stream(client: AsyncClient, task_id: str, reply: Reply) -> AsyncGenerator[str]:
     yield _frames(reply.start(task_id))
     # Read all events in one background asyncio task instead of starting a task for each event. The client uses asyncio timeouts,
     # which work only in the asyncio task that started them.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, Unpack
+from typing import Final, Unpack
 
 import anthropic
 
@@ -20,12 +20,11 @@ from taskquorum.integrations.models.clients import Library, wrap
 
 __all__ = ["Price", "ToolCall", "Turn", "chat_turn", "durable"]
 
-C = TypeVar("C")
 
 _LIBRARY: Final = Library(anthropic, {"/v1/messages": Messages})
 
 
-def durable(client: C, **options: Unpack[ModelOptions]) -> C:
+def durable[C](client: C, **options: Unpack[ModelOptions]) -> C:
     """Returns a copy of the client whose model calls are steps inside a task.
 
     Each call waits for the quota and the budget, streams its text to watchers, and is not repeated in a replay. Outside a task,

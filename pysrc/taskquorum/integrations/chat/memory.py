@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict, TypeVar
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict
 
 from taskquorum.common.json_values import encode
 from taskquorum.integrations.chat.files import content_of_url
 from taskquorum.integrations.chat.pieces import Piece
 from taskquorum.integrations.chat.records import Json, is_message, is_record, was_refused
 
-T = TypeVar("T")
 NewPart = tuple[list[Any], bool]
 """The result of `new_part`, as a framework's items."""
 Style = Literal["plain", "text"]
@@ -121,7 +120,7 @@ def remembered_of(items: Sequence[Any], form: Format) -> list[Remembered]:
     return history
 
 
-def newest_turns(turns: Sequence[T], count: int, *, has_summary: bool) -> list[T]:
+def newest_turns[T](turns: Sequence[T], count: int, *, has_summary: bool) -> list[T]:
     """Returns this many of the newest turns. If the first turn has a summary, it is left out last."""
     summary = list(turns[:1]) if has_summary and count > 0 else []
     others = turns[len(summary) :]
@@ -249,7 +248,7 @@ def new_part_of_same(given: list[Any], final: list[Any]) -> NewPart:
     return new_part(len(given), list(final), lambda message: id(message) in identities)
 
 
-def new_part(given_count: int, final: list[T], is_given: Callable[[T], bool]) -> tuple[list[T], bool]:
+def new_part[T](given_count: int, final: list[T], is_given: Callable[[T], bool]) -> tuple[list[T], bool]:
     """Returns the messages to remember, and whether they replace all earlier ones because a processor has rewritten those."""
     kept_count = sum(map(is_given, final))
     has_lost_all = given_count > 0 and kept_count == 0

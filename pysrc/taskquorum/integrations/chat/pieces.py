@@ -36,7 +36,7 @@ def parsed(arguments: Any) -> Any:
     """Returns the value of a call's arguments, or the arguments themselves if they are not JSON text."""
     try:
         return json.loads(arguments or "{}")
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return arguments
 
 

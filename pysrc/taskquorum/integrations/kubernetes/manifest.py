@@ -204,6 +204,6 @@ def _has(value: Any, path: list[int | str]) -> bool:
     try:
         for part in path:
             value = value[part]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return False
     return True

@@ -8,7 +8,7 @@ import dataclasses
 import functools
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar, Unpack, cast
+from typing import Any, Final, Unpack, cast
 
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.language_models import BaseChatModel, LanguageModelInput
@@ -33,8 +33,6 @@ from taskquorum.integrations.models import (
 )
 from taskquorum.integrations.models.estimates import chosen_limit
 
-M = TypeVar("M", bound=Runnable[Any, Any])
-
 _CALLS: Final = "_taskquorum_calls"
 """The attribute in which a chat model keeps its `ModelCalls`.
 
@@ -44,7 +42,7 @@ The attribute is not a Pydantic field, so it is copied with the model but never 
 _counted: ContextVar[list[str] | None] = ContextVar("taskquorum_counted_calls", default=None)
 
 
-def durable_model(model: M, **options: Unpack[ModelOptions]) -> M:
+def durable_model[M: Runnable[Any, Any]](model: M, **options: Unpack[ModelOptions]) -> M:
     """Returns a copy of a chat model whose calls are steps. Outside a task, the copy works like the original.
 
     Args:
@@ -60,7 +58,7 @@ def durable_model(model: M, **options: Unpack[ModelOptions]) -> M:
     return with_calls(model, ModelCalls(**options))
 
 
-def with_calls(model: M, calls: ModelCalls) -> M:
+def with_calls[M: Runnable[Any, Any]](model: M, calls: ModelCalls) -> M:
     """Works like `durable_model`. A model that is already durable keeps its own options."""
     result: Any
     if isinstance(cast(object, model), _Durable):
@@ -244,7 +242,7 @@ class _Tokens(BaseCallbackHandler):
 
 
 def _raise_lost_cancellation() -> None:
-    """`ChatOpenAI` awaits each chunk with `wait_for`, which on Python 3.11 drops a cancellation that arrives with the chunk."""
+    """Ends the stream of a client that has swallowed its cancellation, which would otherwise be read and paid to its end."""
     with contextlib.suppress(RuntimeError):  # A blocking call has no event loop.
         if (task := asyncio.current_task()) is not None and task.cancelling():
             raise asyncio.CancelledError

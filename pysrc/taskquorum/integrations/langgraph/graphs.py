@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from langchain_core.messages import BaseMessage
 from langchain_core.runnables import RunnableConfig
@@ -31,13 +31,11 @@ from taskquorum.integrations.langgraph.places import Places, observer
 from taskquorum.integrations.langgraph.questions import ask_all, ask_all_sync
 from taskquorum.integrations.langgraph.scratchpads import save_answers, separate_steps
 
-G = TypeVar("G", bound=Pregel[Any, Any, Any, Any])
-
 _INTERRUPT: Final = "__interrupt__"
 _END: Final = object()
 
 
-def durable(graph: G) -> G:
+def durable[G: Pregel[Any, Any, Any, Any]](graph: G) -> G:
     """Returns a copy of a graph that stores its checkpoints in the current task, and turns its interrupts into questions.
 
     When the task resumes, a call of the graph continues from its last checkpoint. Outside a task, the copy works like the

@@ -330,7 +330,7 @@ def sending_through_httpx() -> Iterator[None]:
     """Marks a block whose requests all pass through httpx. In a chat turn, an error or a stop before the first is free."""
     try:
         yield
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         if (meter := current_meter.get()) is not None and current_draft.get() is not None:
             meter.charge_nothing_if_unsent()
         raise
@@ -344,7 +344,7 @@ def continues_old_run() -> bool:
     return has_old_model_calls(current())
 
 
-def without_retries(client: C) -> C:
+def without_retries[C](client: C) -> C:
     """Returns a copy of an `openai` or `anthropic` client that never retries, because a quota cannot count those retries.
 
     The copy shares the connections of the original. Any other object is returned unchanged.
@@ -497,7 +497,7 @@ class _Work(ModelWork):
         """Marks the wait after a rate limit. No request is open, so an interruption must not be charged the estimate."""
         try:
             yield
-        except (asyncio.CancelledError, Cancelled):
+        except asyncio.CancelledError, Cancelled:
             self._meter.charge_nothing_if_unsent()
             raise
 

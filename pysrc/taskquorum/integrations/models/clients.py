@@ -13,7 +13,7 @@ import dataclasses
 import json
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
-from typing import Any, ClassVar, Final, TypeVar, cast
+from typing import Any, ClassVar, Final, cast
 
 import httpx2
 
@@ -26,8 +26,6 @@ from taskquorum.integrations.models.endpoints import Endpoint, Json
 from taskquorum.integrations.models.records import ModelRequest, ModelResult
 from taskquorum.integrations.models.server_events import encoded
 from taskquorum.integrations.models.usage import read_usage
-
-C = TypeVar("C")
 
 _RAW_RESPONSE_HEADER: Final = "X-Stainless-Raw-Response"
 _REQUEST_ID_HEADERS: Final = ("x-request-id", "request-id")
@@ -46,7 +44,7 @@ class Library:
     endpoints: Mapping[str, Callable[[Json], Endpoint]]
 
 
-def wrap(client: C, library: Library, calls: ModelCalls) -> C:
+def wrap[C](client: C, library: Library, calls: ModelCalls) -> C:
     """Returns a copy of the client whose model calls are steps. Clients that are copied from the result behave in the same way.
 
     Raises:

@@ -149,7 +149,7 @@ def follow(response: Any, exchange: Exchange, batches_for: Context | None = None
         finally:
             end()
 
-    async def read_chunks(*arguments: Any, **options: Any) -> AsyncGenerator[Chunk, None]:
+    async def read_chunks(*arguments: Any, **options: Any) -> AsyncGenerator[Chunk]:
         nonlocal is_reading
         try:
             is_reading = True

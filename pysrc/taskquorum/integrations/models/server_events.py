@@ -19,7 +19,7 @@ def parsed(text: bytes) -> Json:
     for loads in (orjson.loads, json.loads):  # Only the slower parser accepts half of a surrogate pair.
         try:
             value = loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
         return value if isinstance(value, dict) else {}
     return {}

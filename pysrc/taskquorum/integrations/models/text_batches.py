@@ -62,7 +62,7 @@ class TextBatches:
         self._clock.open_streams.add(self)
         return self._clock.is_busy
 
-    async def read(self, chunks: AsyncIterator[Chunk]) -> AsyncGenerator[bytes, None]:
+    async def read(self, chunks: AsyncIterator[Chunk]) -> AsyncGenerator[bytes]:
         """Yields batches of text, and finally the first chunk that has anything else."""
         reader = spawn(self._clock.loop, self._read_text(chunks), contextvars.copy_context())
         reader.add_done_callback(lambda _: self._is_due.set())

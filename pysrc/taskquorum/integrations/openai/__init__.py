@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, Unpack
+from typing import Final, Unpack
 
 import openai
 
@@ -21,7 +21,6 @@ from taskquorum.integrations.openai.turn import chat_turn
 
 __all__ = ["Price", "ToolCall", "Turn", "chat_turn", "durable"]
 
-C = TypeVar("C")
 
 _LIBRARY: Final = Library(
     openai,
@@ -35,7 +34,7 @@ _LIBRARY: Final = Library(
 )
 
 
-def durable(client: C, **options: Unpack[ModelOptions]) -> C:
+def durable[C](client: C, **options: Unpack[ModelOptions]) -> C:
     """Returns a copy of the client whose model calls are steps inside a task.
 
     Each call waits for the quota and the budget, streams its text to watchers, and is not repeated in a replay. Outside a task,

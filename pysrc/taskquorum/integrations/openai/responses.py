@@ -58,7 +58,7 @@ class Responses(Endpoint):
         return ""
 
     def events(self, response: Json) -> Iterator[Json]:
-        started = {"response": {**response, "status": "in_progress", "output": [], "usage": None}}
+        started: Json = {"response": {**response, "status": "in_progress", "output": [], "usage": None}}
         events = [("created", started), ("in_progress", started)]
         for index, item in enumerate(response.get("output") or ()):
             events += _item_events(index, item)

@@ -82,7 +82,7 @@ class ChatRun(DurableRun):
         self._draft.awaits_response = True
         if self._draft.sent is None:
             self._draft.begin_request(self._sent)
-        events: AsyncGenerator[TResponseStreamEvent, None] = stream(*arguments, **keywords)
+        events: AsyncGenerator[TResponseStreamEvent] = stream(*arguments, **keywords)
         async with contextlib.aclosing(events):
             with speaking(self._draft, is_structured=is_structured):
                 event = await anext(events, None)

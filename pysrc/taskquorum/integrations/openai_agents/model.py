@@ -53,7 +53,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
     async def get_response(
         system_instructions: str | None, input: Any, model_settings: ModelSettings, *others: Any, **keywords: Any
     ) -> ModelResponse:
-        arguments = (system_instructions, input, model_settings, *others)
+        arguments: tuple[Any, ...] = (system_instructions, input, model_settings, *others)
 
         async def send(live: LiveCall) -> ModelResult:
             with provider_managed_retries_disabled(True):
@@ -83,7 +83,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
         # By default, the Agents SDK requests token usage only from OpenAI's own servers. Request it from every server.
         if adds_usage := model_settings.include_usage is None:
             model_settings = dataclasses.replace(model_settings, include_usage=True)
-        arguments = (system_instructions, input, model_settings, *others)
+        arguments: tuple[Any, ...] = (system_instructions, input, model_settings, *others)
 
         async def send(live: LiveCall) -> ModelResult:
             if live.is_closed:  # An earlier attempt cancelled the call, but did not live to record it.
@@ -91,7 +91,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
             if adds_usage:
                 note_added_usage()
             with provider_managed_retries_disabled(True):
-                events = cast(AsyncGenerator[Any, None], model.stream_response(*_limited(model, arguments, live), **keywords))
+                events = cast(AsyncGenerator[Any], model.stream_response(*_limited(model, arguments, live), **keywords))
                 return await _forward(events, live, _requested_tier(model_settings))
 
         name, key = await next_turn()
@@ -126,7 +126,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
     return recorded
 
 
-async def _forward(events: AsyncGenerator[Any, None], live: LiveCall, requested_tier: str | None) -> ModelResult:
+async def _forward(events: AsyncGenerator[Any], live: LiveCall, requested_tier: str | None) -> ModelResult:
     """Passes a live stream to its reader and to the task's watchers, and returns the assembled response.
 
     If the reader closes the stream, the request is dropped, and the response has only the items that were complete.

@@ -56,7 +56,7 @@ class Reader:
             self._saved = {(one["call"], one["mode"]): one["events"] for one in found}
 
     @contextlib.asynccontextmanager
-    async def reading(self, key: str, stream: ModelStream) -> AsyncGenerator[list[TResponseStreamEvent] | None, None]:
+    async def reading(self, key: str, stream: ModelStream) -> AsyncGenerator[list[TResponseStreamEvent] | None]:
         """Follows one model call. Yields the events to deliver in place of its own if an earlier attempt cancelled it."""
         self._key = key
         self._stream = stream

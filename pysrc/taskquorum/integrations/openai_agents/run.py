@@ -114,7 +114,7 @@ class DurableRun:
         state = result.to_state()
         items = result.interruptions
         keys = [await self._key(item.call_id or str(index)) for index, item in enumerate(items)]
-        answers = await asyncio.gather(*map(self._ask, items, keys))
+        answers = await asyncio.gather(*map(self._ask, items, keys, strict=True))
         for item, answer in zip(items, answers, strict=True):
             if answer:
                 state.approve(item)
@@ -147,7 +147,8 @@ class DurableRun:
         agent = _original(given)
         if (known := self._copies.get(id(agent))) is not None:
             return known
-        copied = self._copies[id(agent)] = copy.copy(agent)
+        copied: Agent[Any] = copy.copy(agent)
+        self._copies[id(agent)] = copied
 
         async def get_all_tools(run_context: RunContextWrapper[Any]) -> list[Tool]:
             self._agent_name = agent.name

@@ -91,7 +91,7 @@ class _StreamedRun:
         reader = self._reader
         async with _finishing(run):
             while True:
-                async with contextlib.aclosing(cast(AsyncGenerator[StreamEvent, None], reader.result.stream_events())) as events:
+                async with contextlib.aclosing(cast(AsyncGenerator[StreamEvent], reader.result.stream_events())) as events:
                     async for event in events:
                         with reader.receiving(event):
                             yield event

@@ -6,7 +6,7 @@ import asyncio
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Unpack
+from typing import Any, ClassVar, Unpack, cast
 
 from pydantic import JsonValue
 from pydantic_ai import AgentRunResult, DeferredToolRequests, DeferredToolResults, RunContext
@@ -205,11 +205,9 @@ class _SignalWaiter(ExternalEventWaiter):
         if answer is not None:
             return answer
         if timeout is None:
-            answer = await task.wait_for_signal(token)
-            return answer
+            return cast(JsonValue, await task.wait_for_signal(token))
         try:
             async with task.timeout(timeout, key=token):
-                answer = await task.wait_for_signal(token)
+                return cast(JsonValue, await task.wait_for_signal(token))
         except TimeoutError:
             raise ExternalEventError(f"the signal {token!r} did not arrive within {timeout}") from None
-        return answer

@@ -148,7 +148,7 @@ class TaskRun:
             returned = await invoke(attempt.context, self._setting.functions[found.task_type], as_json(self._data, "data"))
             stored = decode((await completed(attempt.state, returned)).result or b"null")
             found = dataclasses.replace(found, new_result=await load(self._environment.blobs, stored), has_finished=True)
-        except (KeyboardInterrupt, bdb.BdbQuit):
+        except KeyboardInterrupt, bdb.BdbQuit:
             raise
         except BaseException as raised:
             if isinstance(raised, asyncio.CancelledError) and (own := asyncio.current_task()) and own.cancelling():

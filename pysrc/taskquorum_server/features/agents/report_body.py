@@ -134,6 +134,6 @@ def _read_item(text: bytes, decoder: msgspec.json.Decoder[Any], where: str, curr
     pause()
     try:
         ids = _ids_decoder.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         ids = _ItemIds()
     return Refused(ids.task_id, ids.epoch, read_problem)

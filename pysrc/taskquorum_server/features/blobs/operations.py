@@ -97,12 +97,12 @@ def downloading(blobs: BlobService, blob: BlobShown) -> Iterator[None]:
         blobs.downloads = +blobs.downloads
 
 
-def chunks(caller: Caller, blobs: BlobService, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+def chunks(caller: Caller, blobs: BlobService, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes]:
     """Returns a range of a blob in chunks. Iterate over them in an asyncio task."""
     return _from_leader(caller, blob, start, stop) if blobs.store.is_observer else blobs.store.read(blob, start, stop)
 
 
-async def _from_leader(caller: Caller, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+async def _from_leader(caller: Caller, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes]:
     """Reads a blob from the leader over HTTP. Observers use this, because they store no blobs and cannot fetch them through the
     Raft port.
     """

@@ -91,7 +91,7 @@ class BlobStore:
         if outcome.refusal:
             raise problems.from_outcome(outcome)
 
-    async def read(self, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+    async def read(self, blob: BlobShown, start: int, stop: int) -> AsyncGenerator[bytes]:
         """Yields a range of a blob from the first available source, and falls back to the next source on failure. Raises OSError.
 
         When the whole blob is read, its SHA-256 is verified before the last chunk is yielded.

@@ -79,7 +79,7 @@ async def _unreadable(blobs: NodeBlobs, manifest: list[dict[str, Any]]) -> set[i
     return positions
 
 
-async def _chunks(blobs: NodeBlobs, native: Backup, manifest: list[dict[str, Any]]) -> AsyncGenerator[bytes, None]:
+async def _chunks(blobs: NodeBlobs, native: Backup, manifest: list[dict[str, Any]]) -> AsyncGenerator[bytes]:
     try:
         while chunk := await asyncio.to_thread(native.read):
             yield chunk

@@ -117,7 +117,7 @@ async def _request_view(call: Call, node: dict[str, Any]) -> dict[str, Any]:
         if status == 200:
             return _shown(node_id, msgspec.json.decode(body, type=dict[str, Any]))
         return _shown(node_id, None, f"it responded with HTTP status {status}")
-    except (ProblemError, TimeoutError, msgspec.DecodeError):
+    except ProblemError, TimeoutError, msgspec.DecodeError:
         return _shown(node_id, None, "it did not respond")
 
 

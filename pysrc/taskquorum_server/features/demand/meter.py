@@ -118,7 +118,7 @@ class DemandMeter:
         async def scrape() -> None:
             try:
                 count, _ = await asyncio.wait_for(self._count(None, "", True, self._revision()), METRIC_S)
-            except (ProblemError, TimeoutError):
+            except ProblemError, TimeoutError:
                 then({})
                 return
             others = count.ready - sum(count.task_types.values())

@@ -64,7 +64,7 @@ def _items(name: str, kind: Any, split: Callable[[list[str]], object], expected:
             if text.lstrip().startswith(("[", "{")):
                 return msgspec.json.decode(text, type=kind)
             return msgspec.convert(split([item.strip() for item in text.split(",") if item.strip()]), kind, strict=False)
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except ValueError, msgspec.DecodeError, RecursionError:
             raise ValueError(expected) from None
 
     return query.Query(name, parse, {"type": "string"}, f"{description} Separate the items by commas, or send JSON.")

@@ -99,5 +99,5 @@ def _value(schema: Any, entered: Raw) -> Raw:
         return entered
     try:
         return msgspec.json.decode(msgspec.json.decode(entered, type=str), type=Raw)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return entered

@@ -203,7 +203,9 @@ class Tools:
             limit=arguments.limit,
             cursor=_or_none(arguments.cursor),
         )
-        tasks = [reports.summary(task) | {"created_at": task.created_at} for task in decode_tasks(page.items)]
+        tasks: list[dict[str, Any]] = [
+            reports.summary(task) | {"created_at": task.created_at} for task in decode_tasks(page.items)
+        ]
         for task in tasks:
             if "error" in task:
                 task["error"] = {"code": task["error"]["code"], "message": task["error"]["message"][:200]}

@@ -110,7 +110,7 @@ def zone_named(name: str) -> ZoneInfo:
     """Returns a time zone. Raises InvalidError if it is unknown."""
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise InvalidError(
             f"timezone must be an IANA time zone name such as Europe/Berlin, got {name!r}", field="/timezone"
         ) from None

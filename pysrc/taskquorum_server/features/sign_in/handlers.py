@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from taskquorum_server.features.sign_in.provider import Provider
 
 LOG = logging.getLogger("taskquorum.access")
-T = TypeVar("T")
 
 LIFETIME: Final = timedelta(hours=8)
 _NO_STORE: Final = b"Cache-Control: no-store\r\n"
@@ -80,7 +79,7 @@ async def _person(provider: Provider, code: SignInCode) -> Person:
     return person_of(await provider.claims(code, (settings.name_claim, settings.roles_claim)), settings)
 
 
-async def _logged(work: Coroutine[Any, Any, T]) -> T:
+async def _logged[T](work: Coroutine[Any, Any, T]) -> T:
     try:
         return await work
     except ProblemError as problem:

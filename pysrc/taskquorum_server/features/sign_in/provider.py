@@ -196,7 +196,7 @@ class Provider:
         """Validates an ID token as OpenID Connect Core requires in section 3.1.3.7."""
         try:
             keys = load_jwk_set(msgspec.json.encode(key_set))
-        except (TypeError, AttributeError):
+        except TypeError, AttributeError:
             keys = []
         if not 0 < len(keys) <= KEYS_MAX:
             raise _provider_error(f"the provider must publish 1 to {KEYS_MAX} keys for RS256, ES256 or EdDSA. Check its keys")
@@ -273,5 +273,5 @@ async def _request(session: aiohttp.ClientSession, method: str, url: str, **opti
                 raise _provider_error(f"the response of {url} has more than {RESPONSE_BYTES_MAX >> 20} MiB. Check oidc_issuer")
     try:
         return response.status, msgspec.json.decode(body, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return response.status, {}

@@ -7,7 +7,7 @@ limits for generated graphs.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct
@@ -33,8 +33,6 @@ from taskquorum_server.http.field_types import TEN_YEARS_MS, Artefacts, Costs, N
 from taskquorum_server.http.large_requests import memory_estimate
 from taskquorum_server.process.turns import paced, pause, reserve
 from taskquorum_server.scheduling.constants import SAMPLES_MIN
-
-T = TypeVar("T")
 
 CHUNK_MS_MIN: Final = 5_000
 """Minimum duration of one map task. Shorter tasks would spend most of their time on overhead."""
@@ -145,7 +143,7 @@ def decompose(task: TaskSubmit, tenant: str, base: str, context: PlanningContext
     return _STRATEGIES[task.decompose.strategy](task, tenant, f"{base}/decompose/args", context, allowance)
 
 
-def _arguments(task: TaskSubmit, kind: type[T], pointer: str, context: PlanningContext) -> T:
+def _arguments[T](task: TaskSubmit, kind: type[T], pointer: str, context: PlanningContext) -> T:
     assert task.decompose is not UNSET
     return decode(_DECODERS[kind], bytes(task.decompose.args), pointer, context.currency)  # type: ignore[no-any-return]
 

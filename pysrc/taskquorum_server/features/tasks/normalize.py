@@ -245,7 +245,7 @@ def _submit_if_plain(body: bytes, key: str, base: str, caller_tenant: str | None
         return None
     try:
         task = decode_plain(body)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     if "\0" in task.task_type:
         return None

@@ -43,7 +43,7 @@ class PlainArray(cmd.LazyCommands):
             return None
         try:
             tasks = list(map(normalize.decode_plain, bodies))
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return None
         ids = [new_task_id() if task.id is UNSET else task.id.lower() for task in tasks]
         array = cls(bodies, tasks, ids, caller_tenant or normalize.DEFAULT_TENANT)

@@ -163,7 +163,7 @@ def _names_in(result: msgspec.Raw | None) -> list[str]:
     """Returns the names of a plan's tasks, or none if the plan is malformed."""
     try:
         return [task.name for task in msgspec.json.decode(result or b"null", type=_NamedTasks).tasks]
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return []
 
 

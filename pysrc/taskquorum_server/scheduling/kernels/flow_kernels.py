@@ -309,7 +309,7 @@ def assign(cost: I64, count: I64, slots: I64, slope: I64, work_max: int, held: I
     classes, agents = cost.shape
     price = np.zeros(agents, np.int64)
     most = min(count.sum(), slots.sum())
-    unplaced = (2 * most + 2) * (cost.max() + slope.max() * count.sum() + 1)
+    unplaced = int((2 * most + 2) * (cost.max() + slope.max() * count.sum() + 1))
     pruned = classes > k.FLOW_CLASSES and agents > 2 * k.FLOW_ARCS
     wide = np.full(classes, 0 if pruned else 1, np.uint8)
     arcs = np.zeros((classes, 2 * k.FLOW_ARCS if pruned else 0), np.int64)

@@ -77,7 +77,7 @@ def _replace(found: Mapping[Function, Function]) -> list[tuple[dict[str, Any], s
     return replaced
 
 
-def _kernel(function: Kernel, **options: bool) -> Kernel:
+def _kernel[Kernel: Function](function: Kernel, **options: bool) -> Kernel:
     KERNELS[function] = options
     if _library is None:
         return function
@@ -94,16 +94,16 @@ def replaced_by(module: str, name: str) -> Callable[[Kernel], Kernel]:
     return register
 
 
-def kernel(function: Kernel) -> Kernel:
+def kernel[Kernel: Function](function: Kernel) -> Kernel:
     """Declares a kernel that neither allocates nor copies arrays. If it does, numba fails with "NRT required"."""
     return _kernel(function, _nrt=False)
 
 
-def inlined(function: Kernel) -> Kernel:
+def inlined[Kernel: Function](function: Kernel) -> Kernel:
     """Declares a small non-allocating kernel that is inlined into its callers."""
     return _kernel(function, _nrt=False, forceinline=True)
 
 
-def allocating(function: Kernel) -> Kernel:
+def allocating[Kernel: Function](function: Kernel) -> Kernel:
     """Declares a kernel that allocates or copies arrays."""
     return _kernel(function, _nrt=True)

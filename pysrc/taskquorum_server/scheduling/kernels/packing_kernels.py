@@ -34,7 +34,7 @@ def pack(kind_of: I64, demand: I64, cost: I64, room: I64, seats: I64) -> bool:
         for agent in range(agents):
             keys[agent] = cost[kind, agent] * (kinds + 1) + rivals[agent]
         count = 0
-        for agent in np.argsort(keys, kind="mergesort"):
+        for agent in np.argsort(keys, kind="mergesort"):  # type: ignore[assignment]
             if cost[kind, agent] >= 0:
                 candidates[kind, count] = agent
                 count += 1

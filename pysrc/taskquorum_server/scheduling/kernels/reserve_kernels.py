@@ -91,7 +91,7 @@ def room_at(
     at = now_us
     # Go through the running tasks in order of predicted finish time until enough capacity is free. Tasks that finish at the same
     # time are all counted, so that `extra` includes their capacity.
-    for i in np.argsort(ends, kind="mergesort"):
+    for i in np.argsort(ends, kind="mergesort"):  # type: ignore[assignment]
         if ends[i] > at and extra.min() >= 0:
             break
         at = ends[i]

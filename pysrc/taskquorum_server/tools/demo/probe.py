@@ -67,7 +67,7 @@ class Probe:
         sent_at = time.monotonic()
         try:
             await link.once("PUT", "/state/demo/probe", body=body, timeout_s=ATTEMPT_S)
-        except (ProblemError, aiohttp.ClientError, OSError, TimeoutError):
+        except ProblemError, aiohttp.ClientError, OSError, TimeoutError:
             self.refused += 1
             return
         written = Written(sent_at, time.monotonic())
