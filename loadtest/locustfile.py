@@ -45,7 +45,7 @@ def stop_cleanly_on_interrupt(**_: Any) -> None:
     """Treats Ctrl-C like SIGTERM. A KeyboardInterrupt would kill whichever user or cleanup is running at that moment."""
     is_stopping = False
 
-    def interrupt() -> None:
+    def interrupt(*_: Any) -> None:
         nonlocal is_stopping
         if is_stopping:
             print("The run is still cleaning up. Ctrl-\\ ends it at once, and leaves its tasks behind.", file=sys.stderr)
@@ -53,14 +53,14 @@ def stop_cleanly_on_interrupt(**_: Any) -> None:
         is_stopping = True
         os.kill(os.getpid(), signal.SIGTERM)
 
-    gevent.signal_handler(signal.SIGINT, interrupt)
+    signal.signal(signal.SIGINT, interrupt)
 
 
 @events.test_start.add_listener
 def start(environment: Environment, **_: Any) -> None:
     given = environment.host or os.environ.get("TASKQUORUM_SERVERS") or os.environ.get("TASKQUORUM_SERVER") or DEFAULT_SERVER
     target = Target(servers_in(given), uuid.uuid4().hex[:12])
-    environment.process_exit_code = 2  # Only a run that has measured something replaces this.
+    environment.process_exit_code = 2  # It stays if the check below does not pass.
     try:
         if not isinstance(environment.runner, LocalRunner):
             raise UnusableCluster("it runs in one process. For more load, start it several times")
@@ -72,6 +72,7 @@ def start(environment: Environment, **_: Any) -> None:
     except gevent.GreenletExit:
         print("The load test measured nothing, because it ended before the cluster had responded", file=sys.stderr)
         raise
+    environment.process_exit_code = None
     environment.run = Run(target)
 
 
