@@ -22,8 +22,10 @@ import pickle
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Collection, Mapping
 from multiprocessing import spawn
@@ -37,6 +39,7 @@ from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices
 from taskquorum.agent.runner.executor import TaskType
 from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
+from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.runtime.callers import spawn as spawn_task
 from taskquorum.common import greenlets
 from taskquorum.common.blob import MEMBER_BYTES
@@ -158,6 +161,11 @@ def _pickled(task_type: str, kind: TaskType) -> bytes:
         ) from error
 
 
+def _wait_for(process: subprocess.Popen[bytes]) -> asyncio.Future[int]:
+    """Returns a future of the exit code. asyncio's own subprocesses wait in a call that can block all of gevent's greenlets."""
+    return run_in_thread(process.wait, lambda wait: threading.Thread(target=wait, name="taskquorum-wait", daemon=True).start())
+
+
 class ChildProcess:
     """The agent's handle for one child process."""
 
@@ -167,7 +175,8 @@ class ChildProcess:
         self._lease = lease
         self._output = output
         self._loop = asyncio.get_running_loop()
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._exit_code: asyncio.Future[int] | None = None
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._clock: mmap.mmap | None = None
@@ -205,18 +214,16 @@ class ChildProcess:
         with theirs, tempfile.TemporaryFile() as shared:
             shared.truncate(mmap.PAGESIZE)
             self._clock = mmap.mmap(shared.fileno(), mmap.PAGESIZE)
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-c",
-                _CHILD.format(_PATCH if greenlets.is_patched() else ""),
-                str(theirs.fileno()),
-                *(path or os.getcwd() for path in sys.path),
-                stdin=asyncio.subprocess.DEVNULL,
+            code = _CHILD.format(_PATCH if greenlets.is_patched() else "")
+            self._process = subprocess.Popen(
+                [sys.executable, "-c", code, str(theirs.fileno()), *(path or os.getcwd() for path in sys.path)],
+                stdin=subprocess.DEVNULL,
                 env=None if self.visible_devices is None else {**os.environ, CUDA_VARIABLE: self.visible_devices},
                 pass_fds=(theirs.fileno(), shared.fileno()),
                 start_new_session=True,  # Ctrl-C must reach only the agent, not its children.
             )
-            await self._start_watchdog(self._process)
+            self._exit_code = _wait_for(self._process)
+            self._start_watchdog(self._process.pid, self._exit_code)
             self._reader, self._writer = await asyncio.open_connection(sock=ours)
             preparation = spawn.get_preparation_data("taskquorum-task")
             if not needs_main:
@@ -227,19 +234,22 @@ class ChildProcess:
             # The child sends this marker once it has opened the file descriptors that it inherited.
             self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
 
-    async def _start_watchdog(self, process: asyncio.subprocess.Process) -> None:
-        quiet = asyncio.subprocess.DEVNULL
-        watchdog = await asyncio.create_subprocess_exec(
-            *watchdog_command(0), stdin=asyncio.subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True
+    def _start_watchdog(self, group: int, exit_code: asyncio.Future[int]) -> None:
+        quiet = subprocess.DEVNULL
+        watchdog = subprocess.Popen(
+            watchdog_command(0), bufsize=0, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True
         )
-        assert watchdog.stdin is not None
-        watchdog.stdin.write(b"%d\n" % process.pid)
+        pipe = watchdog.stdin
+        assert pipe is not None
+        pipe.write(b"%d\n" % group)
 
         async def watch() -> None:
-            await process.wait()
+            await asyncio.shield(exit_code)
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.killpg(process.pid, signal.SIGKILL)
-            await watchdog.communicate(b"ended\n")
+                os.killpg(group, signal.SIGKILL)
+            with contextlib.suppress(BrokenPipeError), pipe:
+                pipe.write(b"ended\n")
+            await _wait_for(watchdog)
 
         self._watching = spawn_task(self._loop, watch())
 
@@ -329,8 +339,8 @@ class ChildProcess:
                 os.killpg(self._process.pid, signal.SIGKILL)
 
     async def _died(self, attempt: Attempt) -> Ended:
-        assert self._process is not None
-        code = await self._process.wait()
+        assert self._exit_code is not None
+        code = await asyncio.shield(self._exit_code)
         if attempt.stop is Stop.TIMEOUT:
             return timed_out()
         if code >= 0:
@@ -360,7 +370,7 @@ class ChildProcess:
         self._kill()
         if self._writer is not None:
             self._writer.close()
-        if self._process is not None:
-            await self._process.wait()
+        if self._exit_code is not None:
+            await asyncio.shield(self._exit_code)
         if self._watching is not None:
             await asyncio.wait([self._watching])
