@@ -1,6 +1,7 @@
 """Tests that a journal stays valid when Python, orjson or a class changes in a compatible way."""
 
 import asyncio
+import contextlib
 import dataclasses
 import re
 
@@ -87,3 +88,33 @@ def test_wait_for_is_part_of_its_callers_branch(is_old_journal):
         return numbers
 
     assert task.run(job) == created
+
+
+@pytest.mark.parametrize(
+    ("name_now", "name_on_python_3_11", "is_asked"),
+    [
+        ("job", "job.<locals>.<listcomp>", True),
+        ("job", "job.<locals>.<dictcomp>.<listcomp>", True),
+        ("job.<locals>.<lambda>", "job.<locals>.<listcomp>.<lambda>", True),
+        ("job.<locals>.<genexpr>", "job.<locals>.<genexpr>.<setcomp>", True),
+        ("job", "other.<locals>.<listcomp>", False),
+    ],
+)
+def test_an_effect_that_python_3_11_ran_in_a_comprehension_needs_a_decision(name_now, name_on_python_3_11, is_asked):
+    sent = []
+
+    def mail(ctx, text):
+        return ctx.effect("mail", sent.append, text, key=text)
+
+    async def job(ctx, data):
+        has_resumed = bool(ctx.checkpoint)
+        mail.__code__ = mail.__code__.replace(co_qualname=name_now if has_resumed else name_on_python_3_11)
+        for text in ["second draft" if has_resumed else "first draft"]:
+            await mail(ctx, text)
+        if not has_resumed:
+            await ctx.save_checkpoint(1, forget_steps=True)
+            await ctx.sleep(60)
+
+    with pytest.raises(InputRequired) if is_asked else contextlib.nullcontext():
+        TaskEnvironment().run(job)
+    assert sent == (["first draft"] if is_asked else ["first draft", "second draft"])

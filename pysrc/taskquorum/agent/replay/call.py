@@ -197,6 +197,8 @@ class DurableCall:
     """True if the call comes from a thread, or from a branch whose order a replay may not repeat."""
     site: str | None = None
     """For a call outside every loop, a digest of the lines that have led to the call."""
+    caller_name: str = ""
+    """For an effect, the qualified name of the function that has called it."""
     branch: str = ""
     position: int = 0
     """Number of earlier calls with the same name and key.

@@ -37,7 +37,7 @@ class EarlierCalls:
             self.add(earlier)
 
     def add(self, earlier: EarlierCall) -> None:
-        keys, inputs, place = earlier.outline
+        keys, inputs, place, _ = earlier.outline
         for key in keys:
             self._by_key[key].append(earlier)
         self._by_inputs[inputs].append(earlier)
@@ -46,10 +46,9 @@ class EarlierCalls:
 
     def find(self, call: Outline, counts: Callable[[Entry, Shared], bool] | None = None) -> Repetition | None:
         """Returns the earlier call that resembles this one most. A record that `counts` rejects is not offered again."""
-        assert call.place is not None
         searches: list[tuple[Shared, deque[EarlierCall] | None]] = [("key", self._by_key.get(key)) for key in call.keys]
         searches.append(("inputs", self._by_inputs.get(call.inputs)))
-        searches += [("line", calls) for place, calls in self._by_place.items() if call.place.may_equal(place)]
+        searches += [("line", calls) for place, calls in self._by_place.items() if call.may_be_from(place)]
         for shared, calls in searches:
             while calls:
                 entry = calls[0].entry

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import Entry
+from taskquorum.agent.replay.legacy.comprehensions import former_names
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.step_inputs.digests import BRANCH, short_digest
 
@@ -25,18 +26,25 @@ class Outline(NamedTuple):
     """The stored forms of the call's key."""
     inputs: str = ""
     place: Place | None = None
+    function: str = ""
+    """The qualified name of the calling function. Only a live call has it."""
 
     @classmethod
     def of_call(cls, call: DurableCall) -> Outline:
         notes = call.notes()
         keys = (notes["own_key"], call.key) if "own_key" in notes else ()
-        return cls(keys, inputs_of(notes), place_of(notes))
+        return cls(keys, inputs_of(notes), place_of(notes), call.caller_name)
 
     @classmethod
     def of_record(cls, entry: Entry) -> Outline:
         # Earlier releases did not note a call's own key, so their records are found by the key that includes the scopes.
         key = entry.notes.get("own_key", entry.id.key)
         return cls((key,), inputs_of(entry.notes), place_of(entry.notes))
+
+    def may_be_from(self, place: Place) -> bool:
+        """Returns whether this live call may come from the place of an earlier one."""
+        assert self.place is not None
+        return self.place.may_equal(place) or place.line.partition(":")[0] in _former_digests(self.function)
 
     def without_callers(self) -> Outline:
         """Returns an outline in which a line of a helper function is the same place, whichever line has called the helper."""
@@ -77,8 +85,11 @@ def digest_of_call(notes: Notes) -> str:
     return digest_of(notes.get("own_key"), inputs_of(notes))
 
 
-def line_of(frames: Iterable[FrameType]) -> str:
-    """Returns the note `line` for the call with these frames, innermost first. It is empty if only the SDK made the call."""
+def caller_of(frames: Iterable[FrameType]) -> tuple[str, str]:
+    """Returns the calling function's name and the note `line` for the call with these frames, innermost first.
+
+    Both are empty if only the SDK made the call.
+    """
     own = []
     for frame in frames:
         package = frame.f_globals.get("__name__", "").partition(".")[0]
@@ -87,10 +98,10 @@ def line_of(frames: Iterable[FrameType]) -> str:
         if package not in GLUE_PACKAGES:
             own.append(frame)
     if not own:
-        return ""
+        return "", ""
     code = own[0].f_code
     offset = own[0].f_lineno - code.co_firstlineno
-    return f"{digest_of(code.co_qualname)}:{offset}:{_length(code)}.{_length(own[-1].f_code)}"
+    return code.co_qualname, f"{digest_of(code.co_qualname)}:{offset}:{_length(code)}.{_length(own[-1].f_code)}"
 
 
 def digest_of(*parts: object) -> str:
@@ -100,6 +111,11 @@ def digest_of(*parts: object) -> str:
 def mark_of(entry: Entry) -> str:
     """Returns a digest by which the notes of a later call refer to this record."""
     return digest_of(*entry.id, entry.notes.get("start_ms"))
+
+
+@functools.lru_cache(maxsize=64)
+def _former_digests(function: str) -> frozenset[str]:
+    return frozenset(map(digest_of, former_names(function)))
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -3,6 +3,7 @@
 * `rows` converts the journal rows from before machine version 7 when they are loaded, and `order` decides when they are due.
 * `answers` supplies the answers to questions, which those releases stored outside the journal.
 * `matching` matches calls with the records of releases that identified them in other ways.
+* `comprehensions` names the places of effects as Python 3.11 did.
 
 Smaller exceptions stand beside the rules that they change. Each depends on one of these four switches:
 
