@@ -501,6 +501,8 @@ class Agent:
             ProblemError: The cluster rejected the agent, for example because its token is invalid.
             ServerUnreachableError: The cluster was unreachable when `max_idle_s` had passed.
         """
+        if forks.is_loading_main_module():
+            return self.counts  # A child process imports the program only to load its functions.
         stop = stop or asyncio.Event()
         apply_pool_environment(self.config)
         keep_loops_apart()

@@ -113,7 +113,7 @@ def test_terminating_a_forked_process_does_not_stop_the_agent(site, tmp_path):
 
 
 POOLING = """
-import concurrent.futures, sys, taskquorum
+import asyncio, concurrent.futures, sys, taskquorum
 
 def square(number):
     return number * number
@@ -122,13 +122,13 @@ def work(ctx, numbers):
     with concurrent.futures.ProcessPoolExecutor(2) as pool:
         return list(pool.map(square, numbers))
 
-(agent := taskquorum.Agent(sys.argv[1])).add("pool", work)
-agent.run()
+(agent := taskquorum.Agent(sys.argv[1])).add(sys.argv[2], work)
 """
 
 
-def test_a_process_pool_does_not_run_the_agent_of_a_script_again(site, tmp_path):
-    (script := tmp_path / "script.py").write_text(POOLING)
-    with Process([sys.executable, str(script), site.cluster.url], tmp_path / "log"):
-        assert site.client.submit(Task("pool", [2, 3]), wait=True, timeout_s=60).result == [4, 9]
-        assert sum("pool" in agent["task_types"] for agent in site.client.agents().items) == 1
+@pytest.mark.parametrize(("kind", "start"), [("run", "agent.run()"), ("serve", "asyncio.run(agent.serve())")])
+def test_a_process_pool_does_not_run_the_agent_of_a_script_again(site, tmp_path, kind, start):
+    (script := tmp_path / "script.py").write_text(POOLING + start)
+    with Process([sys.executable, str(script), site.cluster.url, kind], tmp_path / "log"):
+        assert site.client.submit(Task(kind, [2, 3]), wait=True, timeout_s=60).result == [4, 9]
+        assert sum(kind in agent["task_types"] for agent in site.client.agents().items) == 1
