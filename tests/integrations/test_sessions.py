@@ -505,6 +505,29 @@ def test_a_rebuilt_prompt_is_stored_masked_after_an_error(provider, place, kinds
     ]
 
 
+@pytest.mark.parametrize("kinds", [["request"], ["request", "response"]])
+def test_a_rebuilt_prompt_is_stored_after_a_run_with_a_tool(provider, kinds):
+    def rebuild(messages):
+        return [type(message)(message.parts) if message.kind in kinds else message for message in messages]
+
+    provider.script = tool_then_text
+    chat = Chat(provider, after=[ProcessHistory(rebuild)])
+    chat.say("Why?")
+    chat.say("Again")
+    stored = [part.get("content") for item in chat.session.items for part in item["parts"]]
+    assert stored == ["Why?", None, "sunny", TEXT, "Again", None, "sunny", TEXT]
+
+
+def test_a_note_that_a_processor_puts_first_is_not_stored(provider):
+    provider.script = tool_then_text
+    chat = Chat(provider, before=[ProcessHistory(lambda messages: [ModelRequest([UserPromptPart("Note")]), *messages])])
+    chat.say("Why?")
+    chat.say("Again")
+    stored = [part.get("content") for item in chat.session.items for part in item["parts"]]
+    assert stored == ["Why?", None, "sunny", TEXT, "Again", None, "sunny", TEXT]
+    assert chat.sent().count("Why?") == 1
+
+
 def test_calls_that_a_limit_has_prevented_are_not_remembered(provider):
     chat = Chat(provider)
     assert chat.say("Why?", usage_limits=pydantic_ai.UsageLimits(tool_calls_limit=0)) == "UsageLimitExceeded"

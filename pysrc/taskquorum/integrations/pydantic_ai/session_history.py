@@ -104,7 +104,9 @@ class SessionHistory(AbstractCapability[Any]):
             # Save the messages, because the task function may catch the error and complete the turn.
             task.session.append(*as_items(self._kept_after(error, ctx, has_stored_messages=bool(stored))))
             raise
-        task.session.append(*as_items(result.new_messages()))
+        history_after = result.all_messages()
+        first_new = len(history_after) - len(result.new_messages())
+        task.session.append(*as_items(self._with_rebuilt(history_after, first_new)))
         return result
 
     async def before_node_run(self, ctx: RunContext[Any], *, node: AgentNode[Any]) -> AgentNode[Any]:
@@ -186,12 +188,15 @@ class SessionHistory(AbstractCapability[Any]):
         self._own_start = min(requests[-run_step:], default=None)
 
     def _own_messages(self, run_id: str | None) -> list[ModelMessage]:
-        """Returns the run's messages. Those that a processor has rebuilt have no run id, and are found by their position."""
         history = self._history
         start = next((position for position, message in enumerate(history) if message.run_id == run_id), len(history))
-        if self._own_start is not None:
-            while start > self._own_start and history[start - 1].run_id is None:
-                start -= 1
+        return self._with_rebuilt(history, start)
+
+    def _with_rebuilt(self, history: list[ModelMessage], start: int) -> list[ModelMessage]:
+        """Returns the messages from `start` on, and the run's earlier ones, which have no run id if a processor rebuilt them."""
+        earliest = start if self._own_start is None else self._own_start
+        while start > earliest and history[start - 1].run_id is None and not _begins_with_prompt(history, start):
+            start -= 1
         return history[start:]
 
     def _kept_after(self, error: BaseException, ctx: RunContext[Any], *, has_stored_messages: bool) -> list[ModelMessage]:
@@ -241,6 +246,10 @@ def _with_earlier(messages: list[ModelMessage], earlier: list[ModelMessage]) -> 
         others = [part for part in first.parts if not isinstance(part, SystemPromptPart)]
         return [ModelRequest(system), *earlier, replace(first, parts=others), *rest]
     return [*earlier, *messages]
+
+
+def _begins_with_prompt(history: list[ModelMessage], start: int) -> bool:
+    return any(map(is_prompt, as_items(history[start : start + 1])))
 
 
 def _is_stop(error: BaseException) -> bool:
