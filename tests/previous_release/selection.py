@@ -49,6 +49,9 @@ EXPECTED_TO_DIFFER: dict[str, str] = {
     "tests/integrations/test_langgraph.py::test_a_model_call_before_an_interrupt_is_not_repeated": (
         "An answer without an id could approve a later question."
     ),
+    "tests/integrations/test_sessions.py::test_a_processor_that_is_listed_first_causes_a_warning_and_loses_no_history": (
+        "The stored messages reached the model unprocessed, with only a warning."
+    ),
 }
 """The previous release's tests that must now fail, because they assert a bug that this version fixes. Each key is a pattern for
 `fnmatch`, and each value describes the bug.
@@ -126,6 +129,7 @@ RUN_OTHER_FILES = ("tests/manual/", "tests/cluster/programs/test_examples.py")
 """
 
 NOT_BLACK_BOX = (
+    "tests/sdk/test_replay_upgrades.py::test_wait_for_is_part_of_its_callers_branch[True]",
     "tests/sdk/test_timers.py::test_a_suspension_that_cuts_off_work_outside_a_step_warns",
     "tests/integrations/test_framework_state.py::test_a_task_from_an_earlier_release_does_not_repeat_the_effect_in_its_tool",
     "tests/integrations/test_tool_variables.py::test_a_replay_that_lacks_a_change_to_a_module_variable_warns",
