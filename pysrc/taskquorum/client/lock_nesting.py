@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
@@ -123,7 +125,8 @@ class Gate(asyncio.Lock):
 class EnterMethod:
     """An `__enter__` or `__aenter__` method that has a separate version for `with` statements.
 
-    A statement binds the method to the instance. Code that reads it from the class, as `ExitStack` does, gets `by_hand`.
+    A statement binds the method to the instance. Code that reads it from the class gets `by_hand`. So does `ExitStack`,
+    which from Python 3.15 on binds it through the module `inspect`.
     """
 
     def __init__(self, *, by_statement: Callable[..., Any], by_hand: Callable[..., Any]) -> None:
@@ -131,4 +134,7 @@ class EnterMethod:
         self._by_hand = by_hand
 
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
-        return self._by_hand if instance is None else MethodType(self._by_statement, instance)
+        if instance is None:
+            return self._by_hand
+        is_exit_stack = sys._getframe(1).f_globals is vars(inspect)
+        return MethodType(self._by_hand if is_exit_stack else self._by_statement, instance)
