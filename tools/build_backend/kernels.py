@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from tools.build_backend.progress import Progress
-from tools.build_backend.toolchain import CACHE, output
+from tools.build_backend.toolchain import CACHE, identity
 
 _PACKAGE = "pysrc/taskquorum_server/scheduling/kernels"
 
@@ -16,7 +16,7 @@ def install(root: Path, progress: Progress) -> None:
     """Installs the compiled kernels next to their sources below `root`, compiling them first if they are not cached."""
     prebuilt = runpy.run_path(str(root / _PACKAGE / "prebuilt.py"))
     # Include the C compiler in the cache key, because it links the kernels and so determines which glibc version they need.
-    linker = hashlib.sha256(repr([output("CC", option) for option in ("-dumpversion", "-dumpmachine")]).encode()).hexdigest()[:8]
+    linker = hashlib.sha256(repr(identity("CC")).encode()).hexdigest()[:8]
     beside, stem = root / _PACKAGE / "__pycache__", prebuilt["stem"]()
     kept = CACHE / "kernels" / f"{prebuilt['fingerprint']()}-{linker}"
     if not any(kept.glob(f"{stem}.*")):

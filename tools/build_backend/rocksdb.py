@@ -93,8 +93,7 @@ def _cached() -> Path:
     """Returns the cache folder for the current RocksDB version, compiler and options."""
     packages = tomllib.loads((toolchain.ROOT / "Cargo.lock").read_text())["package"]
     version = next(package["version"] for package in packages if package["name"] == "librocksdb-sys")
-    compiler = [toolchain.output("CXX", option) for option in ("-dumpversion", "-dumpmachine")]
-    recipe = repr((version, compiler, FLAGS, DEFINITIONS, UNUSED.pattern))
+    recipe = repr((version, toolchain.identity("CXX"), FLAGS, DEFINITIONS, UNUSED.pattern))
     return toolchain.CACHE / f"rocksdb-{hashlib.sha256(recipe.encode()).hexdigest()[:12]}"
 
 

@@ -33,6 +33,11 @@ def output(variable: str, option: str) -> str:
         return ""
 
 
+def identity(variable: str) -> list[str]:
+    """Returns what decides a compiler's results. Its system root determines the version of glibc that they need."""
+    return [output(variable, option) for option in ("-dumpversion", "-dumpmachine", "-print-sysroot")]
+
+
 def check() -> None:
     """Exits with a one-line message that lists all missing tools, if there are any."""
     if os.name != "posix":
