@@ -24,5 +24,8 @@ export const MUTANTS: Record<string, Mutant> = {
 export const RETRY_MUTANTS = {
   "a restart drops the kept calls": ["replay/kept.ts", "{ ...notes, kept_calls }", "{ ...notes, kept_calls: [] }"],
   "a child gets no kept effects": ["agent/context.ts", "task: child, effects_in_doubt", "task: child"],
-  "a call takes any kept record": ["replay/run.ts", "isKept(row) && !hasValues(row, notes)", "false"],
+  "a call takes any kept record": ["replay/run.ts", "isDisplaced(row, notes) && !hasValues(row, notes)", "false"],
+  "an effect without key and match takes a kept result": ["replay/outdated.ts", "!isAnonymous || !mayHaveHappened(row)", "true"],
+  "an answer outlasts new data": ["replay/outdated.ts", "return isOutdatedAnswer(row, caller)", "return false"],
+  "every effect is refused": ["replay/run.ts", "this.#pendingEffects.has(groupOf(call))", "true"],
 } satisfies Record<string, Mutant>;

@@ -180,7 +180,7 @@ test("a program that retries an effect needs a decision, unless nothing has happ
 test("a retry from a step runs later steps again, keeps effects, and can replace a result", async (t) => {
   const ran: string[] = [];
   const { run } = serve(t, async (ctx) => {
-    const values = [await ctx.step("a", () => ran.push("a")), await ctx.effect("pay", () => ran.push("pay"))];
+    const values = [await ctx.step("a", () => ran.push("a")), await ctx.effect("pay", () => ran.push("pay"), { key: 1 })];
     values.push(await ctx.step("b", () => ran.push("b")));
     await ctx.sleep(1_100);
     return values;

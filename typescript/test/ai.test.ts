@@ -447,9 +447,9 @@ test("a native timer does not fail a task that waits for an approval", async (t)
   assert.equal((await client.wait(id)).result, "AbortError");
 });
 
-test("a cycle through a tool's Set causes a warning", async () => {
+test("a cycle through a tool's Set fails the call, instead of losing the content", async () => {
   const output = { friends: new Set() };
   output.friends.add(output);
   const task = await inMemory(paying([["", "pay"]], { execute: () => output }, {}));
-  assert.deepEqual([task.steps[1]?.status, task.warnings[0]?.code], ["completed", "value_changed"]);
+  assert.deepEqual([task.steps[1]?.status, task.warnings], ["failed", []]);
 });

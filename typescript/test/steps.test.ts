@@ -78,7 +78,6 @@ test("a final error stays final if its cause cannot be shown", async () => {
 for (const [name, returned, stored, warning] of [
   ["a Map with names", new Map([["a", new Set([1])]]), { a: [1] }, /an object or an array/],
   ["a Map with other keys", new Map([[{ id: 1 }, 2]]), [[{ id: 1 }, 2]], /an object or an array/],
-  ["a Map of bytes", { files: new Map([["a", Buffer.from("hi")]]), count: 1 }, { files: {}, count: 1 }, /has become \{\}/],
 ] as const) {
   test(`a task that returns ${name} completes with a warning`, async () => {
     const task = await new TestEnvironment().task("job", () => returned).run("job");
@@ -86,6 +85,40 @@ for (const [name, returned, stored, warning] of [
     assert.match(task.warnings[0]?.message ?? "", warning);
   });
 }
+
+test("a task fails if JSON cannot hold the content of a Map in its result", async () => {
+  const task = await new TestEnvironment().task("job", () => ({ files: new Map([["a", Buffer.from("hi")]]) })).run("job");
+  assert.equal(task.error?.code, "not_json");
+  assert.match(task.error?.message ?? "", /at \/files\/a is binary data/);
+});
+
+for (const [name, fail, verifies] of [
+  ["a TypeError", () => Promise.reject(new TypeError("no receipt")), 1],
+  ["an error of the SDK", (ctx: Context) => ctx.addCost({ money: 0.5 }), 1],
+  ["a final TaskFailed", () => Promise.reject(new TaskFailed("declined", "No", { retryable: false })), 0],
+] as const) {
+  test(`after ${name} in an effect, its next call runs verify ${verifies} times`, async () => {
+    let count = 0;
+    const environment = new TestEnvironment().task("job", async (ctx) => {
+      const verify = () => ++count;
+      await ctx.effect<unknown>("pay", () => fail(ctx), { verify }).catch(() => {});
+      return ctx.effect("pay", () => 0, { verify });
+    });
+    assert.deepEqual([(await environment.run("job")).result, count], [verifies, verifies]);
+  });
+}
+
+test("an ordinary retry asks neither about an effect without key and match, nor for an answer", async () => {
+  let [paid, asked] = [0, 0];
+  const environment = new TestEnvironment().task("job", async (ctx) => {
+    await ctx.ask("Pay?");
+    const receipt = await ctx.effect("pay", () => ++paid);
+    await ctx.step("mail", () => assert.ok(ctx.attempt > 2));
+    return receipt;
+  });
+  const task = await environment.run("job", null, { answers: () => ++asked > 0 });
+  assert.deepEqual([task.result, paid, asked], [1, 1, 1]);
+});
 
 test("a Map is refused in a child's data, and does not excuse another value in a result", async () => {
   const environment = new TestEnvironment()

@@ -7,7 +7,7 @@ import { Client, type Task, type wire } from "../../src/index.ts";
 import { type Identity, idOf } from "../../src/replay/journal.ts";
 import { Conversation, type Data } from "./conversation.ts";
 import { generate, type Payment, type Rewind } from "./programs.ts";
-import { Shop } from "./shop.ts";
+import { APPROVAL, Shop } from "./shop.ts";
 
 const PROGRAMS_AT_ONCE = 16;
 const POLL_MS = 150;
@@ -56,6 +56,7 @@ export async function retryCampaign({ servers, programs, first = 0, source }: Re
 function summarize(shops: Shop[]) {
   const problems = shops.filter(({ faults }) => faults.length > 0).map((shop) => shop.report());
   const sum = (name: keyof Shop["counts"]): number => shops.reduce((total, { counts }) => total + counts[name], 0);
+  const sumRuns = (name: keyof Shop["runs"]): number => shops.reduce((total, { runs }) => total + runs[name], 0);
   return {
     problems,
     right: shops.length - problems.length,
@@ -65,6 +66,12 @@ function summarize(shops: Shop[]) {
     kept: sum("kept"),
     verified: sum("verified"),
     asked: sum("asked"),
+    runs: {
+      completed: sumRuns("completed"),
+      failedAsPlanned: sumRuns("failedAsPlanned"),
+      refused: sumRuns("refused"),
+      asking: sumRuns("asking"),
+    },
   };
 }
 
@@ -105,7 +112,8 @@ class Operator {
     const keptIds = new Set(preview.steps.filter(({ action }) => action === "keep" || action === "verify").map(idOf));
     const kept = rows.filter((row) => row.kind === "effect" && keptIds.has(idOf(row)));
     shop.beginEra(`a ${operation}${hasNewData ? " with new data" : ""} from the ${start.kind} ${start.name} #${start.n}`, kept);
-    const task_data = hasNewData ? { seed: shop.program.seed, version: shop.counts.rewinds } : undefined;
+    if (hasNewData) shop.version = shop.counts.rewinds;
+    const task_data = hasNewData ? { seed: shop.program.seed, version: shop.version } : undefined;
     const body = { from_step: start.number, task_data };
     return (await this.#client.request<{ id: string }>("POST", `/tasks/${id}/${operation}`, { body })).id;
   }
@@ -127,6 +135,10 @@ class Operator {
   async #answer(id: string): Promise<void> {
     const [question] = (await this.#client.get(id)).questions ?? [];
     if (question === undefined) return;
+    if (question.prompt === APPROVAL) {
+      await this.#client.answer(id, question.id, this.#shop.version);
+      return;
+    }
     const row = (await this.#steps(id)).find((one) => one.status === "asked" && one.question?.prompt === question.prompt);
     // The key of the question starts with that of its effect.
     const [key = ""] = row?.key.split("!") ?? [];

@@ -4,7 +4,7 @@ import { jsonSchema, tool } from "ai";
 import type { Context } from "../../src/agent/index.ts";
 import type { durableTools } from "../../src/ai/index.ts";
 import type { Payment, ToolCall } from "./programs.ts";
-import type { Shop } from "./shop.ts";
+import { APPROVAL, type Shop } from "./shop.ts";
 
 /** A sleep of more than a second suspends the task. */
 const SLEEP_MS = 1_100;
@@ -37,9 +37,10 @@ export class Conversation {
     return made;
   }
 
-  async #round(round: number, made: Payment[], version?: number): Promise<Payment[]> {
+  async #round(round: number, made: Payment[], version = 0): Promise<Payment[]> {
     const shop = this.#shop;
-    const { matchesData, isParallel, sleepingRound } = shop.program;
+    const { asksFirst, matchesData, isParallel, sleepingRound } = shop.program;
+    if (asksFirst) shop.useApproval(await this.#ctx.ask<number>(APPROVAL, { schema: { type: "integer" } }), version);
     const match = [round, made, matchesData ? version : null];
     const calls = await this.#ctx.step("model", () => shop.model(round, made), { match });
     if (isParallel) {
@@ -76,7 +77,8 @@ export class Conversation {
     const payment = { order: call.order, amount: call.amount };
     const key = this.#keyOf(call);
     const verify = () => shop.verify(this.#ctx.taskId, payment, key);
-    const options = shop.program.identity === "key" ? { key, verify } : { key, verify, match: payment };
+    const hasMatch = shop.program.identity !== "key" && shop.program.identity !== "none";
+    const options = hasMatch ? { key, verify, match: payment } : { key, verify };
     return this.#ctx.effect("pay", () => shop.pay(payment, key), options);
   }
 
@@ -90,7 +92,13 @@ export class Conversation {
   }
 
   #keyOf({ id, order, amount }: ToolCall): string {
-    const keys = { match: "", key: `${order}/${amount}`, "order as key and match": String(order), "id as key and match": id };
+    const keys = {
+      none: "",
+      match: "",
+      key: `${order}/${amount}`,
+      "order as key and match": String(order),
+      "id as key and match": id,
+    };
     return keys[this.#shop.program.identity];
   }
 }

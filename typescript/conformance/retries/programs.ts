@@ -31,7 +31,10 @@ export interface Rewind {
 
 export interface Program {
   seed: number;
-  identity: (typeof IDENTITIES)[number];
+  /** With `none`, the payments have neither a key nor a `match` value. */
+  identity: (typeof IDENTITIES)[number] | "none";
+  /** Whether each round starts with an approval that has no `match` value. */
+  asksFirst: boolean;
   hasVerify: boolean;
   isParallel: boolean;
   /** Whether the model numbers the tool calls of each response from 0, as some providers do. */
@@ -49,13 +52,16 @@ export interface Program {
 export function generate(seed: number): Program {
   const chance = new Chance(seed);
   const roundCount = 1 + chance.below(5);
-  const identity = chance.pick(IDENTITIES);
+  const isAnonymous = seed % 6 === 5;
+  const asksFirst = seed % 4 === 1;
+  const identity = isAnonymous ? "none" : chance.pick(IDENTITIES);
   // A tool always shows its inputs to the SDK, so its call is never identical to one that has only a key.
-  const routes = ROUTES.filter((route) => route !== "tool" || identity !== "key");
+  const possibleRoutes = ROUTES.filter((route) => route !== "tool" || identity !== "key");
+  const routes: Route[] = isAnonymous ? ["direct"] : possibleRoutes;
   const model = new Model(chance, roundCount, chance.shuffled(routes).slice(0, 1 + chance.below(4)));
   const rewinds = Array.from({ length: chance.pick([1, 1, 2, 3]) }, () => ({
     operation: chance.pick(["retry", "fork"] as const),
-    hasNewData: chance.is(0.15),
+    hasNewData: chance.is(isAnonymous || asksFirst ? 0.4 : 0.15),
     isFromModel: chance.is(0.7),
     choice: chance.below(1_000),
   }));
@@ -64,9 +70,10 @@ export function generate(seed: number): Program {
   return {
     seed,
     identity,
+    asksFirst,
     hasVerify: chance.is(0.3),
     // Calls of an effect that overlap need different keys.
-    isParallel: identity !== "match" && chance.is(0.3),
+    isParallel: identity !== "match" && !isAnonymous && chance.is(0.3),
     reusesIds: chance.is(0.2),
     matchesData: chance.is(0.3),
     restarts,

@@ -5,12 +5,17 @@
 //
 // * A payment that a preview has listed as kept is made again, with the same name, key and inputs.
 // * The task completes, although a payment of its conversation was never made.
-// * The task gets the warning `effects_may_repeat`, although no program reaches a limit.
+// * An approval is used for other data than the task had when it was given.
 // * The task fails for a reason that the program does not contain, or does not finish.
+// * The task asks for a decision before any retry or fork, and before any payment has timed out.
+//
+// No program sets an option for safety, and a warning excuses nothing. The SDK may refuse a run only after new data, and only if
+// the program has a call that may depend on the old data.
 
 import type { Task, wire } from "../../src/index.ts";
 import type { Era, Payment, Program, ToolCall } from "./programs.ts";
 
+export const APPROVAL = "Go on?";
 /** Finds a receipt in the result or the error of an effect's record. */
 const RECEIPT = /<order [^>]*>/;
 const PLANNED_FAILURE = /the response is bad|has timed out/;
@@ -21,6 +26,11 @@ export class Shop {
   readonly faults: string[] = [];
   readonly story: string[] = [];
   readonly counts = { rewinds: 0, payments: 0, kept: 0, verified: 0, asked: 0 };
+  /** How the runs have ended. `asking` counts the runs that needed a person's decision, however they ended. */
+  readonly runs = { completed: 0, failedAsPlanned: 0, refused: 0, asking: 0 };
+  /** The number in the task's present data. */
+  version = 0;
+  #askedBeforeRun = 0;
   readonly #paid = new Set<string>();
   readonly #keptReceipts = new Set<string>();
   /** The last payment that needed a decision, by task and key. A question does not show the inputs of `ctx.effect`. */
@@ -47,6 +57,11 @@ export class Shop {
 
   check(round: number): void {
     if (round === this.#era.failingRound) throw new Error("the response is bad");
+  }
+
+  /** The person answers an approval with the `version` that the task has at that time. */
+  useApproval(approved: number, version: number): void {
+    if (approved !== version) this.faults.push(`the approval of the data ${approved} was used for the data ${version}`);
   }
 
   pay(payment: Payment, key: string): string {
@@ -78,6 +93,8 @@ export class Shop {
   }
 
   #decide(who: string, payment: Payment): boolean {
+    const hasDoubt = this.counts.rewinds > 0 || this.#era.timedOutOrder !== undefined;
+    if (!hasDoubt) this.faults.push(`${who} had to decide about ${titleOf(payment)}, although nothing was in doubt`);
     const isPaid = this.#paid.has(titleOf(payment));
     this.story.push(`${who} says that ${titleOf(payment)} is ${isPaid ? "paid" : "not paid"}`);
     return isPaid;
@@ -93,20 +110,23 @@ export class Shop {
   }
 
   /** Checks how the task or a fork has ended. Its result is the conversation. */
-  judge({ status, result, error, warnings }: Task<Payment[]>): void {
+  judge({ status, result, error }: Task<Payment[]>): void {
     this.story.push(`the task is ${status}${error ? `: ${error.code}: ${error.message}` : ""}`);
-    for (const { code, message } of warnings ?? []) {
-      if (code === "effects_may_repeat") this.faults.push(`the task has a needless warning: ${message}`);
-    }
+    if (this.counts.asked > this.#askedBeforeRun) this.runs.asking++;
+    this.#askedBeforeRun = this.counts.asked;
     if (status === "completed") {
+      this.runs.completed++;
       const missing = (result ?? []).map(titleOf).filter((title) => !this.#paid.has(title));
       if (missing.length > 0) this.faults.push(`the task has completed without paying ${missing.join(", ")}`);
       return;
     }
-    const { matchesData, rewinds } = this.program;
-    const isRefusedForData = error?.code === "step_changed" && matchesData && rewinds.some(({ hasNewData }) => hasNewData);
+    const { asksFirst, identity, matchesData } = this.program;
+    const dependsOnData = asksFirst || identity === "none" || matchesData;
+    const isRefusedForData = error?.code === "step_changed" && dependsOnData && this.version > 0;
     const isPlanned = status === "failed" && PLANNED_FAILURE.test(error?.message ?? "");
-    if (!isPlanned && !isRefusedForData) this.faults.push(`the task is ${status}: ${error?.code}`);
+    if (isPlanned) this.runs.failedAsPlanned++;
+    else if (isRefusedForData) this.runs.refused++;
+    else this.faults.push(`the task is ${status}: ${error?.code}`);
   }
 
   /** Describes the program, its faults and what has happened. */

@@ -24,7 +24,6 @@ import { askUntilValid, formSchemaOf, isLibrarySchema, YES_OR_NO } from "./answe
 import { type SessionChanges, TurnSession } from "./session.ts";
 import { withSpan } from "./spans.ts";
 import type { LogLevel } from "./updates.ts";
-import { warnOfRepeats } from "./warnings.ts";
 
 const EVENT_BYTES_MAX = 64 << 10;
 const LOG_LEVELS = ["debug", "info", "warning", "error"];
@@ -163,8 +162,7 @@ export class Context {
       run.working++;
       try {
         const task_data = await run.attempt.fit(json);
-        const { effects: effects_in_doubt, warning } = run.keptEffects.forChild(run.journal);
-        if (warning !== undefined) await warnOfRepeats(run, [warning]);
+        const effects_in_doubt = run.keptEffects.forChild();
         const child = { ...fields, task_type, task_data };
         if (run.isPending(call)) void run.journal.write({ ...call.entry, task: child, effects_in_doubt });
       } catch (error) {
@@ -312,8 +310,10 @@ export class Context {
     const question = JSON.parse(
       this.#json({ name: shownName, prompt: remark ? prompt + remark : prompt, schema }, "the question"),
     );
-    const match = "match" in options ? [prompt, options.match ?? null] : prompt;
-    return this.#wait("question", name, { ...options, match }, { status: "asked", question });
+    const isMatched = "match" in options;
+    const match = isMatched ? [prompt, options.match ?? null] : prompt;
+    const hinted = { ...options, match, [HINTS]: { ...options[HINTS], isMatched } };
+    return this.#wait("question", name, hinted, { status: "asked", question });
   }
 
   #transfer<T>(request: (attempt: Run["attempt"]) => Promise<T>): Promise<T> {

@@ -1,11 +1,8 @@
 // Converts a task's result to JSON. Unlike other values, it may contain a `Map` or a `Set`, because a tool's output may.
 
-import { NotJsonError } from "../errors.ts";
 import { type Collection, encode } from "../json.ts";
 
 const CONVERTED = "a Map or a Set in the task's result has become an object or an array. Return plain data.";
-const EMPTIED =
-  "each Map and Set in the task's result has become {}, because JSON cannot hold the content of one. Return plain data.";
 
 interface EncodedResult {
   json: string;
@@ -15,21 +12,12 @@ interface EncodedResult {
 
 export function encodeResult(result: unknown, blobField: string): EncodedResult {
   let hasCollection = false;
-  function encodeWith(replacementOf: (collection: Collection) => unknown): string {
-    function convert(collection: Collection): unknown {
-      hasCollection = true;
-      return replacementOf(collection);
-    }
-    return encode(result ?? null, "the task's result", { blobField, repairs: true, convert });
+  function convert(collection: Collection): unknown {
+    hasCollection = true;
+    return plainFormOf(collection);
   }
-
-  try {
-    const json = encodeWith(plainFormOf);
-    return { json, warning: hasCollection ? CONVERTED : undefined };
-  } catch (error) {
-    if (!(error instanceof NotJsonError && hasCollection)) throw error;
-    return { json: encodeWith(() => ({})), warning: EMPTIED };
-  }
+  const json = encode(result ?? null, "the task's result", { blobField, repairs: true, convert });
+  return { json, warning: hasCollection ? CONVERTED : undefined };
 }
 
 /** A `Map` becomes an object if its keys can be the names of fields, and otherwise an array of pairs. */

@@ -15,7 +15,7 @@ import { encodeResult } from "./result.ts";
 import { SessionChanges } from "./session.ts";
 import type { Settings } from "./settings.ts";
 import { AttemptSpans, inTrace } from "./spans.ts";
-import { warn, warnOfRepeats } from "./warnings.ts";
+import { warn } from "./warnings.ts";
 
 /** The delay before an attempt's start is reported. A task that finishes sooner reports only its result. */
 const REPORT_START_MS = 50;
@@ -210,12 +210,11 @@ async function forget(run: Run, json: Raw): Promise<void> {
     await journal.read();
   }
   const { generation, notes } = journal.page;
-  const kept = keptEffects.forRestart({
+  const keptNotes = keptEffects.forRestart({
     restarts: Number(notes.restarts ?? 0) + 1,
     unknown_effects: [...unknownEffects.keys()].slice(-UNKNOWN_EFFECTS_MAX),
   });
-  await warnOfRepeats(run, kept.warnings);
-  const body = { generation, checkpoint: await attempt.fit(json.text), notes: kept.notes };
+  const body = { generation, checkpoint: await attempt.fit(json.text), notes: keptNotes };
   await attempt.request("POST", "/steps/forget", body);
   attempt.assignment = { ...attempt.assignment, has_steps: true, checkpoint: await load(attempt.link, attempt.call, json.text) };
 }

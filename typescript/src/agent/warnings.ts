@@ -10,9 +10,3 @@ export async function warn({ attempt, journal }: Run, all: { code: string; messa
   // A rejected warning must not cost the task its result.
   await attempt.request("POST", "/steps", { steps: [], generation: journal.page.generation, warnings }).catch(() => {});
 }
-
-/** Warns that effects which a retry or fork has kept may happen again without a decision. */
-export function warnOfRepeats(run: Run, messages: string[]): Promise<void> {
-  const warnings = messages.map((message) => ({ code: "effects_may_repeat", message }));
-  return warn(run, warnings);
-}

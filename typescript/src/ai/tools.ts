@@ -113,7 +113,7 @@ export function wrapTools<Tools extends ToolSet>(ctx: Context, tools: Tools, set
     async function run(call: ToolCall): Promise<unknown> {
       if (unrecorded.has(name)) return lastOf(execute?.call(tool, call.input, call.options));
       const work = async ({ signal }: Step): Promise<unknown> =>
-        packOutput(name, await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })));
+        packOutput(await lastOf(execute?.call(tool, call.input, { ...call.options, abortSignal: signal })));
       const effect = effects.get(name);
       if (effect !== undefined) return unpack(await runEffect(ctx, call, effect, work));
       // Identify the step by the tool call's id and not by its input, because a schema's defaults can differ in a replay.
@@ -162,7 +162,7 @@ function begin(ctx: Context, name: string, input: unknown, options: ExecuteOptio
 
 function runEffect(ctx: Context, call: ToolCall, effect: ToolEffect, work: (step: Step) => Promise<unknown>): Promise<unknown> {
   const { name, input, written, signal } = call;
-  const verify = async (step: Step): Promise<unknown> => packOutput(name, await effect.verify?.(input, step));
+  const verify = async (step: Step): Promise<unknown> => packOutput(await effect.verify?.(input, step));
   const inputs = { shown: shown(input), digest: fingerprint(parsed(written) ?? pack(input), `the tool ${name}`) };
   const options = { key: effect.key?.(input), match: call.options.toolCallId, signal, verify, [HINTS]: { inputs } };
   const calls = callsOf(ctx);
@@ -174,15 +174,8 @@ function runEffect(ctx: Context, call: ToolCall, effect: ToolEffect, work: (step
   return result;
 }
 
-function packOutput(name: string, output: unknown): unknown {
-  try {
-    return pack(output, { isOutput: true });
-  } catch {
-    const packed = pack(output);
-    const message = `a Map or a Set in the output of the tool ${name} has become {}, because it contains a cycle. Return plain data.`;
-    scope.getStore()?.run.warningsAtEnd.set(message, { code: "value_changed", message });
-    return packed;
-  }
+function packOutput(output: unknown): unknown {
+  return pack(output, { isOutput: true });
 }
 
 export function parsed(json = ""): unknown {

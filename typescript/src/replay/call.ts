@@ -37,6 +37,8 @@ export interface Hints {
    * SDK has ignored the signal.
    */
   hasOptionalSignal?: boolean;
+  /** True if a question has a `match` value, so that its answer outlasts a rollback or new data. */
+  isMatched?: boolean;
   /** The name under which people see a question, if that is not the name of its record. */
   shownName?: string;
   /** An effect's inputs, as a question shows them and as they are compared with those of an earlier call. */

@@ -79,14 +79,14 @@ export async function decide(
     // If `verify` returned `false`, the effect may run. Ask a person instead if an aborted effect of this task is still running,
     // or if the earlier call may have used other arguments than those that `verify` has checked.
     const listedMayDiffer = !hasBegun && call.key !== "" && listed.some(({ isExact }) => !isExact);
-    const mayDiffer = listedMayDiffer || (kept !== undefined && !kept.isExact);
+    const mayDiffer = listedMayDiffer || kept?.mayDiffer;
     if (found === false && !hasAbandoned(run) && !mayDiffer) return undefined;
     const earlier = hasBegun || doubt === undefined ? undefined : run.unknownEffects.get(doubt);
     const { skipsOnText, ...asking } = questionAbout(call, earlier, kept?.shown);
     const fields = {
       kind: "question",
       called_after: entry.called_after,
-      notes: { optional: true, skips_on_text: skipsOnText },
+      notes: { optional: true, matched: true, skips_on_text: skipsOnText },
     } as const;
     void journal.write({ ...question, ...fields, status: "asked", question: asking });
   }

@@ -57,8 +57,16 @@ export class StepError extends TaskFailed {
   }
 }
 
+/** An error of the SDK itself. */
+class Refusal extends TaskFailed {}
+
 export function refusal(code: string, message: string): TaskFailed {
-  return new TaskFailed(code, message, { retryable: false });
+  return new Refusal(code, message, { retryable: false });
+}
+
+/** Returns whether the program has thrown the error to state that its work has failed for good. */
+export function isVerdict(error: unknown): boolean {
+  return error instanceof TaskFailed && !error.retryable && !(error instanceof Refusal);
 }
 
 export function isRetryable({ code }: wire.StepError): boolean {
@@ -122,3 +130,4 @@ function tracebackOf(stack: unknown, { causes = [] }: Parts, mask: Mask): string
 recognizeCopies(TaskFailed, "TaskFailed");
 recognizeCopies(TaskCancelled, "TaskCancelled");
 recognizeCopies(StepError, "StepError");
+recognizeCopies(Refusal, "Refusal");

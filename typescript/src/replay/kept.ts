@@ -1,12 +1,15 @@
-// Tracks the effects that a retry or fork from a step has kept, and finds the one that a new call may repeat.
+// Tracks the effects that a retry, a fork or a rollback has kept, and finds the one that a new call may repeat.
 //
 // A kept effect counts for every call with its name, but only until the second `ctx.restart`, because a loop would otherwise need
 // a decision for each of its items. It counts without a time limit for an identical call, which also has its key and its inputs,
-// and for such a call in a new child. A call that claims the effect's record, or has had a decision about it, ends both.
+// and for such a call in a new child. A call that claims the effect's record, or has had a decision about it, ends both. If the
+// key and the inputs of a kept effect are not known, every call with its name may be identical.
 
+import { crc32 } from "node:zlib";
 import type * as wire from "../wire.ts";
 import { type Call, digestOfCall, fingerprint } from "./call.ts";
 import type { Journal, Notes, Row } from "./journal.ts";
+import { hasOldData, mayHaveHappened } from "./outdated.ts";
 
 /** The maximum number of effects that count for every call with their name after `ctx.restart`. */
 const NAMESAKES_MAX = 100;
@@ -18,13 +21,16 @@ const NOTES_BYTES_MAX = 8_000;
 const DIGEST_PREFIX = "ts:";
 /** The digest of a call that has neither a key nor inputs. It says nothing about the work that the call does. */
 const BLANK_DIGEST = digestOfCall("", undefined);
+const ANY_NAME = "";
 
 /** A kept effect. It has no row after `ctx.restart`. */
 export type KeptEffect = { id: string; row?: Row };
 type Namesake = KeptEffect & { nameDigest: string };
-type KeptCall = KeptEffect & { name: string; digest: string };
-/** The form in which the task's notes store kept calls: each name with its digests. */
+/** Without a digest, it stands for all calls with its name. With the name `ANY_NAME`, it stands for all calls. */
+type KeptCall = KeptEffect & { name: string; digest?: string };
+/** The form in which the task's notes store kept calls: each name with its digests, or with none if they did not fit. */
 type StoredCalls = [name: string, digests: string[]][];
+type ListedEffect = wire.EffectInDoubt & { key_marks?: number[] };
 
 /** The kept effects that a call may repeat. */
 export interface Repetition {
@@ -33,27 +39,28 @@ export interface Repetition {
   identical?: KeptEffect;
   /** True if the call is known to have the key and the inputs of `identical`, because it has at least one of the two. */
   isExact: boolean;
+  /** True if the call may do the work of `shown` with other arguments, which its `verify` function would not check. */
+  mayDiffer: boolean;
 }
 
 export class KeptEffects {
   readonly #namesakes = new Map<string, Namesake>();
   readonly #calls = new Map<string, KeptCall>();
-  /** True if an older SDK has restarted the task, and so has stored only the names of the kept effects. */
-  #lacksCalls = false;
 
-  load({ page: { notes }, rows }: Journal): void {
+  load({ page: { notes, data_version }, rows }: Journal): void {
     for (const [at, nameDigest] of ((notes.kept_effects ?? []) as string[]).entries()) {
       this.#namesakes.set(`deleted ${at}`, { id: `deleted ${at}`, nameDigest });
     }
-    this.#lacksCalls = this.#namesakes.size > 0 && notes.kept_calls === undefined;
-    for (const [name, digests] of (notes.kept_calls ?? []) as StoredCalls) {
-      for (const digest of digests) {
+    // An older SDK has stored only the digests of the names.
+    const unknownCalls: StoredCalls = this.#namesakes.size > 0 ? [[ANY_NAME, []]] : [];
+    for (const [name, digests] of (notes.kept_calls ?? unknownCalls) as StoredCalls) {
+      for (const digest of digests.length > 0 ? digests : [undefined]) {
         const id = `deleted call ${this.#calls.size}`;
         this.#calls.set(id, { id, name, digest });
       }
     }
     for (const [id, row] of rows) {
-      if (!isKept(row)) continue;
+      if (!isKept(row, data_version)) continue;
       this.#namesakes.set(id, { id, row, nameDigest: digestOfName(row.name) });
       this.#calls.set(id, { id, row, name: row.name, digest: digestOfRow(row) });
     }
@@ -73,7 +80,8 @@ export class KeptEffects {
 
   repeatedBy({ entry }: Call): Repetition | undefined {
     if (this.#namesakes.size + this.#calls.size === 0) return undefined;
-    const identical = [...this.#calls.values()].find(({ name, digest }) => name === entry.name && digest === entry.notes.digest);
+    const calls = [...this.#calls.values()].filter(({ name }) => name === entry.name || name === ANY_NAME);
+    const identical = calls.find(({ digest }) => digest === entry.notes.digest);
     const isExact = identical !== undefined && identical.digest !== BLANK_DIGEST;
     const own = digestOfName(entry.name);
     const namesakes = [...this.#namesakes.values()].filter(({ nameDigest }) => nameDigest === own);
@@ -82,72 +90,41 @@ export class KeptEffects {
       identical === undefined
         ? (namesakes.find(({ row }) => row?.key === entry.key) ?? namesakes[0])
         : namesakes.find(({ row }) => row === identical.row);
-    const shown = closest ?? identical;
-    return shown && { shown, identical, isExact };
+    const shown = closest ?? identical ?? calls.find(({ digest }) => digest === undefined);
+    return shown && { shown, identical, isExact, mayDiffer: closest !== undefined && !isExact };
   }
 
-  /** Returns the `effects_in_doubt` of a new child, or the text of a warning if they cannot protect every kept effect. */
-  forChild({ page }: Journal): { effects?: wire.EffectInDoubt[]; warning?: string } {
-    const calls = [...this.#calls.values()];
-    const risk = "A new child may repeat an effect that a retry or fork has kept";
-    const warning = this.#lacksInputs
-      ? `${risk}, because an older SDK did not record its inputs. Check the child's effects.`
-      : undefined;
-    if (calls.length === 0) return { warning };
-    if (page.rewound_after === undefined) {
-      return { warning: `${risk}, because the cluster had an older version at that time. Check its effects.` };
-    }
-    return { effects: listOf(calls), warning };
+  /** Returns the `effects_in_doubt` of a new child. */
+  forChild(): wire.EffectInDoubt[] | undefined {
+    return this.#calls.size === 0 ? undefined : listOf([...this.#calls.values()]);
   }
 
-  /** Adds the kept effects to the notes that outlast `ctx.restart`. Also returns a warning for each reason to leave some out. */
-  forRestart(others: Notes): { notes: Notes; warnings: string[] } {
-    const warnings: string[] = [];
-    const risk = "may be repeated without a decision after this ctx.restart";
-    if (this.#lacksInputs) {
-      warnings.push(
-        `The effects that a retry or fork has kept ${risk}, because an older SDK did not record their inputs. Check the later effects.`,
-      );
-    }
-    // A call without a key and inputs is identical to all such calls with its name, so a loop would ask about them for ever.
-    const isExpired = ({ row, digest }: KeptCall): boolean => row === undefined && digest === BLANK_DIGEST;
-    const expired = [...this.#calls.values()].find(isExpired);
-    if (expired !== undefined) {
-      const title = `The effect ${JSON.stringify(expired.name)}, which a retry or fork has kept,`;
-      warnings.push(`${title} ${risk}, because it has neither key nor match. Check its later calls, and give it one of the two.`);
-    }
+  /** Adds the kept effects to the notes that outlast `ctx.restart`. */
+  forRestart(others: Notes): Notes {
     const recorded = [...this.#namesakes.values()].filter(({ row }) => row !== undefined);
     const notes = { ...others, kept_effects: recorded.slice(0, NAMESAKES_MAX).map(({ nameDigest }) => nameDigest) };
-    const calls = [...this.#calls.values()].filter((call) => !isExpired(call));
-    const fitting = firstThatFit(calls, NOTES_BYTES_MAX - bytesOf(notes));
-    if (fitting.length < calls.length) {
-      const counts = `A retry or fork has kept ${calls.length} effects that were not called again, and only ${fitting.length} fit`;
-      warnings.push(`${counts} into the task's notes. The others ${risk}, so check the later effects.`);
-    }
-    const byName = Map.groupBy(fitting, ({ name }) => name);
-    const kept_calls: StoredCalls = [...byName].map(([name, group]) => [name, group.map(({ digest }) => digest)]);
-    return { notes: { ...notes, kept_calls }, warnings };
-  }
-
-  /** True if an identical call may go unnoticed. An older SDK recorded only the id of a tool's call, as its `match`. */
-  get #lacksInputs(): boolean {
-    const mayBeOlderTool = ({ row }: KeptCall): boolean =>
-      row?.notes?.fingerprint !== undefined && row.notes.digest === undefined;
-    const hasNamesOnly = this.#lacksCalls && [...this.#namesakes.values()].some(({ row }) => row === undefined);
-    return hasNamesOnly || [...this.#calls.values()].some(mayBeOlderTool);
+    const kept_calls = storedFormOf([...this.#calls.values()], NOTES_BYTES_MAX - bytesOf(notes));
+    return { ...notes, kept_calls };
   }
 }
 
-/** Returns whether the row is an effect that a retry or fork has kept, and that may have happened. */
-export function isKept(row: Row): boolean {
-  return row.rewound === true && row.status !== "open" && row.notes?.failure !== "known";
+/**
+ * Returns whether the row is an effect that may have happened, and that the function may not call again. In an ordinary retry,
+ * the replay claims all such rows before any new work starts.
+ */
+export function isKept(row: Row, dataVersion: unknown): boolean {
+  if (row.kind !== "effect" || !mayHaveHappened(row)) return false;
+  if (row.rewound) return true;
+  const isCleanup = row.notes?.optional === true;
+  return !isCleanup && (row.reopened === true || hasOldData(row, dataVersion));
 }
 
 /** Returns the items of the assignment's `effects_in_doubt` that the call may repeat. */
-export function listedDoubts(listed: wire.EffectInDoubt[], { entry }: Call): { isExact: boolean }[] {
+export function listedDoubts(listed: ListedEffect[], { entry }: Call): { isExact: boolean }[] {
   const own = `${DIGEST_PREFIX}${entry.notes.digest}`;
   return listed
     .filter(({ name = entry.name, key = entry.key }) => name === entry.name && key === entry.key)
+    .filter(({ key_marks }) => key_marks === undefined || key_marks.includes(crc32(entry.key)))
     .filter(({ digest }) => digest === own || !digest?.startsWith(DIGEST_PREFIX))
     .map(({ digest }) => ({ isExact: digest === own }));
 }
@@ -156,27 +133,33 @@ function digestOfName(name: string): string {
   return fingerprint(name, "an effect").slice(0, 8);
 }
 
-/** An older SDK has recorded no digest, so the `match` of its calls stands for their inputs. */
-function digestOfRow({ key, notes }: Row): string {
-  return (notes?.digest as string | undefined) ?? digestOfCall(key, notes?.fingerprint as string | undefined);
+/** An older SDK has recorded no digest. The `match` of its calls may be only the id of a tool call, so their inputs are unknown. */
+function digestOfRow({ key, notes }: Row): string | undefined {
+  if (typeof notes?.digest === "string") return notes.digest;
+  return notes?.fingerprint === undefined ? digestOfCall(key, undefined) : undefined;
 }
 
 function listOf(calls: KeptCall[]): wire.EffectInDoubt[] {
-  if (calls.length <= LISTED_MAX) return calls.map(({ name, digest }) => ({ name, digest: DIGEST_PREFIX + digest }));
-  const names = [...new Set(calls.map(({ name }) => name))];
-  return names.length <= LISTED_MAX ? names.map((name) => ({ name })) : [{}];
+  const names = new Set(calls.map(({ name }) => name));
+  if (names.has(ANY_NAME) || names.size > LISTED_MAX) return [{}];
+  if (calls.length > LISTED_MAX) return Array.from(names, (name) => ({ name }));
+  return calls.map(({ name, digest }) => ({ name, digest: digest && DIGEST_PREFIX + digest }));
 }
 
-function firstThatFit(calls: KeptCall[], bytesMax: number): KeptCall[] {
-  const names = new Set<string>();
-  let bytes = 0;
-  for (const [at, { name, digest }] of calls.entries()) {
-    if (!names.has(name)) bytes += bytesOf([name, []]) + 1;
-    names.add(name);
-    bytes += bytesOf(digest) + 1;
-    if (bytes > bytesMax) return calls.slice(0, at);
+/** Drops the digests of one name after another, beginning with the name that has the most, until the rest fits. */
+function storedFormOf(calls: KeptCall[], bytesMax: number): StoredCalls {
+  const stored: StoredCalls = [];
+  for (const [name, group] of Map.groupBy(calls, ({ name }) => name)) {
+    const digests = group.flatMap(({ digest }) => digest ?? []);
+    stored.push([name, digests.length === group.length ? digests : []]);
   }
-  return calls;
+  let bytes = bytesOf(stored);
+  for (const [, digests] of stored.toSorted(([, one], [, other]) => other.length - one.length)) {
+    if (bytes <= bytesMax) break;
+    bytes -= bytesOf(digests) - bytesOf([]);
+    digests.length = 0;
+  }
+  return bytes <= bytesMax ? stored : [[ANY_NAME, []]];
 }
 
 function bytesOf(value: unknown): number {

@@ -30,6 +30,7 @@ import {
 import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
 import { type Entry, idOf, Journal, type Notes, type Row } from "./journal.ts";
 import { isKept, KeptEffects } from "./kept.ts";
+import { hasOldData, hasSuccessor, isOutdated, isRolledBack } from "./outdated.ts";
 import { unpack } from "./values.ts";
 
 /** How often a running attempt polls the journal, in case a notification from the cluster was lost. */
@@ -87,6 +88,8 @@ export class Run {
   #byGist = new Map<unknown, Row[]>();
   /** After a retry or fork, effects can come in another order. Their records are then found by name, key and `match`. */
   #effectsByValues = new Map<string, Row[]>();
+  /** The `order` of each outcome directly after which an earlier attempt made a recorded call with the task's present data. */
+  #actedOn = new Set<number | undefined>();
   readonly #rejectable: Call[] = [];
   readonly #claimed = new Set<string>();
   readonly #pending = new Map<string, Call>();
@@ -141,6 +144,7 @@ export class Run {
       digest: kind === "effect" ? digestOfCall(own, hints.inputs?.digest ?? matched) : undefined,
       gist: hints.gist === undefined ? undefined : fingerprint([name, hints.gist, isCleanup], title),
       data_version: this.journal.page.data_version || undefined,
+      matched: hints.isMatched || undefined,
       optional: isCleanup || undefined,
       follows_signal: hints.hasOptionalSignal,
       start_ms: Date.now(),
@@ -166,7 +170,7 @@ export class Run {
     }
     const usualN = count.n;
     const matching = kind === "effect" ? this.#effectWithValues(group, notes) : undefined;
-    while (matching === undefined && this.#isPassedOver(idOf({ name, key, n: count.n }), notes)) count.n++;
+    while (matching === undefined && this.#passesOver(idOf({ name, key, n: count.n }), notes)) count.n++;
     const entry = { kind, name, key, n: matching?.n ?? count.n++, called_after: this.#delivered, notes };
     if (kind === "effect" && entry.n !== usualN) notes.moved = true;
     const { promise, resolve, reject } = Promise.withResolvers<unknown>();
@@ -265,14 +269,33 @@ export class Run {
     const rows = this.#effectsByValues.get(group + notes.fingerprint) ?? [];
     const isFree = (row: Row): boolean => !this.#claimed.has(idOf(row));
     const calledHere = rows.find((row) => !row.rewound && row.called_after === this.#delivered && isFree(row));
-    return calledHere ?? rows.find((row) => row.rewound && isFree(row) && hasValues(row, notes));
+    return calledHere ?? rows.find((row) => isDisplaced(row, notes) && isFree(row) && hasValues(row, notes));
   }
 
-  /** A call does not take a rejected result, or the record of a kept effect with other values. It gets a record of its own. */
-  #isPassedOver(id: string, notes: Notes): boolean {
+  /**
+   * A call does not take a rejected result, an outdated record, or the record of a kept effect with other values. It gets a record
+   * of its own.
+   */
+  #passesOver(id: string, notes: Notes): boolean {
     const row = this.journal.rows.get(id);
     if (this.#claimed.has(id) || row?.notes?.rejected) return true;
-    return row !== undefined && isKept(row) && !hasValues(row, notes);
+    if (row === undefined) return false;
+    const isInUse = row.order !== undefined && this.#actedOn.has(row.order);
+    if (!isInUse && isOutdated(row, { calledAfter: this.#delivered, notes })) {
+      this.#retire(row);
+      return true;
+    }
+    return isDisplaced(row, notes) && !hasValues(row, notes);
+  }
+
+  /** Leaves an outdated record out of the replay. That is impossible if later records may depend on its outcome. */
+  #retire(row: Row): void {
+    this.#claimed.add(idOf(row));
+    if (!hasSuccessor(row, this.journal.rows.values())) return;
+    const problem = `${titleOf(row)} may depend on the task's old data, and later calls were recorded after it`;
+    const remedy =
+      "Retry the task from that step. In new tasks, a match value keeps the outcome for as long as that value is unchanged";
+    this.refuse(refusal("step_changed", `${problem}. ${remedy}`));
   }
 
   #noteOutcome(effect: Call, isUnknown: boolean): void {
@@ -323,6 +346,7 @@ export class Run {
     const isStarted = !this.#unstarted.has(call) || row !== undefined;
     this.#remove(call);
     if (call.entry.kind === "effect" && isStarted) this.#noteOutcome(call, true);
+    call.entry.notes.aborted = true;
     for (const stream of call.openStreams ?? []) this.#chargeStopped(stream);
     const mark = { status: "cancel", cancelled_after: this.#delivered, cancel_child: true } as const;
     if (call.blocked?.question) void this.journal.write({ ...call.blocked.question, ...mark });
@@ -396,6 +420,8 @@ export class Run {
     if (effects.some((row) => row.rewound || row.reopened || row.notes?.moved)) {
       this.#effectsByValues = Map.groupBy(effects, (row) => idOf({ ...row, n: 0 }) + row.notes?.fingerprint);
     }
+    const current = inOrder.filter((row) => !hasOldData(row, page.data_version));
+    this.#actedOn = new Set(current.map((row) => row.called_after));
     this.#actedUntil = Math.max(0, ...[...rows.values()].map((row) => lastTurnOf(row)));
     this.#inheritedUntil = this.journal.outcomes.at(-1)?.order ?? 0;
     this.#seenUntil = Math.max(Number(page.notes.seen_until ?? -1), rows.size > 0 ? this.#actedUntil : -1);
@@ -632,6 +658,12 @@ export class Run {
   #outcomesUntil(order: number): number {
     return this.journal.outcomes.findLastIndex((outcome) => outcome.order <= order) + 1;
   }
+}
+
+/** Returns whether the row is a kept effect whose place among the calls may now belong to another call. */
+function isDisplaced(row: Row, { data_version }: Notes): boolean {
+  const isReopenedForNewData = row.reopened === true && hasOldData(row, data_version);
+  return isKept(row, data_version) && (row.rewound === true || isRolledBack(row) || isReopenedForNewData);
 }
 
 /** The `match` of a tool is the id of its call, which a model may use again for other inputs. Its digest then differs. */

@@ -6,7 +6,7 @@ import { sleep } from "../link.ts";
 import type * as wire from "../wire.ts";
 import { type Amounts, addTo, asRefusal, type Call, type CallOptions, type Execution, scope, titleOf } from "./call.ts";
 import { decide, noteRunning, outlastAbandoned, type Verify } from "./effects.ts";
-import { describe, recordOf, refusal, TaskFailed } from "./failures.ts";
+import { describe, isVerdict, recordOf, refusal, TaskFailed } from "./failures.ts";
 import { type Identity, idOf, type Write } from "./journal.ts";
 import type { Run } from "./run.ts";
 import { hasDate, packDates } from "./values.ts";
@@ -89,7 +89,7 @@ export async function startWork(
   }
 }
 
-type Outcome = ({ value: unknown } | { error: unknown }) & { round?: number };
+type Outcome = ({ value: unknown } | { error: unknown }) & { round?: number; hasStarted?: boolean };
 
 /** Returns the result that an operator supplied for this call when they last retried or forked the task, if any. */
 function replacementOf({ journal: { page } }: Run, call: Call): Outcome | undefined {
@@ -114,7 +114,11 @@ async function recorded({ attempt }: Run, { entry, isSecondTry }: Call, outcome:
       attempt.signal.throwIfAborted();
       failure = asRefusal(error);
     }
-  } else if (entry.kind === "effect" && failure instanceof TaskFailed && !failure.retryable) entry.notes.failure = "known";
+  } else if (entry.kind === "effect") {
+    // The SDK can raise an error inside the function after the work is done, so its errors prove nothing once that has started.
+    const isKnown = outcome.hasStarted ? isVerdict(failure) : failure instanceof TaskFailed && !failure.retryable;
+    if (isKnown) entry.notes.failure = "known";
+  }
   return { status: "failed", error: recordOf(failure), value: undefined };
 }
 
@@ -176,7 +180,7 @@ async function tryWork(
     if (isAbandoned)
       void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, notes: step.costNotes, retry_after_ms });
     else addTo(cost, step.cost);
-    if (isFinal) return { ...outcome, round };
+    if (isFinal) return { ...outcome, round, hasStarted };
     entry.notes.retries = tries;
     const backoffMs = Math.min(BACKOFF_MAX_MS, (options.backoffMs ?? 1_000) * 2 ** (tries - 1));
     await attempt.clock.backOff(Math.max(retry_after_ms, backoffMs), withdrawn);
