@@ -66,6 +66,49 @@ def test_a_session_of_an_older_adapter_continues():
     assert chat.sent == ["Look", *["seen"] * 12, "Done.", "An operator here.", "Hi"]
 
 
+def imported(*messages):
+    """Returns a record as a client appends it. Each message is a role and a text, which is also its id."""
+    return {"chat": 1, "messages": [data_of(text)["message"] | {"role": role} for role, text in messages]}
+
+
+def edit(chat, old, new):
+    return TaskEnvironment(session=chat.session).run(chat.turn, data_of(new) | {"replaces": old})
+
+
+@pytest.mark.parametrize("turn_count", [0, 25])
+def test_an_edit_keeps_an_operators_later_messages(turn_count):
+    chat = Chat("First.")
+    chat.say("Hi")
+    chat.session.items.append(imported(("assistant", "I am here.")))
+    for number in range(turn_count):
+        chat.say(str(number))
+    chat.session.items.append({"role": "assistant", "content": "It has arrived."})
+    edit(chat, "Hi", "Hello")
+    assert chat.sent == ["Hello"]
+    chat.say("Well?")
+    assert chat.sent == ["Hello", "Done.", "I am here.", "It has arrived.", "Well?"]
+
+
+def test_an_edit_removes_only_the_turns_of_an_import():
+    chat = Chat()
+    first, second, third, fourth = ([("user", text), ("assistant", text.upper())] for text in "abcd")
+    chat.session.items = [imported(*first, *second, ("assistant", "Note"), *third), imported(*fourth), imported(("user", "Mail"))]
+    edit(chat, "b", "Hello")
+    chat.say("Well?")
+    assert chat.sent == ["a", "A", "Hello", "Done.", "Note", "Mail", "Well?"]
+
+
+def test_an_edit_that_cannot_keep_all_other_items_is_refused_before_its_request():
+    chat = Chat()
+    chat.say("Hi")
+    chat.session.items += ["note"] * 999
+    edit(chat, "Hi", "Hello")
+    chat.session.items.append("note")
+    with pytest.raises(TaskFailed, match="Send a new message instead"):
+        edit(chat, "Hello", "Again")
+    assert (chat.sent, len(chat.session.items)) == (["Hello"], 1_001)
+
+
 def test_each_turn_has_the_current_system_prompt_even_after_trimming():
     chat = Chat(capabilities=[ProcessHistory(lambda messages: messages[-3:])])
     chat.agent.system_prompt(lambda: f"Rules {len(chat.session.items)}")

@@ -68,12 +68,14 @@ async function withUnrecordedTurns(
     const task = await unlessMissing(client.get(id));
     if (task !== undefined && records.isChatTask(task)) {
       const { replaces } = task.task_data;
+      let kept: unknown[] = [];
       if (replaces && records.endingOf(task) === undefined) {
         const cut = await records.cutAt(replaces, read, page, following);
         following = cut.following;
+        kept = cut.kept;
         if (cut.before !== undefined) page = await read(last, cut.before);
       }
-      following.push(records.newRecord(id, records.messagesOfTask(task)));
+      following.push(records.newRecord(id, records.messagesOfTask(task)), ...kept);
     }
     following.push(...(late.get(id) ?? []));
   }

@@ -11,8 +11,8 @@ import type * as wire from "../wire.ts";
 import { asMessages, beginsTurn, FORGOTTEN, type Format } from "./memory.ts";
 import * as records from "./records.ts";
 
-/** The most items that one turn can append. It limits the search for the start of a turn. */
-const TURN_ITEMS_MAX = 1_000;
+/** The most items that one turn can append. It also limits the search for the start of a turn. */
+export const TURN_ITEMS_MAX = 1_000;
 
 /**
  * The changes to the session that precede a turn's own record. The items are records for turns that could not store one, and the
@@ -26,7 +26,9 @@ export interface Earlier {
   place: Place;
   /** For an edit, the changes that apply if it replaces nothing. */
   unedited?: Place;
-  /** The items that clients have appended after this turn's submit. They follow its record. */
+  /** For an edit, the items after the replaced turn that are not turns themselves. They follow its record. */
+  kept: unknown[];
+  /** The items that clients have appended after this turn's submit. They come last. */
   later: unknown[];
   /** True if the window lacks the conversation's first turns. */
   hasMoved: boolean;
@@ -47,11 +49,12 @@ export async function readEarlier(
     const end = page.last_number + 1;
     let [before, following, later] = await unrecorded(attempt, session, read, page);
     if (before < end) page = await read(count, before);
-    const optional: Partial<Pick<Earlier, "later" | "unedited">> = later.length > 0 ? { later } : {};
+    const optional: Partial<Pick<Earlier, "kept" | "later" | "unedited">> = later.length > 0 ? { later } : {};
     if (replaces) {
       optional.unedited = [end - before, following];
       const cut = await records.cutAt(replaces, read, page, following);
       following = cut.following;
+      optional.kept = cut.kept;
       if (cut.before !== undefined) {
         before = cut.before;
         page = await read(turns, before);
@@ -67,6 +70,7 @@ export async function readEarlier(
     window: [...items, ...detail.records.slice(detail.skipped)],
     place: [detail.dropped, detail.records],
     unedited: detail.unedited,
+    kept: detail.kept ?? [],
     later: detail.later ?? [],
     hasMoved: detail.moved === true,
   };

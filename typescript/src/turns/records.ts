@@ -136,25 +136,58 @@ export interface Cut {
   before?: number;
   /** The records that follow the remaining items, and are not stored yet. */
   following: unknown[];
+  /** The items after the cut that are not turns, such as an operator's messages. They follow the new turn. */
+  kept: unknown[];
 }
 
 /** Finds a prompt in `following`, in the `newest` items or before them. An unknown prompt cuts nothing. */
 export async function cutAt(promptId: string, read: ReadItems, newest: SessionItems, following: unknown[]): Promise<Cut> {
-  const unstored = findPrompt(promptId, following);
-  if (unstored) return { following: [...following.slice(0, unstored.position), ...unstored.head] };
+  const unstored = splitAt(promptId, following);
+  if (unstored) return { following: [...following.slice(0, unstored.position), ...unstored.head], kept: unstored.kept };
+  let kept = withoutTurns(following);
   for (let page = newest; page.items.length > 0; page = await read(PAGE_ITEMS, firstNumberOf(page))) {
-    const stored = findPrompt(promptId, page.items);
-    if (stored) return { before: firstNumberOf(page) + stored.position, following: stored.head };
+    const stored = splitAt(promptId, page.items);
+    if (stored) return { before: firstNumberOf(page) + stored.position, following: stored.head, kept: [...stored.kept, ...kept] };
+    kept = [...withoutTurns(page.items), ...kept];
   }
-  return { following };
+  return { following, kept: [] };
 }
 
-/** Returns the position of a prompt's record. If an import has put earlier messages there, `head` has a record of those. */
-function findPrompt(promptId: string, items: unknown[]): { position: number; head: TurnRecord[] } | undefined {
+interface Split {
+  /** The position of the prompt's record. */
+  position: number;
+  /** A record of the messages that an import has put before the prompt in that record, if there are any. */
+  head: TurnRecord[];
+  kept: unknown[];
+}
+
+function splitAt(promptId: string, items: unknown[]): Split | undefined {
   for (const [position, item] of [...items.entries()].reverse()) {
     const messages = isTurnRecord(item) ? item.messages : [];
     const count = messages.findIndex(({ role, id }) => role === "user" && id === promptId);
-    if (count >= 0) return { position, head: count > 0 ? [{ chat: 1, messages: messages.slice(0, count) }] : [] };
+    if (count < 0) continue;
+    const turnEnd = count + (isAnswered(messages, count) ? 2 : 1);
+    const rest = [...recordsOf(messages.slice(turnEnd)), ...items.slice(position + 1)];
+    return { position, head: recordsOf(messages.slice(0, count)), kept: withoutTurns(rest) };
   }
   return undefined;
+}
+
+/** Leaves out the records of turns, and each imported prompt that has a reply, together with that reply. */
+function withoutTurns(items: unknown[]): unknown[] {
+  return items.flatMap((item) => {
+    if (!isTurnRecord(item)) return [item];
+    if ("turn" in item) return [];
+    const { messages } = item;
+    const others = messages.filter((_, position) => !isAnswered(messages, position) && !isAnswered(messages, position - 1));
+    return others.length === messages.length ? [item] : recordsOf(others);
+  });
+}
+
+function isAnswered(messages: ChatMessage[], position: number): boolean {
+  return messages[position]?.role === "user" && messages[position + 1]?.role === "assistant";
+}
+
+function recordsOf(messages: ChatMessage[]): TurnRecord[] {
+  return messages.length > 0 ? [{ chat: 1, messages }] : [];
 }

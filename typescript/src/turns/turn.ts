@@ -8,7 +8,7 @@ import { describe, refusal } from "../replay/failures.ts";
 import type { Row } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { currentDraft, Draft, type TurnOptions } from "./draft.ts";
-import { type Earlier, readEarlier } from "./earlier.ts";
+import { type Earlier, readEarlier, TURN_ITEMS_MAX } from "./earlier.ts";
 import { storeFiles } from "./files.ts";
 import { History } from "./history.ts";
 import { asMessages, closed, converted, FORGOTTEN, type Format, type NewPart } from "./memory.ts";
@@ -61,6 +61,7 @@ export async function runTurn(
   const read = (): Promise<Earlier> => readEarlier(run, format, turns, step, data.replaces || null);
   // A stopped turn needs the earlier turns too, to store its record in the right place.
   const earlier = await read().catch((error: unknown) => (ctx.signal.aborted ? read() : Promise.reject(error)));
+  checkRoom(earlier);
   const draft = new Draft(ctx, options);
   const history = new History(ctx, earlier, data.message, format);
   const turn = { ctx, run, draft, format, history, prompt: data.message, start: run.delivered, shownCount: 0 };
@@ -77,7 +78,7 @@ export async function runTurn(
   const unedited = hasNoReply ? earlier.unedited : undefined;
   const [droppedCount, preceding] = unedited ?? earlier.place;
   const accepted = ended === undefined || hasProgressed(turn) ? history.reduction : undefined;
-  const own = unedited ? [] : [newRecord(ctx.taskId, [data.message, reply], memory, accepted)];
+  const own = unedited ? [] : [newRecord(ctx.taskId, [data.message, reply], memory, accepted), ...earlier.kept];
   ctx.session.dropLast(droppedCount);
   ctx.session.append(...preceding, ...own, ...earlier.later);
   return reply;
@@ -86,6 +87,14 @@ export async function runTurn(
 function checkedStep(step: number, turns: number): number {
   if (Number.isInteger(step) && step >= 1 && step <= Math.max(turns, 1)) return step;
   throw refusal("invalid_option", `windowStep must be a whole number from 1 to turns, which is ${turns}, got ${step}`);
+}
+
+/** Refuses an edit before its first request if the turn could not append all the items that must stay. */
+function checkRoom({ place: [, preceding], kept, later }: Earlier): void {
+  const movedCount = preceding.length + kept.length + later.length;
+  if (movedCount < TURN_ITEMS_MAX) return;
+  const reason = `the edit must move ${movedCount} items that are not turns, but the limit is ${TURN_ITEMS_MAX - 1}`;
+  throw refusal("session_too_large", `${reason}. Send a new message instead`);
 }
 
 function checkedRun(ctx: Context, data: unknown): Run {

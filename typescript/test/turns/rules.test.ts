@@ -354,6 +354,44 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     await chat.finish();
     assert.deepEqual(await chat.memory(), [...HELLO, ...REFUNDED, "assistant: Done."]);
   },
+  async "9: a regenerate keeps an operator's later message"(chat) {
+    await chat.say("Refund", { text: "First." });
+    await client.updateSession(chat.session, { append: [{ chat: 1, messages: [OPERATOR] }] });
+    await chat.reload();
+    await chat.say("Second", DONE);
+    await chat.start({ text: "Refund", messageId: chat.page.messages[0]?.id }, REFUND, DONE);
+    await chat.shows("refund approval-requested");
+    assert.deepEqual((await chat.messages()).messages.slice(1), [OPERATOR]);
+    await chat.answer(true);
+    await client.wait(chat.turn);
+    assert.deepEqual(chat.requests.at(-1), REFUNDED);
+    await chat.reload();
+    chat.replies.push(DONE);
+    await chat.page.regenerate({ messageId: chat.turn });
+    await chat.reload();
+    assert.deepEqual(chat.page.messages.slice(2), [OPERATOR]);
+    assert.deepEqual(await chat.memory(), ["user: Refund", "assistant: Done.", "assistant: I am here."]);
+  },
+  async "9: an edit removes imported turns, and keeps all other items in their order"(chat) {
+    const turn = (id: string) => [user([text("Old")], id), { id: `to ${id}`, role: "assistant", parts: [text("Old.")] }];
+    const notes = Array.from({ length: 60 }, (_, number) => ({ chat: 1, messages: [{ ...OPERATOR, id: `note ${number}` }] }));
+    const others = [...notes, { role: "assistant", content: "Plain." }, { chat: 1, messages: [user([text("Mail")], "mail")] }];
+    const imported = { chat: 1, messages: [...turn("a"), OPERATOR, ...turn("b")] };
+    await client.updateSession(chat.session, { append: [imported, { chat: 1, messages: turn("c") }, ...others] });
+    chat.replies.push(DONE);
+    const submitted = await chat.submit({ message: user([text("Hello")], "a"), messageId: "a" });
+    await client.wait((await submitted.json()) as string);
+    assert.deepEqual((await chat.records()).slice(1), [{ chat: 1, messages: [OPERATOR] }, ...others]);
+    assert.equal((await chat.messages({ last: 100 })).messages.length, 64);
+    assert.equal((await chat.messages()).messages.at(-1)?.id, "mail");
+  },
+  async "9: an edit that cannot keep all other items is refused before its request"(chat) {
+    await chat.say("Hello", DONE);
+    await client.updateSession(chat.session, { append: Array(1_000).fill("note") });
+    const submitted = await chat.submit({ message: chat.page.messages[0], trigger: "regenerate-message" });
+    assert.equal((await client.wait((await submitted.json()) as string)).error?.code, "session_too_large");
+    assert.deepEqual([chat.requests.length, (await client.session(chat.session))?.item_count], [1, 1_001]);
+  },
   async "10: a stopped stream is charged its input, its output and a margin"(chat) {
     await chat.start("Story", STORY);
     await chat.shows("Once upon a time");

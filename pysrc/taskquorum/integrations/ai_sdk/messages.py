@@ -83,11 +83,12 @@ async def _with_unrecorded_turns(
     for turn_id in turn_ids:
         if (task := await _chat_task(client, turn_id)) is not None:
             replaces = task["task_data"].get("replaces")
+            kept: list[Any] = []
             if replaces and records.ending_of(task) is None:
-                before, following = await records.cut_at(replaces, read, items, following)
+                before, following, kept = await records.cut_at(replaces, read, items, following)
                 if before is not None:
                     items = await read(last, before)
-            following.append(records.new_record(turn_id, records.messages_of_task(task)))
+            following += [records.new_record(turn_id, records.messages_of_task(task)), *kept]
         following += late.get(turn_id, ())
     return items, following
 

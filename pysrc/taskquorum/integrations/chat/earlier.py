@@ -31,8 +31,10 @@ class Earlier(NamedTuple):
     place: Place
     unedited: Place | None
     """For an edit, the changes that apply if it replaces nothing."""
+    kept: list[Any]
+    """For an edit, the items after the replaced turn that are not turns themselves. They follow its record."""
     later: list[Any]
-    """The items that clients have appended after this turn's submit. They follow its record."""
+    """The items that clients have appended after this turn's submit. They come last."""
     has_moved: bool
     """Whether the window lacks the conversation's first turns."""
 
@@ -52,6 +54,7 @@ async def read_earlier(ctx: Context, form: Format, turns: int, step: int, replac
             detail["unedited"] = [end - before, following]
             cut = await records.cut_at(replaces, reads.newest, items, following)
             following = cut.following
+            detail["kept"] = cut.kept
             if cut.before is not None:
                 before = cut.before
                 items = await reads.newest(turns, before)
@@ -65,7 +68,8 @@ async def read_earlier(ctx: Context, form: Format, turns: int, step: int, replac
     def finish(items: list[Any], detail: Json) -> Earlier:
         window = items + detail["records"][detail["skipped"] :]
         unedited = Place(*detail["unedited"]) if "unedited" in detail else None
-        return Earlier(window, Place(detail["dropped"], detail["records"]), unedited, detail.get("later", []), "moved" in detail)
+        place = Place(detail["dropped"], detail["records"])
+        return Earlier(window, place, unedited, detail.get("kept", []), detail.get("later", []), "moved" in detail)
 
     earlier: Earlier = await reads.record_range({"replaces": replaces}, choose, finish)
     return earlier

@@ -107,26 +107,62 @@ class Cut(NamedTuple):
     """The number of the first stored item to remove, or None to keep all of them."""
     following: list[Json]
     """The records that follow the remaining items, and are not stored yet."""
+    kept: list[Any]
+    """The items after the cut that are not turns, such as an operator's messages. They follow the new turn."""
 
 
 async def cut_at(prompt_id: str, read: ReadItems, items: SessionItems, following: list[Json]) -> Cut:
     """Finds a prompt in `following`, in the newest `items` or before them. An unknown prompt cuts nothing."""
-    if (found := _find_prompt(prompt_id, following)) is not None:
-        position, head = found
-        return Cut(None, following[:position] + head)
+    if (split := _split_at(prompt_id, following)) is not None:
+        return Cut(None, following[: split.position] + split.head, split.kept)
+    kept = _without_turns(following)
     while items:
-        if (found := _find_prompt(prompt_id, items)) is not None:
-            position, head = found
-            return Cut(items.first_number + position, head)
+        if (split := _split_at(prompt_id, items)) is not None:
+            return Cut(items.first_number + split.position, split.head, split.kept + kept)
+        kept = _without_turns(items) + kept
         items = await read(PAGE_ITEMS, items.first_number)
-    return Cut(None, following)
+    return Cut(None, following, [])
 
 
-def _find_prompt(prompt_id: str, items: Sequence[Any]) -> tuple[int, list[Json]] | None:
-    """Returns the position of a prompt's record. If an import has put earlier messages there, it adds a record of those."""
+class _Split(NamedTuple):
+    position: int
+    """The position of the prompt's record."""
+    head: list[Json]
+    """A record of the messages that an import has put before the prompt in that record, if there are any."""
+    kept: list[Any]
+
+
+def _split_at(prompt_id: str, items: Sequence[Any]) -> _Split | None:
     for position in reversed(range(len(items))):
         messages = items[position]["messages"] if is_record(items[position]) else []
         for count, message in enumerate(messages):
             if message["role"] == "user" and message.get("id") == prompt_id:
-                return position, [{"chat": 1, "messages": messages[:count]}] if count else []
+                turn_end = count + (2 if _is_answered(messages, count) else 1)
+                rest = [*_records_of(messages[turn_end:]), *items[position + 1 :]]
+                return _Split(position, _records_of(messages[:count]), _without_turns(rest))
     return None
+
+
+def _without_turns(items: Sequence[Any]) -> list[Any]:
+    """Leaves out the records of turns, and each imported prompt that has a reply, together with that reply."""
+    kept = []
+    for item in items:
+        if not is_record(item):
+            kept.append(item)
+        elif "turn" not in item:
+            messages = item["messages"]
+            others = [message for position, message in enumerate(messages) if not _is_in_turn(messages, position)]
+            kept += [item] if len(others) == len(messages) else _records_of(others)
+    return kept
+
+
+def _is_in_turn(messages: list[Json], position: int) -> bool:
+    return _is_answered(messages, position) or (position > 0 and _is_answered(messages, position - 1))
+
+
+def _is_answered(messages: list[Json], position: int) -> bool:
+    return [message["role"] for message in messages[position : position + 2]] == ["user", "assistant"]
+
+
+def _records_of(messages: list[Json]) -> list[Json]:
+    return [{"chat": 1, "messages": messages}] if messages else []

@@ -26,6 +26,7 @@ from taskquorum.agent.for_adapters import (
     watching_ui,
 )
 from taskquorum.common.json_values import text_of
+from taskquorum.common.protocol import TURN_ITEMS_MAX
 from taskquorum.common.session_items import item_count
 from taskquorum.integrations.chat import memory, records, reductions, refusals
 from taskquorum.integrations.chat.draft import Draft
@@ -59,13 +60,17 @@ async def run_turn(
     turns = item_count(turns, "turns")
     _check_step(window_step, turns)
     earlier = await _read_despite_stop(ctx, form, turns, window_step, data.get("replaces") or None)
+    _check_room(earlier)
     turn = _Turn(ctx, draft, form, earlier, data["message"])
 
     def store(ended: Ended | None, remembered: Json | None) -> Json:
         reply = records.new_reply(ctx.task_id, draft.final_parts(), ended)
         has_no_reply = ended is not None and not draft.shown_parts()
         place = earlier.place
-        own = [records.new_record(ctx.task_id, [data["message"], reply], remembered, turn.accepted_reduction(ended))]
+        own = [
+            records.new_record(ctx.task_id, [data["message"], reply], remembered, turn.accepted_reduction(ended)),
+            *earlier.kept,
+        ]
         if has_no_reply and earlier.unedited is not None:
             place = earlier.unedited
             own = []
@@ -104,6 +109,14 @@ def _check(ctx: Context, data: Any) -> None:
 def _check_step(step: int, turns: int) -> None:
     if type(step) is not int or not 1 <= step <= max(turns, 1):
         raise invalid_option(f"window_step must be a whole number from 1 to turns, which is {turns}, got {step!r}.")
+
+
+def _check_room(earlier: Earlier) -> None:
+    """Refuses an edit before its first request if the turn could not append all the items that must stay."""
+    moved_count = len(earlier.place.items) + len(earlier.kept) + len(earlier.later)
+    if moved_count >= TURN_ITEMS_MAX:
+        reason = f"the edit must move {moved_count} items that are not turns, but the limit is {TURN_ITEMS_MAX - 1}"
+        raise TaskFailed("session_too_large", f"{reason}. Send a new message instead.", retryable=False)
 
 
 async def _read_despite_stop(ctx: Context, form: Format, turns: int, step: int, replaces: str | None) -> Earlier:
