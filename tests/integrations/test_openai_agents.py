@@ -249,6 +249,50 @@ def test_a_session_gets_each_message_once(provider, streamed):
     assert stored == ["user", "function_call", "function_call_output", "assistant"]
 
 
+@pytest.mark.parametrize("place", ["task", "step"])
+def test_a_model_never_gets_a_session_that_has_lost_the_writes_of_a_step(provider, place):
+    async def function(ctx, _):
+        with contextlib.closing(SQLiteSession("chat")) as session:
+
+            async def say(text):
+                return (await Runner.run(Agent("guide", model=MODEL), text, session=session)).final_output
+
+            await ctx.step("first", say, "No nuts.")
+            await ctx.sleep(60)
+            await (say("Suggest a cake.") if place == "task" else ctx.step("second", say, "Suggest a cake."))
+
+    with pytest.raises(TaskFailed, match="the session 'chat' lacks messages"):
+        TaskEnvironment().run(function)
+    assert len(provider.requests) == 1
+
+
+def test_a_step_can_have_a_session_of_its_own(provider):
+    async def consult(name):
+        with contextlib.closing(SQLiteSession(name)) as session:
+            for text in ("No nuts.", "Suggest a cake."):
+                await Runner.run(Agent("guide", model=MODEL), text, session=session)
+
+    async def function(ctx, _):
+        for name in ("ann", "bob"):
+            await ctx.step("consult", consult, name)
+            await ctx.sleep(60)
+
+    TaskEnvironment().run(function)
+    assert [str(request.body).count("No nuts.") for request in provider.requests] == [1] * 4
+
+
+def test_a_model_never_gets_the_empty_session_of_another_machine(provider, tmp_path):
+    async def function(ctx, _):
+        with contextlib.closing(SQLiteSession("chat", tmp_path / f"machine-{ctx.attempt}")) as session:
+            for text in ("No nuts.", "Suggest a cake."):
+                await Runner.run(Agent("guide", model=MODEL), text, session=session)
+                await ctx.sleep(60)
+
+    with pytest.raises(TaskFailed, match="the session 'chat' lacks messages"):
+        TaskEnvironment().run(function)
+    assert len(provider.requests) == 1
+
+
 @both_kinds
 @pytest.mark.parametrize("code", ["budget_exhausted", "unknown_model_price"])
 def test_the_sdk_cannot_turn_a_budget_error_into_a_message(provider, code, streamed):

@@ -13,19 +13,23 @@ from typing import Any, Final
 
 from agents import Session
 
-from taskquorum import Context
-from taskquorum.agent.for_adapters import noted
+from taskquorum import Context, StateLog, TaskFailed
+from taskquorum.agent.for_adapters import caution, end_attempt, noted
 
 _WRITES: Final = ("add_items", "pop_item", "clear_session", "run_compaction")
 _COMPACTION_FIELDS: Final = frozenset({"_response_id", "_deferred_response_id", "_last_unstored_response_id"})
 """The attributes from which the SDK's compacting session builds its next request."""
+_LOG: Final = "openai-agents.session-writes"
+"""The state log of the writes that steps have made to sessions in memory."""
+_ADVICE: Final = "Use a session that all agents share, or a SQLiteSession in memory that the task uses only outside steps."
 
 
 class RecordedSession:
     """Wraps a session for one run.
 
     A replay repeats a write only for a SQLite session in memory that has not had it. Any other session may be shared, so
-    repeating a write could duplicate a message, or bring back one that was deleted.
+    repeating a write could duplicate a message, or bring back one that was deleted. If the session lacks messages after a replay,
+    the task fails before a model gets that history.
     """
 
     def __init__(self, ctx: Context, run_id: Awaitable[str], session: Session) -> None:
@@ -46,13 +50,15 @@ class RecordedSession:
         async def recorded(*arguments: Any, **keywords: Any) -> Any:
             key = await asyncio.shield(self._run_id)
             request = noted(arguments, keywords.get("limit")) if name == "get_items" else noted()
+            gaps = _Gaps(self._ctx, self._session, await self._ctx.state_log(_LOG))
             if name not in _WRITES:
-                return await self._ctx.step(f"session.{name}", method, *arguments, kwargs=keywords, key=key, match=request)
+                read = gaps.refusing(method)
+                return await self._ctx.step(f"session.{name}", read, *arguments, kwargs=keywords, key=key, match=request)
             # A session that takes the run's context may use it to choose the conversation.
             scope = {"wrapper": keywords["wrapper"]} if "wrapper" in keywords and name != "run_compaction" else {}
             added = (arguments or [keywords.get("items")])[0] if name == "add_items" else None
             write = _Write(self._ctx, self._session, name, functools.partial(method, *arguments, **keywords), scope, added)
-            return await write.finish(await self._ctx.step(f"session.{name}", write.run, key=key, match=request))
+            return await write.finish(await self._ctx.step(f"session.{name}", write.run, key=key, match=request), gaps)
 
         return recorded
 
@@ -77,6 +83,51 @@ class _Memory:
             self._loop = loop
             self._lock = asyncio.Lock()
         return self._lock
+
+
+class _Gaps:
+    """Tracks whether a session lacks messages that an earlier attempt has written to it."""
+
+    def __init__(self, ctx: Context, session: Session, log: StateLog) -> None:
+        self._ctx = ctx
+        self._id = ""
+        with contextlib.suppress(AttributeError, ValueError):  # OpenAI's own session has no id before its first request.
+            self._id = session.session_id
+        self._memory = _Memory.of(session)
+        self._log = log
+
+    async def note_write_in_step(self, write_id: str) -> None:
+        """Records a write to a session in memory that a replay skips together with its step."""
+        reason = "a tool or another step has written to a session in memory, and a replay skips that step"
+        caution(self._ctx, "change_lost", f"{reason}. {_ADVICE}")
+        self._log.append({"session": self._id, "write": write_id})
+        await self._log.save()
+
+    def note_missing_messages(self) -> None:
+        self._log.shared[self._id] = True
+        message = f"the run's session lacks earlier messages in the replay. {_ADVICE}"
+        if self._memory is None:
+            # A later step of the task may have deleted the stored conversation.
+            caution(self._ctx, "change_lost", message)
+        else:
+            self._ctx.warn_of_lost_state(message)
+
+    def refusing(self, read: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+        """Returns a function that ends the attempt instead of reading an incomplete session. A recorded read never calls it."""
+
+        @functools.wraps(read)
+        async def checked(*arguments: Any, **keywords: Any) -> Any:
+            if self._id in self._log.shared or self._lacks_write_of_step():
+                reason = f"the session {self._id!r} lacks messages that the task wrote before it was replayed"
+                remedy = f"{_ADVICE} Give each new conversation its own id. Then submit the task again."
+                raise end_attempt(self._ctx, TaskFailed("change_lost", f"{reason}. {remedy}", retryable=False))
+            return await read(*arguments, **keywords)
+
+        return checked
+
+    def _lacks_write_of_step(self) -> bool:
+        write_ids = {entry["write"] for entry in self._log.earlier if entry["session"] == self._id}
+        return self._memory is not None and not write_ids <= self._memory.writes
 
 
 class _Write:
@@ -109,13 +160,14 @@ class _Write:
                     record["items"] = compacted
             return record
 
-    async def finish(self, record: Any) -> Any:
+    async def finish(self, record: Any, gaps: _Gaps) -> Any:
         if not isinstance(record, dict) or "before" not in record:  # An earlier release has recorded only the result.
             record = {"before": None, "result": record}
-        if self._memory is not None and self._ctx.step_position is not None:
-            self._warn("a tool or another step has written to a session in memory, and a replay skips that step")
         if not self._has_run and not await self._restore(record):
-            self._warn("the run's session lacks earlier messages in the replay")
+            gaps.note_missing_messages()
+        is_in_step = self._ctx.step_position is not None
+        if self._memory is not None and is_in_step and "id" in record:
+            await gaps.note_write_in_step(record["id"])
         return record["result"]
 
     async def _restore(self, record: dict[str, Any]) -> bool:
@@ -136,10 +188,6 @@ class _Write:
         for name in record.get("fields", {}).keys() & _COMPACTION_FIELDS:
             setattr(self._session, name, record["fields"][name])
         return is_whole
-
-    def _warn(self, reason: str) -> None:
-        advice = "Use a session that all agents share, or a SQLiteSession in memory that the task uses only outside steps."
-        self._ctx.warn_of_lost_state(f"{reason}. {advice}")
 
 
 def _digest(items: list[Any]) -> str:
