@@ -17,6 +17,7 @@ from pydantic_ai.messages import ModelMessagesTypeAdapter, ModelRequest, UserPro
 
 import taskquorum
 from taskquorum import TaskFailed
+from taskquorum.integrations.chat.memory import MAY_HAVE_HAPPENED
 from taskquorum.integrations.langchain import DurableMiddleware, durable
 from taskquorum.integrations.openai_agents import TaskSession
 from taskquorum.integrations.pydantic_ai import SessionHistory, TaskquorumDurability
@@ -437,6 +438,162 @@ def test_a_turn_can_remove_a_refused_message_from_a_task_session(provider):
     provider.refuse(400)
     assert TaskEnvironment(session=session).run(turn, "Too long")["content"] == "Too long"
     assert session.items == []
+
+
+class Shop:
+    """An agent of the Agents SDK whose first response calls `pay` and then `ship`. The latter waits for the payment."""
+
+    def __init__(self, provider, is_streamed, *, agent_options=None, pay_options=None, ship_options=None):
+        provider.has_unique_call_ids = True
+        provider.script = lambda _: Reply("Wait.", [("pay", {}), ("ship", {})]) if len(provider.requests) == 1 else Reply(TEXT)
+        self.provider = provider
+        self.is_streamed = is_streamed
+        self.session = MemorySession()
+        self.has_paid = asyncio.Event()
+        self.interrupt = lambda: self.task.cancel()
+        shop = self
+
+        class Payments(agents.AgentHooks):
+            async def on_tool_end(self, *_):
+                shop.has_paid.set()
+
+        @agents.function_tool(**pay_options or {})
+        async def pay() -> str:
+            return "Paid."
+
+        @agents.function_tool(**ship_options or {})
+        async def ship() -> str:
+            await self.has_paid.wait()
+            self.interrupt()
+            await asyncio.wait_for(asyncio.Event().wait(), 10)
+
+        self.agent = agents.Agent("shop", model="gpt-4o", tools=[pay, ship], hooks=Payments(), **agent_options or {})
+
+    async def turn(self, ctx, text):
+        with contextlib.suppress(asyncio.CancelledError, TaskFailed):
+            if not self.is_streamed:
+                await agents.Runner.run(self.agent, text, session=TaskSession(40))
+                return
+            self.result = agents.Runner.run_streamed(self.agent, text, session=TaskSession(40))
+            async for _ in self.result.stream_events():
+                pass
+
+    def say(self, text, answers=None, **options):
+        self.task = TaskEnvironment(session=self.session, answers=answers or {})
+        self.task.run(self.turn, text, **options)
+
+    def remembered_results(self):
+        """Returns each call that the model gets in the next turn, with its result."""
+        self.say("Well?")
+        items = messages_of(self.provider.requests[-1])
+        assert [item["content"] for item in items if item.get("role") == "user"] == ["Buy", "Well?"]
+        stored = [(item["type"], item["call_id"]) for item in self.session.items if "call_id" in item]
+        assert len(stored) == len(set(stored))
+        tools = {item["call_id"]: item["name"] for item in items if item.get("type") == "function_call"}
+        return {tools[item["call_id"]]: item["output"] for item in items if item.get("type") == "function_call_output"}
+
+
+def fail_to_ship():
+    raise TaskFailed("no_address", "the customer has no address", retryable=False)
+
+
+both_kinds = pytest.mark.parametrize("is_streamed", [False, True])
+
+
+@both_kinds
+@pytest.mark.parametrize("ending", ["stop", "error"])
+def test_a_task_session_keeps_the_calls_of_a_run_that_ends_early(provider, is_streamed, ending):
+    shop = Shop(provider, is_streamed)
+    if ending == "error":
+        shop.interrupt = fail_to_ship
+    shop.say("Buy")
+    assert shop.remembered_results() == {"pay": "Paid.", "ship": MAY_HAVE_HAPPENED}
+
+
+@both_kinds
+def test_a_replay_keeps_the_same_calls_of_a_failed_run(provider, is_streamed):
+    shop = Shop(provider, is_streamed)
+    shop.interrupt = fail_to_ship
+
+    async def turn(ctx, _):
+        for text in ("Buy", "Well?"):
+            await shop.turn(ctx, text)
+        await ctx.sleep(60)
+
+    task = TaskEnvironment(session=shop.session)
+    task.run(turn)
+    assert [item["output"] for item in shop.session.items if "output" in item] == ["Paid.", MAY_HAVE_HAPPENED]
+    assert (len(provider.requests), task.warnings) == (2, [])
+
+
+@both_kinds
+def test_a_task_session_keeps_a_call_that_has_finished_just_before_a_stop(provider, is_streamed):
+    shop = Shop(provider, is_streamed)
+    shop.interrupt = lambda: None
+    shop.say("Buy", cancel_after="shop.tool.pay")
+    assert shop.remembered_results()["pay"] == "Paid."
+
+
+def test_a_task_session_keeps_the_calls_of_a_cancelled_stream(provider):
+    shop = Shop(provider, is_streamed=True)
+    shop.interrupt = lambda: shop.result.cancel()
+    shop.say("Buy")
+    assert shop.remembered_results() == {"pay": "Paid.", "ship": MAY_HAVE_HAPPENED}
+
+
+def test_a_task_session_keeps_a_call_if_the_reader_cancels_and_leaves_its_loop(provider):
+    shop = Shop(provider, is_streamed=True)
+    shop.interrupt = lambda: None
+
+    async def turn(ctx, text):
+        result = agents.Runner.run_streamed(shop.agent, text, session=TaskSession(40))
+        async for event in result.stream_events():
+            if event.type == "raw_response_event" and event.data.type == "response.completed":
+                await asyncio.wait_for(shop.has_paid.wait(), 10)
+                result.cancel()
+                break
+
+    TaskEnvironment(session=shop.session).run(turn, "Buy")
+    assert shop.remembered_results()["pay"] == "Paid."
+
+
+@both_kinds
+@pytest.mark.parametrize("has_output_guardrail", [False, True])
+@pytest.mark.parametrize("is_approved", [False, True])
+def test_a_task_session_keeps_a_call_beside_an_approval(provider, is_streamed, has_output_guardrail, is_approved):
+    guardrail = agents.output_guardrail(lambda *_: agents.GuardrailFunctionOutput(None, tripwire_triggered=False))
+    options = {"output_guardrails": [guardrail], "tool_use_behavior": "stop_on_first_tool"} if has_output_guardrail else {}
+    shop = Shop(provider, is_streamed, agent_options=options, ship_options={"needs_approval": True})
+    if is_approved:
+        shop.say("Buy", answers={"approve ship": True})
+        assert shop.remembered_results() == {"pay": "Paid.", "ship": MAY_HAVE_HAPPENED}
+    else:
+        shop.say("Buy", cancel_after="approve ship")
+        assert shop.remembered_results() == {"pay": "Paid."}
+
+
+@both_kinds
+def test_a_task_session_does_not_keep_a_result_that_a_tools_guardrail_rejects(provider, is_streamed):
+    guardrail = agents.tool_output_guardrail(lambda _: agents.ToolGuardrailFunctionOutput.reject_content("Hidden."))
+    shop = Shop(provider, is_streamed, pay_options={"tool_output_guardrails": [guardrail]})
+    shop.say("Buy")
+    assert shop.remembered_results()["pay"] == "The call has completed, but its result is not available."
+
+
+@both_kinds
+def test_a_task_session_does_not_keep_a_final_result_that_a_guardrail_rejects(provider, is_streamed):
+    guardrail = agents.output_guardrail(lambda _, __, output: agents.GuardrailFunctionOutput(None, output == "Paid."))
+    shop = Shop(
+        provider, is_streamed, agent_options={"output_guardrails": [guardrail], "tool_use_behavior": "stop_on_first_tool"}
+    )
+    provider.script = lambda _: Reply("", [("pay", {})]) if len(provider.requests) == 1 else Reply(TEXT)
+
+    async def turn(ctx, text):
+        with pytest.raises(agents.OutputGuardrailTripwireTriggered):
+            await shop.turn(ctx, text)
+
+    TaskEnvironment(session=shop.session).run(turn, "Buy")
+    assert shop.remembered_results()["pay"] != "Paid."
 
 
 def mask(messages):

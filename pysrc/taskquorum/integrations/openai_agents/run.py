@@ -10,7 +10,6 @@ from typing import Any, cast
 from agents import (
     Agent,
     Handoff,
-    ItemHelpers,
     Model,
     ModelProvider,
     RunConfig,
@@ -28,13 +27,12 @@ from agents import (
 from agents.run import RunOptions
 
 from taskquorum import Context
-from taskquorum.agent.for_adapters import appended_count, is_stopped
 from taskquorum.integrations.agent_runs import begin_run, is_approved
 from taskquorum.integrations.models import ModelCalls
 from taskquorum.integrations.openai_agents.model import recorded_model
 from taskquorum.integrations.openai_agents.reader import Reader
 from taskquorum.integrations.openai_agents.sessions import RecordedSession
-from taskquorum.integrations.openai_agents.task_session import TaskSession
+from taskquorum.integrations.openai_agents.task_session import is_task_session
 from taskquorum.integrations.openai_agents.tools import recorded_tool, unrecorded_tool
 
 _ORIGINAL = "_taskquorum_original"
@@ -89,19 +87,11 @@ class DurableRun:
         context = context.context if isinstance(context, RunContextWrapper) else context
         # `run_streamed` is not async and cannot await the run's id. The id is therefore a future, which each step awaits.
         self.id = asyncio.ensure_future(begin_run(ctx, agent.name, given, context, is_unique=is_streamed))
-        if (session := options.get("session")) is not None and not _is_in_task(session):
+        if (session := options.get("session")) is not None and not is_task_session(session):
             self.options["session"] = cast(Session, RecordedSession(ctx, self.id, session))
-        self._given = given
-        self._appended_count = appended_count(ctx)
-        self._checks_input = bool(agent.input_guardrails or config.input_guardrails or config.session_input_callback)
 
-    async def keep_stopped_input(self) -> None:
-        """Adds the input to a `TaskSession` if a stop has come before the SDK did so, unless the program has yet to check it."""
-        session = self.options.get("session")
-        if session is None or not _is_in_task(session) or self._checks_input:
-            return
-        if is_stopped(self._ctx) and appended_count(self._ctx) == self._appended_count:
-            await session.add_items(ItemHelpers.input_to_new_input_list(self._given))
+    async def end_early(self) -> None:
+        """Stores the run's unfinished work after a stop, an error or `cancel()`. Only a run with a `TaskSession` has any."""
 
     @property
     def options_to_resume(self) -> RunOptions[Any]:
@@ -128,7 +118,10 @@ class DurableRun:
     def _tool(self, tool: Tool, agent_name: str) -> Tool:
         if tool.name in self._calls.unrecorded_tools:
             return unrecorded_tool(self._ctx, tool)
-        return recorded_tool(self._ctx, tool, agent_name, self._key)
+        return recorded_tool(self._ctx, tool, agent_name, self._key, self._note_output)
+
+    def _note_output(self, tool: Tool, call_id: str, output: Any) -> None:
+        """Gets a tool's output before its step is recorded. After a stop at that moment, the step's caller never gets it."""
 
     def model(self, model: Model) -> Model:
         """Returns a copy of the model whose calls are steps of this run."""
@@ -180,17 +173,6 @@ class _Provider(ModelProvider):
 
     def get_model(self, model_name: str | None) -> Model:
         return self._run.model(self._provider.get_model(model_name))
-
-
-def _is_in_task(session: Any) -> bool:
-    """Returns whether the session is a `TaskSession`, possibly wrapped.
-
-    Writes to a `TaskSession` stay in memory until the turn completes. A replay must repeat them, so they are not recorded as
-    steps.
-    """
-    while hasattr(session, "underlying_session"):
-        session = session.underlying_session
-    return isinstance(session, TaskSession)
 
 
 def _original(value: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Unpack, cast
 
@@ -11,10 +12,13 @@ from agents import Agent, RunResult, RunResultStreaming, RunState, StreamEvent, 
 from agents.run import AgentRunner, RunOptions, get_default_agent_runner, set_default_agent_runner
 
 from taskquorum import current_or_none
+from taskquorum.agent.for_adapters import running_loop
 from taskquorum.integrations.agent_runs import stops_run
 from taskquorum.integrations.models import ModelCalls, ModelOptions
 from taskquorum.integrations.openai_agents.reader import Mode
 from taskquorum.integrations.openai_agents.run import DurableRun
+from taskquorum.integrations.openai_agents.session_run import SessionRun
+from taskquorum.integrations.openai_agents.task_session import is_task_session
 
 Input = str | list[TResponseInputItem] | RunState[Any]
 
@@ -43,7 +47,7 @@ class DurableRunner(AgentRunner):
     async def run(self, starting_agent: Agent[Any], input: Input, **kwargs: Unpack[RunOptions[Any]]) -> RunResult:
         if (ctx := current_or_none()) is None:
             return await self.plain.run(starting_agent, input, **kwargs)
-        run = DurableRun(ctx, self.calls, starting_agent, _new_input(input), kwargs)
+        run = _run_class(kwargs)(ctx, self.calls, starting_agent, _new_input(input), kwargs)
         async with _finishing(run):
             await run.id
             result = await self.plain.run(run.agent, input, **run.options)
@@ -54,7 +58,7 @@ class DurableRunner(AgentRunner):
     def run_streamed(self, starting_agent: Agent[Any], input: Input, **kwargs: Unpack[RunOptions[Any]]) -> RunResultStreaming:
         if (ctx := current_or_none()) is None:
             return self.plain.run_streamed(starting_agent, input, **kwargs)
-        run = DurableRun(ctx, self.calls, starting_agent, _new_input(input), kwargs, is_streamed=True)
+        run = _run_class(kwargs)(ctx, self.calls, starting_agent, _new_input(input), kwargs, is_streamed=True)
         return self.stream(run, input)
 
     def stream(self, run: DurableRun, input: Input) -> RunResultStreaming:
@@ -72,6 +76,9 @@ class _StreamedRun:
         self._run = run
         self._reader = run.reader
         self._reader.result = first
+        self._context = contextvars.copy_context()
+        """The context in which the run began. A tool may cancel the run, but its step cannot change the session."""
+        self._ending: asyncio.Task[None] | None = None
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[RunResultStreaming]:  # type: ignore[override]
@@ -85,6 +92,9 @@ class _StreamedRun:
 
     def cancel(self, mode: Mode = "immediate") -> None:
         self._reader.cancel(mode)
+        if mode == "immediate" and self._ending is None and running_loop() is not None:
+            # Start at once, because the caller may leave its loop and return without another await.
+            self._ending = asyncio.create_task(self._run.end_early(), context=self._context, eager_start=True)
 
     async def stream_events(self) -> AsyncIterator[StreamEvent]:
         run = self._run
@@ -96,6 +106,8 @@ class _StreamedRun:
                         with reader.receiving(event):
                             yield event
                 await reader.flush()
+                if reader.is_cancelled:
+                    await (self._ending or run.end_early())
                 if reader.is_cancelled or not reader.result.interruptions:
                     return
                 state = await run.decide(reader.result)
@@ -106,18 +118,20 @@ class _StreamedRun:
 async def _finishing(run: DurableRun) -> AsyncIterator[None]:
     try:
         yield
-    except UserError as error:
+    except (Exception, asyncio.CancelledError) as error:
+        await run.end_early()
         # The Agents SDK wraps a tool's error in `UserError`. Raise the original error, or the task would lose its error code and
         # be retried.
-        if error.__cause__ is not None and stops_run(error.__cause__):
+        if isinstance(error, UserError) and error.__cause__ is not None and stops_run(error.__cause__):
             raise error.__cause__ from error.__cause__.__cause__
-        raise
-    except asyncio.CancelledError:
-        await run.keep_stopped_input()
         raise
     finally:
         if run.own_provider is not None:
             await run.own_provider.aclose()
+
+
+def _run_class(options: RunOptions[Any]) -> type[DurableRun]:
+    return SessionRun if is_task_session(options.get("session")) else DurableRun
 
 
 def _new_input(given: Input) -> str | list[TResponseInputItem]:

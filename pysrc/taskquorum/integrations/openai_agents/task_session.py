@@ -64,6 +64,17 @@ class TaskSession:
         current().session.keep(0)
 
 
+def is_task_session(session: Any) -> bool:
+    """Returns whether the session is a `TaskSession`, possibly wrapped.
+
+    Writes to a `TaskSession` stay in memory until the turn completes. A replay must repeat them, so they are not recorded as
+    steps.
+    """
+    while hasattr(session, "underlying_session"):
+        session = session.underlying_session
+    return isinstance(session, TaskSession)
+
+
 def _is_prompt(item: Any) -> bool:
     return isinstance(item, dict) and item.get("role") == "user"
 
