@@ -14,6 +14,7 @@ from taskquorum.client.large_graphs import whole_task
 from taskquorum.client.task import MaxCost, max_cost_to_wire
 from taskquorum.common import session_ranges
 from taskquorum.common.blob import OffloadedValue
+from taskquorum.common.display_notes import REDACTED, REPLAY_SCOPES, STEP_NOTES, for_display
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import TooLargeError, decode, encode
 from taskquorum.common.offloading import BlobAccess, blobs_in, load, offload, offload_member
@@ -23,7 +24,7 @@ from taskquorum.common.session_items import read_items
 from taskquorum.common.task_history import BLOB_BYTES_MAX, TaskHistory
 from taskquorum.common.urls import segment, state_path
 from taskquorum.common.wrapped_floats import encode_wrapped
-from taskquorum.errors import GoneError, NotFoundError, ProblemError
+from taskquorum.errors import ForbiddenError, GoneError, NotFoundError, ProblemError
 
 _READS_MAX: Final = 3
 """How often a history is read again because the task has changed in the meantime."""
@@ -155,7 +156,8 @@ class StepCalls(ClientBase):
     async def steps(self, task_id: str) -> Sequence[responses.StepShown]:
         """Returns a task's recorded steps in order, each with its `name`, `status`, and `result` or `error`.
 
-        A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded.
+        A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded. The notes that only
+        a replay needs are left out, because they include digests of the step's inputs. `history` returns them.
 
         Raises:
             NotFoundError: The task does not exist.
@@ -165,6 +167,8 @@ class StepCalls(ClientBase):
         for item in items:
             if (key := item.get("notes", {}).get("input_key")) in inputs:
                 item["notes"]["input"] = inputs[key]
+            if "notes" in item:
+                item["notes"] = for_display(item["notes"], STEP_NOTES)
         return [cast("responses.StepShown", item) for item in items if not is_input_row(item)]
 
     async def _journal(self, task_id: str) -> dict[str, Any]:
@@ -184,6 +188,7 @@ class StepCalls(ClientBase):
         its steps depend on, and up to 128 MiB of the blobs that these values refer to.
 
         Raises:
+            ForbiddenError: The token has none of the scopes `submit`, `work` and `admin`.
             NotFoundError: The task does not exist.
         """
         task = await self._task(task_id)
@@ -191,6 +196,13 @@ class StepCalls(ClientBase):
             journal, before, task = await self._journal(task_id), task, await self._task(task_id, include="events")
             if task["revision"] == before["revision"]:
                 break
+        if journal.get(REDACTED):
+            raise ForbiddenError(
+                f"the token lacks the scope {' or '.join(REPLAY_SCOPES)}, which is needed to export, replay or rerun a task. "
+                "Use a token that has one of these scopes, or a file that `taskquorum history` has written with such a token",
+                code="missing_scope",
+                scopes=list(REPLAY_SCOPES),
+            )
         inputs: dict[str, Any] = {}
         for dependency in task["dependencies"]:
             inputs[dependency] = None

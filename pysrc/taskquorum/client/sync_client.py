@@ -457,7 +457,8 @@ class Client(SyncBase):
     def steps(self, task_id: str) -> Sequence[responses.StepShown]:
         """Returns a task's recorded steps in order, each with its `name`, `status`, and `result` or `error`.
 
-        A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded.
+        A step's `notes` have its timing, retries, model and tokens, and its `input` if that was recorded. The notes that only
+        a replay needs are left out, because they include digests of the step's inputs. `history` returns them.
 
         Raises:
             NotFoundError: The task does not exist.
@@ -471,6 +472,7 @@ class Client(SyncBase):
         its steps depend on, and up to 128 MiB of the blobs that these values refer to.
 
         Raises:
+            ForbiddenError: The token has none of the scopes `submit`, `work` and `admin`.
             NotFoundError: The task does not exist.
         """
         return self._run(self.aio.history(task_id))

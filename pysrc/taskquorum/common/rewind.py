@@ -118,11 +118,12 @@ def replaceable(rows: Rows) -> set[EntryId]:
     return {
         entry
         for entry, row in rows.items()
-        if entry not in done and row.get("kind") in ("step", "effect") and not is_input_row(row) and not _is_state_log(row)
+        if entry not in done and row.get("kind") in ("step", "effect") and not is_input_row(row) and not is_state_log(row)
     }
 
 
-def _is_state_log(row: Mapping[str, Any]) -> bool:
+def is_state_log(row: Mapping[str, Any]) -> bool:
+    """Returns whether the row holds a framework's own state, which `ctx.state_log` has saved."""
     return set(row.get("notes", ())) == {"optional", "unordered"}
 
 

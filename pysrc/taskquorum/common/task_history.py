@@ -15,6 +15,7 @@ from typing import Any, Final
 import orjson
 
 from taskquorum.common.blob import MEMBER_BYTES, revived
+from taskquorum.common.display_notes import REDACTED, REPLAY_SCOPES
 from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.json_values import decode, encode
 
@@ -121,6 +122,9 @@ class TaskHistory:
         _check(whole, "", {"task": (dict,), "journal": (dict,), "blob_member": (str,)}, dict.fromkeys(_PARTS, (dict,)))
         _check(whole["task"], "/task", dict.fromkeys(("id", "task_type", "status"), (str,)), {"attempts": _NUMBER})
         _check(whole["journal"], "/journal", {"items": (list,), "cluster_us": _NUMBER}, {"notes": (dict,), "generation": _NUMBER})
+        if whole["journal"].get(REDACTED):  # The SDK of release 0.8.0 exports such a journal without an error.
+            scopes = " or ".join(REPLAY_SCOPES)
+            raise ValueError(f"it lacks the notes that a replay needs, because it was exported without the scope {scopes}")
         _check_rows(whole["journal"]["items"])
         _check(whole, "", {}, {"missing": (list,)})
         names = ("task", "journal", "inputs", "keys", "session_items")

@@ -15,7 +15,7 @@ from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import bounded
-from taskquorum_server.features.steps import records
+from taskquorum_server.features.steps import records, redaction
 from taskquorum_server.features.steps.quota_waits import QuotaWaits
 from taskquorum_server.features.steps.schema import (
     AwaitBody,
@@ -60,6 +60,13 @@ _AWAITED: Final = AppliedFields(
 def listing(call: Call) -> None:
     """Lists a task's steps in the order in which they were recorded, with at most 8 MiB per page."""
     raw = uuid_bytes(call.task_id())
+    may_replay = redaction.may_replay(call.principal)
+
+    def read() -> tuple[int, bytes | None]:
+        revision, page = call.state.task_steps(raw, call.query.get("after", 0))
+        if may_replay or page is None:
+            return revision, page
+        return revision, redaction.redacted(page)
 
     def show(found: tuple[int, bytes | None]) -> None:
         revision, page = found
@@ -67,7 +74,7 @@ def listing(call: Call) -> None:
             raise unknown_task()
         call.json(page, revision)
 
-    call.read(lambda: reads.run(call, lambda: call.state.task_steps(raw, call.query.get("after", 0)), show))
+    call.read(lambda: reads.run(call, read, show))
 
 
 def _changed(outcome: Outcome) -> StepsChanged:
