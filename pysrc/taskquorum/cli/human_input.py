@@ -54,7 +54,8 @@ def inbox(
     rows = []
     for item in questions:
         asked = item["question"]
-        rows.append([item["task_id"], item["task_type"], asked["id"], asked["asked_at"], asked["prompt"], asked["schema"]])
+        prompt = f"{asked['prompt']} {asked['change']}" if "change" in asked else asked["prompt"]
+        rows.append([item["task_id"], item["task_type"], asked["id"], asked["asked_at"], prompt, asked["schema"]])
     for budget in budgets:
         request = budget["question"]
         missing = amounts_text({request["unit"]: request["missing"]}, budget.get("currency"))

@@ -18,6 +18,7 @@ def step_name(step: Mapping[str, Any]) -> str:
 def question_text(question: Mapping[str, Any]) -> str:
     """Returns the prompt or the awaited signal, followed by the answer's schema and the deadline if there are any."""
     parts = [question.get("prompt") or (f"signal {question['signal']}" if question.get("signal") else question.get("name"))]
+    parts.append(question.get("change"))
     if question.get("schema") is not None:
         parts.append(f"(schema {json_text(question['schema'])})")
     if question.get("deadline"):

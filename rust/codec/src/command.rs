@@ -286,11 +286,14 @@ impl Body {
     /// that is newer than the floor must be declared here, because the previous release would stop at the command or ignore the
     /// field.
     pub fn machine_version(&self) -> u32 {
-        MACHINE_VERSION_FLOOR
+        match self {
+            Self::Expand(expand) if !expand.effects_in_doubt.is_empty() => crate::SAFE_DEFAULTS_VERSION,
+            _ => MACHINE_VERSION_FLOOR,
+        }
     }
 
     /// Removes the optional fields that the given machine version does not support, so that newer agents and schedulers keep
-    /// working during a rolling upgrade. The floor supports all fields that exist.
+    /// working during a rolling upgrade. No field that is newer than the floor is optional.
     pub fn adapt_to(&mut self, _machine_version: u32) {}
 
     /// Returns the command's name as used in logs, metrics and `/cluster/raft-log`.

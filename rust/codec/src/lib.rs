@@ -31,3 +31,5 @@ pub use prost::Message;
 /// The machine version of the previous release. This release reads the data of every older version, but it connects to no peer
 /// that lacks the floor, and proposes no command until the cluster has reached it (invariants.md: version-gates-apply).
 pub const MACHINE_VERSION_FLOOR: u32 = 14;
+/// The machine version of release 0.9.0. The crate `machine` lists what it changes.
+pub const SAFE_DEFAULTS_VERSION: u32 = 15;

@@ -24,11 +24,13 @@ class EffectInDoubt(Struct):
     """The name and key of an effect that may already have happened. A missing field matches every name or every key.
 
     `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
+    `key_marks` narrows it to the keys whose CRC-32, as zlib computes it from their UTF-8, is in the list.
     """
 
     name: str | UnsetType = UNSET
     key: str | UnsetType = UNSET
     digest: str | UnsetType = UNSET
+    key_marks: list[int] | UnsetType = UNSET
 
 
 class Assignment(Struct):

@@ -18,6 +18,8 @@ class Question(Struct):
     asked_at: datetime
     deadline: datetime | None
     otherwise: Any = UNSET
+    change: str | UnsetType = UNSET
+    """A sentence that says what has changed since an earlier question of the task. Show it with the prompt."""
     id: int | UnsetType = UNSET
     """The question's id, which is unique within the task. It is absent only in `waits_for`, for a question asked through
     `/suspend`.

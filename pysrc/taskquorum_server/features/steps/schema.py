@@ -13,7 +13,7 @@ from taskquorum_server.features.conflicts.schema import ReadRevisions
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
 from taskquorum_server.features.tasks.answers import TaskWarning
-from taskquorum_server.features.tasks.schema import StepNumber, TaskSubmit
+from taskquorum_server.features.tasks.schema import KeptEffectsInDoubt, StepNumber, TaskSubmit
 from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Moment, Name, Text, Uuid, json_null
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
@@ -143,16 +143,6 @@ class BeginBody(Struct, forbid_unknown_fields=True):
     """
 
 
-class KeptEffectInDoubt(Struct, forbid_unknown_fields=True):
-    """An effect of the caller that a new child may repeat. An empty field matches every effect.
-
-    `digest` stands for the effect's key and inputs. It starts with a prefix that names the SDK, such as `py:`.
-    """
-
-    name: StepKey = ""
-    digest: Annotated[str, Meta(max_length=64)] = ""
-
-
 class CallFields(EntryFields, kw_only=True):
     """The fields of the step that awaits a child task or a graph."""
 
@@ -163,9 +153,9 @@ class CallFields(EntryFields, kw_only=True):
     """True if an earlier attempt may already have started a child for this call. The new child then treats the effects of earlier
     children as possibly done.
     """
-    effects_in_doubt: Annotated[list[KeptEffectInDoubt], Meta(max_length=32)] = []
+    effects_in_doubt: KeptEffectsInDoubt = []
     """The effects that a retry or fork has kept, and that the function has not called again. They are in doubt for the new child
-    and its descendants. Send this field only if the task's steps have `rewound_after`.
+    and its descendants.
     """
 
 
@@ -357,6 +347,8 @@ class StepPage(Struct):
     items: list[StepShown]
     next_after: int | None
     warnings: list[TaskWarning] | UnsetType = UNSET
+    redacted: bool | UnsetType = UNSET
+    """True if the data for replays is left out, because the token has none of the scopes `submit`, `work` and `admin`."""
     replacement: Any = UNSET
     """On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it."""
     version: str | UnsetType = UNSET

@@ -550,6 +550,7 @@ def expand(body: ExpandBody, task_id: str, key: str, estimator: CostEstimator) -
     command = cmd.Expand(
         task_id, body.epoch, body.agent_id, _children(graph), join=_added_join(body.join, graph), idempotency_key=key
     )
+    command.effects_in_doubt = [cmd.EffectInDoubt(name=kept.name, digest=kept.digest) for kept in body.effects_in_doubt]
     return Submit(command, task_id, graph.children(), "", estimator.tenant, graph=graph)
 
 

@@ -216,6 +216,19 @@ class DagSubmit(Struct, forbid_unknown_fields=True):
     """The faults that the sender has found in a model's plan. A graph that has any is refused with them."""
 
 
+class KeptEffectInDoubt(Struct, forbid_unknown_fields=True):
+    """An effect of the caller that a new child may repeat. An empty field matches every effect.
+
+    `digest` stands for the effect's key and inputs. It starts with a prefix that names the SDK, such as `py:`.
+    """
+
+    name: Annotated[str, Meta(max_length=255)] = ""
+    digest: Annotated[str, Meta(max_length=64)] = ""
+
+
+KeptEffectsInDoubt = Annotated[list[KeptEffectInDoubt], Meta(max_length=32)]
+
+
 class ExpandBody(Struct, forbid_unknown_fields=True):
     """Children to add to the task that the attempt (`agent_id`, `epoch`) is running. They are accepted or rejected together.
 
@@ -228,6 +241,8 @@ class ExpandBody(Struct, forbid_unknown_fields=True):
     tasks: Annotated[list[TaskSubmit], Meta(max_length=DAG_TASKS_MAX)]
     join: Join | UnsetType = UNSET
     consumes: Artefacts = []
+    effects_in_doubt: KeptEffectsInDoubt = []
+    """The effects that a retry or fork has kept, and that the function has not called again. The children need a decision."""
 
 
 class HasTasks(Struct):

@@ -273,6 +273,11 @@ class DrainNode(Command):
     deadline_ms: int = 0
 
 
+class EffectInDoubt(Part):
+    name: str = ""
+    digest: str = ""
+
+
 class Expand(Command):
     NAME = "expand"
     task_id: str
@@ -282,6 +287,7 @@ class Expand(Command):
     join: Join | None = None
     idempotency_key: str = ""
     body_hash: str = ""
+    effects_in_doubt: Sequence[EffectInDoubt] = []
 
 
 class Plan(Command):
@@ -588,11 +594,6 @@ class StepId(Part):
     name: str
     key: str = ""
     n: int = 0
-
-
-class EffectInDoubt(Part):
-    name: str = ""
-    digest: str = ""
 
 
 class Entry(Part):

@@ -4,6 +4,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::agent::Complete;
+use super::journal::EffectInDoubt;
 use super::task::{Join, TaskSpec};
 use crate::json;
 
@@ -33,6 +34,9 @@ pub struct Expand {
     #[prost(bytes = "vec", tag = "7")]
     #[serde(deserialize_with = "json::hex")]
     pub body_hash: Vec<u8>,
+    /// The task's own kept effects, which need a decision in the children. Added in machine version 15.
+    #[prost(message, repeated, tag = "8")]
+    pub effects_in_doubt: Vec<EffectInDoubt>,
 }
 
 /// Completes a planning task, which is a task whose result is a graph of further tasks. In the same atomic step, those tasks

@@ -57,4 +57,8 @@ pub struct EffectName {
     /// An SDK's digest of the effect's key and inputs, or `None` to match any. Always `None` before machine version 14.
     #[prost(string, optional, tag = "3")]
     pub digest: Option<String>,
+    /// If this list is not empty, the member matches only the keys whose CRC-32 it holds, in ascending order. `key` and `digest`
+    /// are then `None`. Always empty before machine version 15.
+    #[prost(fixed32, repeated, tag = "4")]
+    pub key_marks: Vec<u32>,
 }

@@ -44,6 +44,13 @@ pub struct Dialogue {
     /// The names of the signals that the task no longer accepts.
     #[prost(string, repeated, tag = "13")]
     pub closed_signals: Vec<String>,
+    /// A sentence that says what has last changed after a question was asked. Later questions show it. Added in machine version
+    /// 15, like the next field.
+    #[prost(string, tag = "14")]
+    pub change: String,
+    /// Number of times that a changed key has cost the task an answer, since the last manual retry or `ForgetSteps`.
+    #[prost(uint32, tag = "15")]
+    pub times_outdated: u32,
 }
 
 impl Dialogue {

@@ -122,6 +122,9 @@ pub struct AskedQuestion {
     /// True if the answer was a signal sent to the whole tenant. Always false before machine version 11.
     #[prost(bool, tag = "6")]
     pub took_broadcast: bool,
+    /// The value of [`super::Dialogue::change`] when the question was asked. Always empty before machine version 15.
+    #[prost(string, tag = "7")]
+    pub change: String,
 }
 
 /// Maps a step's id to its current number and state. Stored under [`super::key::step_index`].

@@ -1,6 +1,6 @@
 //! Tests the machine version that each command requires, and the fields that may be dropped for the previous release.
 
-use codec::MACHINE_VERSION_FLOOR;
+use codec::{MACHINE_VERSION_FLOOR, SAFE_DEFAULTS_VERSION};
 
 use crate::common;
 
@@ -14,4 +14,12 @@ fn the_commands_of_the_previous_release_need_only_the_floor() {
         assert_eq!(body, whole);
         assert_eq!(body.machine_version(), MACHINE_VERSION_FLOOR, "{}", body.name());
     }
+}
+
+/// A node that ignored the field would let the children repeat those effects.
+#[test]
+fn an_expansion_with_effects_in_doubt_waits_for_the_upgrade() {
+    let mut body = common::safe_defaults::expansion_with_doubts();
+    body.adapt_to(MACHINE_VERSION_FLOOR);
+    assert_eq!(body.machine_version(), SAFE_DEFAULTS_VERSION);
 }

@@ -210,6 +210,7 @@ fn graphs() -> Vec<Body> {
             join: Some(Join { policy: JoinPolicy::Any as i32, count: 0 }),
             idempotency_key: text("key"),
             body_hash: id(9),
+            effects_in_doubt: Vec::new(),
         }),
         Body::Plan(Plan {
             complete: Some(Complete { task_id: id(1), epoch: EPOCH, agent_id: text("agent"), ..Complete::default() }),

@@ -40,7 +40,7 @@ pub fn samples() -> Vec<Sample> {
     let units = vec![BudgetUnit { name: text("tokens"), limit: 2, since_revision: 3, ..BudgetUnit::default() }];
     let renewal = Some(Renewal { period: text("day"), timezone: text("UTC"), due_wall_us: 4 });
     let terms = ChildTerms { revision: 5, units, asks: true, renewal, first_each: each() };
-    let paid = EffectSet { names: vec![EffectName { name: text("pay"), key: None, digest: None }], has_all: false };
+    let paid = EffectSet { names: vec![EffectName { name: text("pay"), ..EffectName::default() }], has_all: false };
     let dropped = Some(DroppedChildren { effects: paid, unclaimed: vec![6], has_unclaimable: true, is_forgotten: true });
     let effects = Some(UnlistedEffects { dropped, ..UnlistedEffects::default() }.into());
     let lines = || vec![SplitLine { task_type: text("chat"), model: text("small"), spent: each() }];

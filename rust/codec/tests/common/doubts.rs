@@ -9,7 +9,7 @@ use super::commands::entry;
 use super::sample::*;
 
 pub fn samples() -> Vec<Sample> {
-    let effect = |name, key| EffectName { name: text(name), key, digest: None };
+    let effect = |name, key| EffectName { name: text(name), key, ..EffectName::default() };
     let names = vec![effect("pay", Some(text(""))), effect("send", None)];
     let effects = UnlistedEffects {
         started: EffectSet { names, has_all: false },

@@ -78,7 +78,7 @@ fn lost_claims() -> LostClaimsRow {
 }
 
 pub fn samples() -> Vec<Sample> {
-    let names = vec![EffectName { name: text("pay"), key: None, digest: Some(text("py:1")) }];
+    let names = vec![EffectName { name: text("pay"), digest: Some(text("py:1")), ..EffectName::default() }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
     let steps = Steps { rewound_after: Some(0), ..Steps::default() };
     let wait = LockWait { gives_way: true, enclosing_owners: vec![text("outer")], is_placeholder: true, ..LockWait::default() };

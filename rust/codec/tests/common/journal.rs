@@ -96,7 +96,7 @@ fn step_row() -> StepRow {
         asked_wall_us: 3,
         signal_sequence: 4,
         signal_returned: true,
-        took_broadcast: false,
+        ..AskedQuestion::default()
     };
     StepRow {
         state: StepState::Open as i32,

@@ -15,6 +15,7 @@ pub mod journal;
 mod logs;
 mod peers;
 mod rows;
+pub mod safe_defaults;
 mod sample;
 pub mod steps;
 
@@ -36,6 +37,7 @@ pub fn samples() -> Vec<Sample> {
         constraints::samples(),
         doubts::samples(),
         fleet::samples(),
+        safe_defaults::samples(),
         customers::samples(),
         conversations::samples(),
         log_samples(),

@@ -8,6 +8,7 @@ use crate::admission::conflict_record::party;
 use crate::admission::read_conflicts::{RECORDS_VERSION, verdict};
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::questions::outdated::INPUTS_CHANGED;
 use crate::steps::rewind::Answers;
 
 impl ApplyContext<'_> {
@@ -40,6 +41,7 @@ impl ApplyContext<'_> {
         let (why, undone) = ("the new input counts".to_owned(), vec!["the attempt".to_owned()]);
         self.state.record_conflict(&tenant, ConflictRow { why, undone, ..record })?;
         self.roll_back_steps(id, 0, Answers::Keep)?;
+        self.note_change(id, INPUTS_CHANGED)?;
         match loser_of(rule) {
             Loser::Rollback => self.roll_back(id, "stale_input"),
             Loser::Wait => self.revoke_attempt(id, "stale_input"),

@@ -128,13 +128,16 @@ impl ApplyContext<'_> {
         let conflict = self.record_stale_read(id, stale, decision)?;
         self.roll_back_stale_work(id, stale, answers)?;
         let key = &stale.first.key;
-        match if is_cancelling { Some(Loser::Cancel) } else { verdict(rule) } {
+        let loser = if is_cancelling { Some(Loser::Cancel) } else { verdict(rule) };
+        let endless = self.error_of_endless_question(id, key)?;
+        match loser {
             _ if is_refused => self.fail_attempt(id, stale_read(key, false), None, false)?,
+            Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
+            _ if let Some(error) = endless => self.fail_attempt(id, error, None, false)?,
             // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
             // forever.
             Some(Loser::Rollback) => self.fail_attempt(id, stale_read(key, true), None, false)?,
             Some(Loser::Wait) | None => self.rerun_after_stale_read(id, key)?,
-            Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
         }
         Ok(conflict)
     }
@@ -239,7 +242,8 @@ impl ApplyContext<'_> {
             self.warn(id, "checkpoint_kept", message)?;
         }
         self.warn_about_kept_write(id, from_number.is_some())?;
-        self.roll_back_stale_steps(id, from_number, answers)
+        let has_lost_answer = self.roll_back_stale_steps(id, from_number, answers)?;
+        self.note_changed_key(id, &stale.first, has_lost_answer)
     }
 
     fn warn_about_kept_write(&mut self, id: TaskId, spares_settled: bool) -> ApplyResult {

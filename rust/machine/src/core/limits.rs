@@ -38,8 +38,12 @@ pub const STEP_BYTES_MAX: u64 = 64 << 20;
 pub const STEP_RESULT_BYTES_MAX: usize = 1 << 20;
 /// Maximum size, in bytes, of the metadata that the SDK attaches to one recorded step. `TASK_NOTES_BYTES_MAX` limits the metadata
 /// that it attaches to the task itself.
-pub const ENTRY_NOTES_BYTES_MAX: usize = 2 << 10;
+pub const ENTRY_NOTES_BYTES_MAX: usize = 256 << 10;
 pub const TASK_NOTES_BYTES_MAX: usize = 8 << 10;
+/// The value of `ENTRY_NOTES_BYTES_MAX` before machine version 15.
+pub const OLD_ENTRY_NOTES_BYTES_MAX: usize = 2 << 10;
+/// A task fails when changed keys have cost it an answer this many times.
+pub const TIMES_OUTDATED_MAX: u32 = 3;
 /// Maximum size of the error details that are stored with a failed step, in bytes.
 pub const ERROR_DETAILS_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of distinct warnings per task; later ones are dropped. Messages are truncated to `WARNING_BYTES_MAX`.
@@ -100,6 +104,8 @@ pub const IDLE_SEARCH_US: u64 = 5_000_000;
 /// Maximum size of an `EffectSet`, which lists by name and key the effects that have no journal record. A set that grows larger
 /// drops its keys, and then matches effects by name alone. If it is still too large, it matches every effect.
 pub const EFFECT_SET_BYTES_MAX: usize = 1_024;
+/// Maximum number of keys that the `EffectSet` of an awaited graph keeps as marks, in addition to that size.
+pub const EFFECT_KEY_MARKS_MAX: usize = 4_096;
 /// Maximum number of rows that a retry or fork reads to find the effects of the children that it drops. `DROPPED_BYTES_READ_MAX`
 /// limits their total size. Beyond either limit, the effects of all the task's descendants are in doubt.
 pub const DROPPED_ROWS_READ_MAX: usize = 2_000;

@@ -60,7 +60,11 @@ const CUSTOMERS_VERSION: u32 = 13;
 const FLEET_VERSION: u32 = 14;
 /// First machine version in which `shares.budgets` never counts automatic budgets, and a task that is cancelled between two
 /// attempts can clean up.
-const SAFE_DEFAULTS_VERSION: u32 = 15;
+///
+/// A rollback keeps only the answers that name what they approve, and a retry discards a checkpoint that no longer applies. The
+/// doubts about a dropped child last until it is claimed, those about a failed graph keep their keys, and a step's notes can hold
+/// the changes to its inputs.
+const SAFE_DEFAULTS_VERSION: u32 = codec::SAFE_DEFAULTS_VERSION;
 
 impl Machine {
     pub(crate) fn knows_protected_claims(&self) -> bool {
@@ -144,6 +148,22 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn cleans_up_between_attempts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn asks_again_after_changes(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn discards_outdated_checkpoints(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn keeps_exact_doubts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn allows_large_notes(&self) -> bool {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 

@@ -2,4 +2,5 @@
 
 pub(crate) mod human_input;
 mod mailbox;
+pub(crate) mod outdated;
 pub(crate) mod signals;

@@ -89,7 +89,8 @@ impl ApplyContext<'_> {
                     let kept = command.entries.get(position).map_or(&[][..], |entry| &entry.effects_in_doubt);
                     let mut effects = effects::inherited(self.task(id)?, may_repeat, kept);
                     if command.is_graph {
-                        effects::inherit_from_failed_graphs(self.task(id)?, &mut effects);
+                        let overflow = self.state.overflow_of_graphs();
+                        effects::inherit_from_failed_graphs(self.task(id)?, &mut effects, overflow);
                     }
                     let row = TaskRow { call, body_hash, submit_position, effects, ..inheritance.child(spec) };
                     dropped_children::claim(self.task(id)?, &row);
@@ -120,7 +121,11 @@ impl ApplyContext<'_> {
         if command.steps.len() != specs.len() || ![0, specs.len()].contains(&command.entries.len()) {
             return refuse(Refusal::Invalid, "/tasks", "each call has one step");
         }
-        command.entries.iter().enumerate().try_for_each(|(at, entry)| check_entry(entry, &format!("/calls/{at}")))?;
+        command
+            .entries
+            .iter()
+            .enumerate()
+            .try_for_each(|(at, entry)| check_entry(&self.state, entry, &format!("/calls/{at}")))?;
         if let Some(at) = specs.iter().position(|spec| spec.plans || !spec.dependencies.is_empty()) {
             let detail = "an awaited child has no dependencies: await what it needs, and give it that as data";
             return refuse(Refusal::Invalid, shape.pointer(at) + "/dependencies", detail);

@@ -4,17 +4,18 @@
 //! the task and its new children (invariants.md: effect-needs-decision).
 //!
 //! A new child with the same spec *claims* a dropped one. Once all are claimed, only the effects with a key stay in doubt, so
-//! that the later items of a loop need no decision. The doubts end when the task forgets its steps for the second time.
+//! that the later items of a loop need no decision. Those doubts end when the task forgets its steps for the second time.
 //!
-//! The effects of a graph that failed or is no longer awaited are remembered for as long, but are in doubt only for later graphs.
+//! The effects of a graph that failed or is no longer awaited are remembered until then too, but only for later graphs.
 
 use codec::TaskId;
 use codec::command::StepState;
-use codec::row::{Cf, DroppedChildren, EffectSet, TaskRow, UnlistedEffects, index};
+use codec::row::{Cf, DroppedChildren, EffectName, EffectSet, TaskRow, UnlistedEffects, index};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{DROPPED_BYTES_READ_MAX, DROPPED_CHILDREN_MAX, DROPPED_ROWS_READ_MAX};
-use crate::steps::effects::{has_unlisted_work, insert, insert_all, name_of, started_by};
+use crate::steps::effect_sets::{Overflow, insert, insert_all};
+use crate::steps::effects::{has_unlisted_work, name_of, started_by};
 
 /// How much of the dropped children's journals a command has read.
 #[derive(Default)]
@@ -42,14 +43,22 @@ fn mark_of(child: &TaskRow) -> Option<u64> {
     child.call.as_ref().and(child.body_hash.first_chunk()).map(|bytes| u64::from_be_bytes(*bytes))
 }
 
+fn has_key(effect: &EffectName) -> bool {
+    !effect.key_marks.is_empty() || effect.key.as_ref().is_some_and(|key| !key.is_empty())
+}
+
+fn has_unclaimed(dropped: &DroppedChildren) -> bool {
+    !dropped.unclaimed.is_empty() || dropped.has_unclaimable
+}
+
 /// Records that the task has called this new child, which may claim a dropped one.
 pub(super) fn claim(parent: &mut TaskRow, child: &TaskRow) {
     let Some(dropped) = parent.effects.as_mut().and_then(|effects| effects.dropped.as_mut()) else { return };
     let Some(at) = dropped.unclaimed.iter().position(|mark| Some(*mark) == mark_of(child)) else { return };
     dropped.unclaimed.remove(at);
-    if dropped.unclaimed.is_empty() && !dropped.has_unclaimable {
+    if !has_unclaimed(dropped) {
         dropped.effects.has_all = false;
-        dropped.effects.names.retain(|effect| effect.key.as_ref().is_some_and(|key| !key.is_empty()));
+        dropped.effects.names.retain(has_key);
     }
 }
 
@@ -81,18 +90,22 @@ impl ApplyContext<'_> {
         if !graph.is_awaited_graph() || started == EffectSet::default() {
             return Ok(());
         }
+        let overflow = self.state.overflow_of_graphs();
         let failed = self.task(caller)?.effects.get_or_insert_default().failed_graphs.get_or_insert_default();
-        insert_all(&mut failed.effects, &started);
+        insert_all(&mut failed.effects, &started, overflow);
         failed.is_forgotten = false;
         Ok(())
     }
 
-    /// Records that the task forgets its steps. It gets a warning if that ends the doubts about a child that is still unclaimed.
+    /// Records that the task forgets its steps. Before machine version 15, that also ended the doubts about an unclaimed child.
     pub(super) fn age_dropped_children(&mut self, id: TaskId) -> ApplyResult {
-        let Some(effects) = &mut self.task(id)?.effects else { return Ok(()) };
-        let ended = age(&mut effects.dropped);
+        let (row, state) = self.task_and_state(id)?;
+        let Some(effects) = &mut row.effects else { return Ok(()) };
         age(&mut effects.failed_graphs);
-        let is_unclaimed = ended.is_some_and(|dropped| !dropped.unclaimed.is_empty() || dropped.has_unclaimable);
+        if state.keeps_exact_doubts() && effects.dropped.as_ref().is_some_and(has_unclaimed) {
+            return Ok(());
+        }
+        let is_unclaimed = age(&mut effects.dropped).as_ref().is_some_and(has_unclaimed);
         if is_unclaimed && self.state.notes_rewinds() {
             let message = "A retry or fork has dropped a child with effects. The task has forgotten its steps twice since then, \
                            so those effects can now run again without a decision.";
@@ -177,7 +190,7 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         row.revision = state.revision;
         let dropped = row.effects.get_or_insert_default().dropped.get_or_insert_default();
-        insert_all(&mut dropped.effects, &new.effects);
+        insert_all(&mut dropped.effects, &new.effects, Overflow::DropKeys);
         // A child that is dropped twice, as by a second retry before it was called again, needs only one claim.
         let known = dropped.unclaimed.clone();
         dropped.unclaimed.extend(new.unclaimed.iter().filter(|mark| !known.contains(mark)));
@@ -202,16 +215,16 @@ impl ApplyContext<'_> {
             let mut effects = started_by(&edit.row);
             // The child may have claimed an earlier one, and be dropped before it has reached that one's effects.
             if let Some(inherited) = &edit.row.effects {
-                insert_all(&mut effects, &inherited.in_doubt);
+                insert_all(&mut effects, &inherited.in_doubt, Overflow::DropKeys);
             }
             for index in self.all_steps(*child)? {
                 let step = self.step_row(*child, index.number)?;
                 if step.is_effect {
-                    insert(&mut effects, &name_of(&step));
+                    insert(&mut effects, &name_of(&step), Overflow::DropKeys);
                 }
             }
             if effects != EffectSet::default() {
-                insert_all(&mut dropped.effects, &effects);
+                insert_all(&mut dropped.effects, &effects, Overflow::DropKeys);
                 dropped.unclaimed.extend(mark);
                 dropped.has_unclaimable |= mark.is_none();
             }

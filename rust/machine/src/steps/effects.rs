@@ -8,59 +8,19 @@ use codec::command::EffectInDoubt;
 use codec::row::{EffectName, EffectSet, StepRow, TaskRow, UnlistedEffects};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
-use crate::core::limits::EFFECT_SET_BYTES_MAX;
+use crate::core::state_context::StateContext;
+use crate::steps::effect_sets::{Overflow, all, contains, insert, insert_all};
 use crate::tasks::task::parent_of;
 
 /// Returns the name and key that identify an effect. An effect inside another step is identified by name alone, because its key
 /// includes the outer step's position, which can change when the work runs again.
 pub(super) fn name_of(step: &StepRow) -> EffectName {
     let id = step.id.clone().unwrap_or_default();
-    EffectName { name: id.name, key: step.parent.is_none().then_some(id.key), digest: None }
-}
-
-fn contains(set: &EffectSet, effect: &EffectName) -> bool {
-    let covers = |one: &EffectName| {
-        let has_key = one.key.is_none() || one.key == effect.key;
-        let has_digest = one.digest.is_none() || one.digest == effect.digest;
-        one.name == effect.name && has_key && has_digest
-    };
-    set.has_all || set.names.iter().any(covers)
-}
-
-fn is_too_large(set: &EffectSet) -> bool {
-    codec::Message::encoded_len(set) > EFFECT_SET_BYTES_MAX
-}
-
-pub(super) fn insert(set: &mut EffectSet, effect: &EffectName) {
-    if contains(set, effect) {
-        return;
-    }
-    set.names.insert(set.names.partition_point(|one| one < effect), effect.clone());
-    if is_too_large(set) {
-        for one in &mut set.names {
-            one.key = None;
-            one.digest = None;
-        }
-        set.names.dedup();
-    }
-    if is_too_large(set) {
-        *set = all();
-    }
-}
-
-fn all() -> EffectSet {
-    EffectSet { names: Vec::new(), has_all: true }
-}
-
-pub(super) fn insert_all(set: &mut EffectSet, more: &EffectSet) {
-    if more.has_all {
-        *set = all();
-    }
-    more.names.iter().for_each(|effect| insert(set, effect));
+    EffectName { name: id.name, key: step.parent.is_none().then_some(id.key), ..EffectName::default() }
 }
 
 fn put_in_doubt(effects: &mut UnlistedEffects) {
-    insert_all(&mut effects.in_doubt, &effects.started);
+    insert_all(&mut effects.in_doubt, &effects.started, Overflow::DropKeys);
 }
 
 /// Returns the effects that the task's journal does not show. If the task got a child or deleted its step records under an older
@@ -86,14 +46,14 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool, kept: &[EffectInDoub
         put_in_doubt(&mut effects);
     }
     if let Some(dropped) = effects.dropped.take() {
-        insert_all(&mut effects.in_doubt, &dropped.effects);
+        insert_all(&mut effects.in_doubt, &dropped.effects, Overflow::DropKeys);
     }
     for EffectInDoubt { name, digest } in kept {
         if name.is_empty() {
             effects.in_doubt = all();
         }
         let digest = Some(digest.clone()).filter(|digest| !digest.is_empty());
-        insert(&mut effects.in_doubt, &EffectName { name: name.clone(), key: None, digest });
+        insert(&mut effects.in_doubt, &EffectName { name: name.clone(), digest, ..EffectName::default() }, Overflow::DropKeys);
     }
     effects.started = EffectSet::default();
     effects.failed_graphs = None;
@@ -101,9 +61,15 @@ pub(crate) fn inherited(parent: &TaskRow, may_repeat: bool, kept: &[EffectInDoub
 }
 
 /// Puts the effects of the caller's failed graphs in doubt for its new graph, whose [`TaskRow::effects`] is `effects`.
-pub(super) fn inherit_from_failed_graphs(caller: &TaskRow, effects: &mut Option<Box<UnlistedEffects>>) {
+pub(super) fn inherit_from_failed_graphs(caller: &TaskRow, effects: &mut Option<Box<UnlistedEffects>>, overflow: Overflow) {
     if let Some(failed) = caller.effects.as_ref().and_then(|effects| effects.failed_graphs.as_ref()) {
-        insert_all(&mut effects.get_or_insert_default().in_doubt, &failed.effects);
+        insert_all(&mut effects.get_or_insert_default().in_doubt, &failed.effects, overflow);
+    }
+}
+
+impl StateContext<'_> {
+    pub(super) fn overflow_of_graphs(&self) -> Overflow {
+        if self.keeps_exact_doubts() { Overflow::MarkKeys } else { Overflow::DropKeys }
     }
 }
 
@@ -124,8 +90,9 @@ impl ApplyContext<'_> {
     /// nothing unless `track_effects` was called for the task.
     pub(super) fn note_unlisted_effect(&mut self, id: TaskId, step: &StepRow) -> ApplyResult {
         let (effect, (row, state)) = (name_of(step), self.task_and_state(id)?);
+        let overflow = if row.is_awaited_graph() { state.overflow_of_graphs() } else { Overflow::DropKeys };
         if let Some(effects) = row.effects.as_mut().filter(|effects| !contains(&effects.started, &effect)) {
-            insert(&mut effects.started, &effect);
+            insert(&mut effects.started, &effect, overflow);
             row.revision = state.revision;
         }
         Ok(())
@@ -156,26 +123,5 @@ impl ApplyContext<'_> {
             row.revision = state.revision;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn effect(name: usize, key: usize) -> EffectName {
-        EffectName { name: format!("effect {name}"), key: Some(key.to_string()), digest: None }
-    }
-
-    #[test]
-    fn a_growing_set_stays_small_and_loses_no_member() {
-        for (names, has_all) in [(2, false), (1_000, true)] {
-            let mut set = EffectSet::default();
-            insert(&mut set, &effect(0, 0));
-            assert!(!contains(&set, &effect(0, 1)));
-            (0..1_000).for_each(|at| insert(&mut set, &effect(at % names, at)));
-            assert!(!is_too_large(&set) && (0..1_000).all(|at| contains(&set, &effect(at % names, at))));
-            assert_eq!(contains(&set, &effect(names, 0)), has_all);
-        }
     }
 }

@@ -5,13 +5,12 @@
 //! the smallest limit of the original and its ancestors.
 
 use codec::command::{Fork, StepState, TaskSpec};
-use codec::row::{BudgetId, Dialogue, StepRow, Steps, TaskRow, ValueKind, key};
+use codec::row::{BudgetId, Cf, Dialogue, StepRow, Steps, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::steps::marks::without_outcome;
-use crate::steps::rows::count_new_data;
 use crate::tasks::reopen::has_returned;
 use crate::tasks::spec::{row_of, spec_of};
 use crate::tasks::submit::Shape;
@@ -70,7 +69,7 @@ impl ApplyContext<'_> {
         self.copy_journal(original_id, &original, id)?;
         self.copy_unlisted_effects(id, &original)?;
         if has_new_data {
-            count_new_data(self.task(id)?);
+            self.note_new_data(id)?;
         }
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;
@@ -134,9 +133,13 @@ impl ApplyContext<'_> {
             self.check_effort()?;
             self.write_step(id, index.number, None, &copied(self.step_row(original_id, index.number)?))?;
         }
-        for kind in
-            [ValueKind::Checkpoint, ValueKind::CheckpointBeforeReads, ValueKind::Answers, ValueKind::Notes, ValueKind::Heard]
-        {
+        // The fork may discard these two rows again, which `replace` must know of.
+        for kind in [ValueKind::Checkpoint, ValueKind::CheckpointBeforeReads] {
+            if let Some(value) = self.state.read_value(&key::value(original_id, kind, 0))? {
+                self.state.replace(Cf::Value, key::value(id, kind, 0), Some(value))?;
+            }
+        }
+        for kind in [ValueKind::Answers, ValueKind::Notes, ValueKind::Heard] {
             for (row_key, value) in self.state.scan_values(&key::value(original_id, kind, 0))? {
                 self.state.write_value([&id.0[..], &row_key[id.0.len()..]].concat(), None, Some(value));
             }

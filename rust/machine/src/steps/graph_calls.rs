@@ -53,7 +53,7 @@ impl ApplyContext<'_> {
             return self.decide_join(graph, "");
         }
         self.track_effects(graph)?;
-        self.add_children(graph, members, None)
+        self.add_children(graph, members, None, &[])
     }
 
     /// Returns the task's children in the order of their submission, including those that the current command has added.

@@ -4,6 +4,7 @@
 mod calls;
 pub(crate) mod cost;
 mod dropped_children;
+mod effect_sets;
 pub(crate) mod effects;
 mod fork;
 mod graph_calls;

@@ -37,6 +37,7 @@ impl ApplyContext<'_> {
         let dialogue = self.dialogue_of(id)?;
         dialogue.questions_asked = dialogue.questions_asked.saturating_add(is_for_person.into());
         dialogue.closed_signals.retain(|closed| *closed != ask.signal);
+        let change = if is_for_person { dialogue.change.clone() } else { String::new() };
         let open = &mut dialogue.open;
         if open.len() >= OPEN_QUESTIONS_MAX {
             let detail = format!(
@@ -56,7 +57,13 @@ impl ApplyContext<'_> {
         }
         self.state.signals.push(crate::Signal::Asked { task: id });
         self.emit_event(id, EventKind::TaskProgressed)?;
-        Ok(AskedQuestion { id: number, ask: Some(ask.clone()), asked_wall_us: self.state.wall_us, ..AskedQuestion::default() })
+        Ok(AskedQuestion {
+            id: number,
+            ask: Some(ask.clone()),
+            asked_wall_us: self.state.wall_us,
+            change,
+            ..AskedQuestion::default()
+        })
     }
 
     /// Updates the task's list of open questions when a question's step is renumbered or deleted. `to` is the step's new number,

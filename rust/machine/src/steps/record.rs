@@ -13,8 +13,9 @@ use codec::{Outcome, Refusal, StepOutcome, TaskId};
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{
     CHILD_GRACE_MS, DURATION_MS_MAX, ENTRY_NOTES_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX,
-    NAME_BYTES_MAX, READS_MAX, STEP_BYTES_MAX, STEP_RESULT_BYTES_MAX, STEPS_MAX, TASK_NOTES_BYTES_MAX,
+    NAME_BYTES_MAX, OLD_ENTRY_NOTES_BYTES_MAX, READS_MAX, STEP_BYTES_MAX, STEP_RESULT_BYTES_MAX, STEPS_MAX, TASK_NOTES_BYTES_MAX,
 };
+use crate::core::state_context::StateContext;
 use crate::steps::cost::check_amounts;
 use crate::steps::questions::CLOSE_SIGNAL;
 use crate::steps::rows::{has_numbers, has_room, in_state, require_label};
@@ -57,7 +58,7 @@ fn check_size(field: String, value: &[u8], bytes_max: usize) -> ApplyResult {
 }
 
 /// Validates the metadata that is sent with a step. `at` is its JSON pointer within the request.
-pub(super) fn check_entry(entry: &Entry, at: &str) -> ApplyResult {
+pub(super) fn check_entry(state: &StateContext<'_>, entry: &Entry, at: &str) -> ApplyResult {
     if StepKind::try_from(entry.kind).is_err() {
         return refuse(
             Refusal::Invalid,
@@ -68,10 +69,11 @@ pub(super) fn check_entry(entry: &Entry, at: &str) -> ApplyResult {
     if entry.parent.is_some() {
         check_step_id(entry.parent.as_ref(), &format!("{at}/parent"))?;
     }
-    check_size(format!("{at}/notes"), &entry.notes, ENTRY_NOTES_BYTES_MAX)
+    let bytes_max = if state.allows_large_notes() { ENTRY_NOTES_BYTES_MAX } else { OLD_ENTRY_NOTES_BYTES_MAX };
+    check_size(format!("{at}/notes"), &entry.notes, bytes_max)
 }
 
-fn check_record<'a>(record: &'a StepRecord, at: &str) -> ApplyResult<&'a StepId> {
+fn check_record<'a>(state: &StateContext<'_>, record: &'a StepRecord, at: &str) -> ApplyResult<&'a StepId> {
     let step = check_step_id(record.id.as_ref(), at)?;
     check_amounts(&record.cost, &format!("{at}/cost"))?;
     if record.result.len() > STEP_RESULT_BYTES_MAX {
@@ -81,7 +83,7 @@ fn check_record<'a>(record: &'a StepRecord, at: &str) -> ApplyResult<&'a StepId>
         check_size(format!("{at}/error/details"), &record.error_details, ERROR_DETAILS_BYTES_MAX)?;
     }
     if let Some(entry) = &record.entry {
-        check_entry(entry, at)?;
+        check_entry(state, entry, at)?;
     }
     Ok(step)
 }
@@ -254,7 +256,7 @@ impl ApplyContext<'_> {
 
     /// Applies one step record. Returns false if the step is unchanged.
     fn record_step(&mut self, id: TaskId, record: &StepRecord, deferred: &mut Deferred, at: &str) -> ApplyResult<bool> {
-        let step = check_record(record, at)?;
+        let step = check_record(&self.state, record, at)?;
         let before = self.find_step(id, step)?;
         let state = StepState::try_from(record.state).unwrap_or(StepState::Called);
         if matches!(state, StepState::Cancel | StepState::Reopen | StepState::ReopenAtRetry)
@@ -356,6 +358,7 @@ impl ApplyContext<'_> {
         self.forget_expired_signals(id)?;
         self.save_final_checkpoint(id, &command.checkpoint)?;
         self.forget_old_answers(id)?;
+        self.forget_changes(id)?;
         self.answer_steps(id, false, StepOutcome::default())
     }
 

@@ -13,6 +13,8 @@ use codec::{KeptEffect, Refusal, StepOutcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::KEPT_EFFECTS_LISTED_MAX;
+use crate::core::state_context::StateContext;
+use crate::questions::outdated::is_matched;
 use crate::steps::key_reads::forget_reads_from;
 use crate::steps::marks::{has_returned_signal, reopened, without_outcome};
 use crate::steps::versions::{forget_hand_backs, unbind_version};
@@ -41,6 +43,8 @@ fn reopens_at_retry(row: &StepRow, number: u32, steps: &Steps) -> bool {
 }
 
 /// What a rollback does with the answers that people have given. Signals are always kept, because nobody would send them again.
+///
+/// From machine version 15 on, a rollback keeps exactly the answers for which [`is_matched`] is true.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answers {
     Keep,
@@ -49,8 +53,13 @@ pub(crate) enum Answers {
 }
 
 /// Returns whether the row holds an answer or a signal that survives a rollback.
-fn is_kept_answer(row: &StepRow, answers: Answers) -> bool {
-    let is_kept = row.kind() == StepKind::Signal || (row.kind() == StepKind::Question && answers == Answers::Keep);
+fn is_kept_answer(state: &StateContext<'_>, row: &StepRow, answers: Answers) -> bool {
+    let is_kept = match row.kind() {
+        StepKind::Signal => true,
+        StepKind::Question if state.asks_again_after_changes() => is_matched(row),
+        StepKind::Question => answers == Answers::Keep,
+        _ => false,
+    };
     is_kept && row.state() == StepState::Completed && !has_returned_signal(row)
 }
 
@@ -201,7 +210,11 @@ impl ApplyContext<'_> {
             // retry does not run those steps again unless they are deleted below.
             steps.called_after_max = steps.last_number;
         }
-        if steps.checkpoint_number >= entry.position() && self.task(id)?.has_checkpoint {
+        let is_checkpoint_outdated = steps.checkpoint_number >= entry.position();
+        if is_checkpoint_outdated {
+            self.discard_outdated_checkpoint(id)?;
+        }
+        if is_checkpoint_outdated && self.task(id)?.has_checkpoint {
             let message = format!(
                 "The task runs again from step {number}, but with a checkpoint that was saved after that step. Submit it anew if the checkpoint makes it skip the step."
             );
@@ -259,12 +272,12 @@ impl ApplyContext<'_> {
     }
 
     /// Rolls back the steps that depend on the keys that the task read, because one of those keys has changed. By default, the
-    /// rollback starts at the task's first read.
-    pub(crate) fn roll_back_stale_steps(&mut self, id: TaskId, from_number: Option<u32>, answers: Answers) -> ApplyResult {
-        let Some(steps) = self.task(id)?.steps.as_mut() else { return Ok(()) };
+    /// rollback starts at the task's first read. Returns whether it has deleted an answer.
+    pub(crate) fn roll_back_stale_steps(&mut self, id: TaskId, from_number: Option<u32>, answers: Answers) -> ApplyResult<bool> {
+        let Some(steps) = self.task(id)?.steps.as_mut() else { return Ok(false) };
         if steps.reads_from_number == 0 {
             steps.reads.clear();
-            return Ok(());
+            return Ok(false);
         }
         steps.stale_rollbacks += u32::from(steps.has_entries());
         let from_number = from_number.unwrap_or(steps.reads_from_number);
@@ -272,22 +285,25 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes the steps from `from_number` onwards and kills the child tasks that they called. Steps with external side effects
-    /// are kept.
-    pub(crate) fn roll_back_steps(&mut self, id: TaskId, from_number: u32, answers: Answers) -> ApplyResult {
+    /// are kept. Returns whether it has deleted an answer.
+    pub(crate) fn roll_back_steps(&mut self, id: TaskId, from_number: u32, answers: Answers) -> ApplyResult<bool> {
         if self.task(id)?.steps.is_none() {
-            return Ok(());
+            return Ok(false);
         }
+        let mut has_lost_answer = false;
         let indexes = self.next_generation(id)?;
         let is_from_start = indexes.iter().all(|index| index.number >= from_number);
         for index in indexes.into_iter().filter(|index| index.number >= from_number) {
             let row = StepRow { reads: Vec::new(), ..self.delete_step(id, index)? };
-            if row.is_effect || is_kept_answer(&row, answers) {
+            if row.is_effect || is_kept_answer(&self.state, &row, answers) {
                 let row = if row.is_old() { row } else { reopened(row, self.next_number(id)?) };
                 let rewound = row.rewound || (row.is_effect && answers == Answers::AskAgain);
                 self.put_step(id, None, StepRow { rewound, ..row })?;
             } else if !row.child_id.is_empty() {
                 self.doubt_unlisted_effects(id)?;
                 self.kill_child_of(id, &row)?;
+            } else {
+                has_lost_answer |= row.kind() == StepKind::Question && row.state() == StepState::Completed;
             }
         }
         let steps = self.steps_of(id)?;
@@ -301,7 +317,7 @@ impl ApplyContext<'_> {
         if is_from_start {
             self.note_fresh_start(id)?;
         }
-        Ok(())
+        Ok(has_lost_answer)
     }
 
     /// Kills the child task of a deleted step, because nothing awaits it any more.

@@ -57,14 +57,6 @@ pub(crate) fn end_function(row: &mut TaskRow) {
     }
 }
 
-/// Records that a retry or fork has replaced the task's input data, which means that its existing steps were computed from older
-/// data.
-pub(crate) fn count_new_data(row: &mut TaskRow) {
-    if let Some(steps) = &mut row.steps {
-        steps.data_version = steps.data_version.wrapping_add(1);
-    }
-}
-
 /// Moves a step's row to a new state and clears its result, error and cost. The description of the call, the cancel and reopen
 /// flags, and any question are kept.
 pub(super) fn in_state(row: StepRow, state: StepState) -> StepRow {

@@ -12,6 +12,7 @@ use codec::{Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::REOPENED_ROWS_MAX;
+use crate::questions::outdated::INPUTS_CHANGED;
 use crate::steps::effects::has_unlisted_work;
 use crate::steps::rewind::Answers;
 use crate::steps::rows::end_function;
@@ -230,7 +231,8 @@ impl ApplyContext<'_> {
             self.warn(id, "effects_may_repeat", message)?;
         }
         self.roll_back_steps(id, 0, answers)?;
-        if answers == Answers::AskAgain {
+        self.note_change(id, INPUTS_CHANGED)?;
+        if answers == Answers::AskAgain || self.state.asks_again_after_changes() {
             self.forget_old_answers(id)?;
         }
         self.discard_checkpoint(id)?;

@@ -56,6 +56,20 @@ impl ApplyContext<'_> {
         self.restore_checkpoint(id, None)
     }
 
+    /// Discards a checkpoint that rests on work or data that a retry or fork replaces. After `ForgetSteps` it stays, because it
+    /// is the only record of the task's earlier work.
+    pub(crate) fn discard_outdated_checkpoint(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        if !row.has_checkpoint || row.has_forgotten_steps || !state.discards_outdated_checkpoints() {
+            return Ok(());
+        }
+        if let Some(steps) = &mut row.steps {
+            steps.checkpoint_number = 0;
+            steps.rewound_after = steps.rewound_after.and(Some(0));
+        }
+        self.discard_checkpoint(id)
+    }
+
     fn restore_checkpoint(&mut self, id: TaskId, checkpoint: Option<Vec<u8>>) -> ApplyResult {
         self.forget_checkpoint_reads(id)?;
         let (row, state) = self.task_and_state(id)?;

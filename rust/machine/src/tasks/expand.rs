@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use codec::command::{Expand, Join, JoinPolicy, Plan, TaskSpec};
+use codec::command::{EffectInDoubt, Expand, Join, JoinPolicy, Plan, TaskSpec};
 use codec::row::{EventKind, Status, TaskRow};
 use codec::{Outcome, Refusal, TaskId};
 
@@ -16,6 +16,7 @@ use crate::Signal;
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{CHILDREN_MAX, NESTING_MAX};
+use crate::steps::effects;
 use crate::steps::rows::end_function;
 use crate::tasks::attempts::{AttemptRef, Completion};
 use crate::tasks::submit::{Shape, check_spec};
@@ -30,7 +31,7 @@ impl ApplyContext<'_> {
             return Ok(outcome);
         }
         self.track_effects(parent)?;
-        self.add_children(parent, &command.tasks, command.join.clone())?;
+        self.add_children(parent, &command.tasks, command.join.clone(), &command.effects_in_doubt)?;
         self.cascade()?;
         let outcome = with_children(self.answer(parent)?, &command.tasks);
         self.state.save_key(&tenant, &command.idempotency_key, &command.body_hash, &outcome);
@@ -59,14 +60,20 @@ impl ApplyContext<'_> {
         {
             return Ok(outcome);
         }
-        self.add_children(parent, &command.tasks, command.join.clone())?;
+        self.add_children(parent, &command.tasks, command.join.clone(), &[])?;
         self.apply_completion(id, complete)?;
         self.cascade()?;
         Ok(with_children(self.answer(id)?, &command.tasks))
     }
 
-    /// Adds children to a live task, either all of them or none.
-    pub(crate) fn add_children(&mut self, parent: TaskId, specs: &[TaskSpec], join: Option<Join>) -> ApplyResult {
+    /// Adds children to a live task, either all of them or none. `kept` lists the parent's own effects that they may repeat.
+    pub(crate) fn add_children(
+        &mut self,
+        parent: TaskId,
+        specs: &[TaskSpec],
+        join: Option<Join>,
+        kept: &[EffectInDoubt],
+    ) -> ApplyResult {
         if specs.is_empty() && self.state.allows_empty_graphs() {
             return self.change_join(parent, join);
         }
@@ -82,12 +89,13 @@ impl ApplyContext<'_> {
         let first = self.task(parent)?.children;
         let inheritance = self.inheritance(parent, specs, first)?;
         let row = self.task(parent)?;
+        let effects = effects::inherited(row, false, kept);
         row.children += u32::try_from(ids.len()).unwrap_or(u32::MAX);
         row.join = Some(join);
         self.record_event(parent, EventKind::TaskExpanded, if inheritance.lacks_labels { "labels_not_inherited" } else { "" })?;
         self.state.signals.push(Signal::Expanded { task: parent });
         for ((spec, id), position) in specs.iter().zip(&ids).zip(first + 1..) {
-            let row = TaskRow { submit_position: position, ..inheritance.child(spec) };
+            let row = TaskRow { submit_position: position, effects: effects.clone(), ..inheritance.child(spec) };
             self.insert(*id, row, &spec.payload)?;
         }
         self.note_dependents(&ids)?;

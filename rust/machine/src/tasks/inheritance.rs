@@ -7,7 +7,6 @@ use codec::{Refusal, TaskId};
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{FAMILY_LABEL_BYTES_MAX, INHERITED_LABEL_BYTES_MAX};
-use crate::steps::effects;
 use crate::steps::versions::{pin, required_version};
 use crate::tasks::spec::row_of;
 use crate::tasks::task::{label_bytes, parent_of, status_of};
@@ -88,7 +87,6 @@ impl Inheritance {
             labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
             run: parent_row.run.clone(),
             due_wall_us: parent_row.due_wall_us,
-            effects: effects::inherited(parent_row, false, &[]),
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }

@@ -5,7 +5,7 @@ use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::steps::rows::count_new_data;
+use crate::questions::outdated::DATA_CHANGED;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::reopen::{has_returned, is_graph};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
@@ -115,6 +115,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         row.lost_agents.clear();
         row.stale_reruns = 0;
+        row.dialogue.iter_mut().for_each(|dialogue| dialogue.times_outdated = 0);
         row.plan_refusals.iter_mut().for_each(|refusals| refusals.count = 0);
         (row.failures, row.losses, row.confirm_start, row.suspect) = (0, 0, false, false);
         (row.error, row.completed_wall_us, row.created_cluster_us) = (None, 0, cluster_us);
@@ -157,8 +158,9 @@ impl ApplyContext<'_> {
             (row.payload_bytes, row.revision) = (payload.len() as u64, revision);
             let (row, state) = self.task_and_state(id)?;
             if state.knows_journal() && state.payload_of(id, row)?.as_ref() != Some(payload) {
-                count_new_data(row);
+                self.note_new_data(id)?;
             }
+            let (row, state) = self.task_and_state(id)?;
             let is_small = state.is_small_value(payload);
             row.payload = if is_small { payload.clone() } else { Vec::new() };
             state.replace(Cf::Value, key::value(id, ValueKind::Payload, 0), (!is_small).then(|| payload.clone()))?;
@@ -171,6 +173,21 @@ impl ApplyContext<'_> {
             return refuse(Refusal::Invalid, "/budget", "the task has no budget");
         };
         state.change_limits(&row.tenant, &budget, "/budget", &command.limits, |_, limit| limit).map(drop)
+    }
+
+    /// Records that a retry or fork has replaced the task's data, from which its steps, answers and checkpoint have followed.
+    pub(crate) fn note_new_data(&mut self, id: TaskId) -> ApplyResult {
+        if let Some(steps) = &mut self.task(id)?.steps {
+            steps.data_version = steps.data_version.wrapping_add(1);
+        }
+        self.note_change(id, DATA_CHANGED)?;
+        self.discard_outdated_checkpoint(id)?;
+        if self.task(id)?.has_checkpoint && self.state.discards_outdated_checkpoints() {
+            let message = "The task has new data, but continues from its checkpoint, because forget_steps has deleted its \
+                           earlier steps. Submit it anew if the checkpoint depends on the old data.";
+            self.warn(id, "checkpoint_kept", message)?;
+        }
+        Ok(())
     }
 
     /// Makes the parent of a reopened task wait for it again. Rejects the retry if the parent can no longer do so.

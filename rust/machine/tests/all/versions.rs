@@ -312,6 +312,7 @@ fn an_old_log_does_not_warn_when_the_doubts_about_a_dropped_child_end() {
     let twice = format!("{lines} | forget-steps t | warnings t");
     assert_eq!(last_output(13, &twice), "> []\n");
     assert!(last_output(14, &twice).contains("effects_may_repeat"));
+    assert_eq!(last_output(15, &twice), "> []\n");
     assert_eq!(last_output(14, &format!("{lines} | warnings t")), "> []\n");
 }
 
@@ -396,5 +397,23 @@ fn an_old_log_ignores_devices_open_effects_and_earlier_awards() {
         assert_eq!(last_output(version, devices).contains("v assigned"), version == 13);
         assert_eq!(last_output(version, effect).contains("t revoked"), version == 13);
         assert_eq!(last_output(version, &awards).contains("agent=dear"), version == 14);
+    }
+}
+
+#[test]
+fn an_old_log_keeps_an_answer_after_a_changed_key() {
+    let lines = "agent a | put k 1 | submit t | assign t a | record t read=k ; approve asked | answer t 1 true | put k 2 \
+                 | complete t read=k:0 | journal t";
+    assert!(last_output(14, lines).contains("approve completed"));
+    assert_eq!(last_output(15, lines), "> empty\n");
+}
+
+#[test]
+fn an_old_log_keeps_a_checkpoint_that_a_retry_has_outdated() {
+    let start = "agent a | submit t | assign t a | record t ; one completed result=1 | progress t checkpoint=1 | fail t final";
+    for retry in ["retry t from=1", "retry t data=2"] {
+        let lines = format!("{start} | {retry} | checkpoint t");
+        assert_eq!(last_output(14, &lines), "> 1\n");
+        assert_eq!(last_output(15, &lines), "> none\n");
     }
 }

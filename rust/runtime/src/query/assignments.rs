@@ -102,7 +102,8 @@ fn devices(out: &mut Vec<u8>, rows: &dyn StateRead, task: &TaskRow) -> Result<()
     serde_json::to_writer(out, &by_resource).map_err(|error| QueryError::Query(error.to_string()))
 }
 
-/// Writes the effects as a JSON array of `{name, key, digest}`. A missing field matches any value, so `[{}]` means all effects.
+/// Writes the effects as a JSON array of `{name, key, digest, key_marks}`. A missing field matches any value, so `[{}]` means
+/// all effects.
 fn effects_in_doubt(out: &mut Vec<u8>, effects: &codec::row::UnlistedEffects) {
     let sets = || std::iter::once(&effects.in_doubt).chain(effects.dropped.iter().map(|dropped| &dropped.effects));
     if sets().any(|set| set.has_all) {
@@ -113,6 +114,9 @@ fn effects_in_doubt(out: &mut Vec<u8>, effects: &codec::row::UnlistedEffects) {
         object.text("name", &effect.name);
         effect.key.iter().for_each(|key| object.text("key", key));
         effect.digest.iter().for_each(|digest| object.text("digest", digest));
+        if !effect.key_marks.is_empty() {
+            super::json::array(object.value("key_marks"), &effect.key_marks, |out, mark| out.extend(mark.to_string().bytes()));
+        }
         object.end();
     });
 }

@@ -15,7 +15,7 @@ fn suspend_id(dialogue: &Dialogue) -> u64 {
     SUSPEND_ID_BASE + u64::from(dialogue.asked_epoch)
 }
 
-fn write(out: &mut Vec<u8>, id: Option<u64>, ask: &Ask, asked_wall_us: u64) {
+fn write(out: &mut Vec<u8>, id: Option<u64>, ask: &Ask, asked_wall_us: u64, change: &str) {
     let mut out = Object::new(out);
     if let Some(id) = id {
         out.number("id", id);
@@ -24,6 +24,9 @@ fn write(out: &mut Vec<u8>, id: Option<u64>, ask: &Ask, asked_wall_us: u64) {
     out.text_or_null("prompt", &ask.prompt);
     out.text_or_null("signal", &ask.signal);
     out.raw_or_null("schema", Some(ask.schema.as_slice()).filter(|schema| !schema.is_empty()));
+    if !change.is_empty() {
+        out.text("change", change);
+    }
     out.time("asked_at", asked_wall_us);
     out.time("deadline", ask.deadline_wall_us);
     if let Some(otherwise) = &ask.otherwise {
@@ -34,7 +37,13 @@ fn write(out: &mut Vec<u8>, id: Option<u64>, ask: &Ask, asked_wall_us: u64) {
 
 /// Writes a question that one of a task's steps asked, as a JSON object.
 pub(super) fn write_asked(out: &mut Vec<u8>, question: &AskedQuestion) {
-    write(out, Some(question.id.into()), question.ask.as_ref().unwrap_or(&Ask::default()), question.asked_wall_us);
+    write(
+        out,
+        Some(question.id.into()),
+        question.ask.as_ref().unwrap_or(&Ask::default()),
+        question.asked_wall_us,
+        &question.change,
+    );
 }
 
 /// Returns an unanswered question that one of the task's steps asked, as a JSON object.
@@ -58,7 +67,7 @@ fn of_suspend(rows: &dyn StateRead, id: TaskId, task: &TaskRow, dialogue: &Dialo
         otherwise: task_value(rows, id, ValueKind::Otherwise)?,
     };
     let mut out = Vec::new();
-    write(&mut out, with_id.then(|| suspend_id(dialogue)), &ask, question.asked_wall_us);
+    write(&mut out, with_id.then(|| suspend_id(dialogue)), &ask, question.asked_wall_us, "");
     Ok(Some(out))
 }
 

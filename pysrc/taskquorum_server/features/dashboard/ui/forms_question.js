@@ -8,7 +8,7 @@ import { clearErrors, controlAt, InputError, jsonControl, schemaControl, showErr
 import { ago, button } from "./parts.js";
 import { reload } from "./route.js";
 
-/** @typedef {{id?: number, name?: string, prompt: string, schema: unknown, asked_at: string, deadline: string | null, otherwise?: unknown}} Question */
+/** @typedef {{id?: number, name?: string, prompt: string, change?: string, schema: unknown, asked_at: string, deadline: string | null, otherwise?: unknown}} Question */
 /** @typedef {{name: string | null, token: string | null, person?: string}} Answerer */
 
 const NAME = "taskquorum.name";
@@ -44,6 +44,7 @@ export function questionForm(taskId, question, epoch) {
     "div.question",
     { key },
     h("p.prompt", { dir: "auto", tabindex: question.prompt.length > 500 ? 0 : null }, question.prompt),
+    question.change && h("p.note", { dir: "auto" }, question.change),
     question.name?.startsWith("ui:") &&
       h("p.note", null, "The chat asks its user this question. You would answer in their place."),
     question.deadline && h("p.note", null, "The deadline is ", ago(question.deadline), ". Without an answer, ", fallback, "."),

@@ -51,7 +51,16 @@ impl History {
             return Body::Plan(Plan { complete, tasks, join });
         }
         let idempotency_key = if children == 1 { "expansion".to_owned() } else { String::new() };
-        Body::Expand(Expand { task_id, epoch, agent_id, tasks, join, idempotency_key, body_hash: vec![1; 16] })
+        Body::Expand(Expand {
+            task_id,
+            epoch,
+            agent_id,
+            tasks,
+            join,
+            idempotency_key,
+            body_hash: vec![1; 16],
+            ..Expand::default()
+        })
     }
 
     pub(super) fn ask_body(&self, task: u64, signal: bool, otherwise: bool, stale: bool) -> Body {

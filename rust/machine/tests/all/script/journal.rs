@@ -18,7 +18,7 @@ fn number(words: &Words<'_>, key: &str) -> Option<u32> {
     words.number(key).map(|number| number as u32)
 }
 
-/// Builds a journal entry from the options `[kind=] [after=] [parent=] [may_repeat] [kept=NAME:DIGEST,...]`.
+/// Builds a journal entry from the options `[kind=] [after=] [parent=] [matched] [may_repeat] [kept=NAME:DIGEST,...]`.
 pub(super) fn entry(words: &Words<'_>, usual_kind: StepKind) -> Entry {
     let named = words.options.get("kind").map(|name| KINDS.into_iter().find(|kind| kind.name() == *name).expect("a kind"));
     let parent = words.options.get("parent").map(|name| step_id(name));
@@ -26,7 +26,7 @@ pub(super) fn entry(words: &Words<'_>, usual_kind: StepKind) -> Entry {
         kind: named.unwrap_or(usual_kind) as i32,
         called_after: number(words, "after"),
         parent,
-        notes: Vec::new(),
+        notes: if words.flag("matched") { br#"{"matched":true}"#.into() } else { Vec::new() },
         may_repeat: words.flag("may_repeat"),
         effects_in_doubt: words.options.get("kept").map_or_else(Vec::new, |list| list.split(',').map(effect_in_doubt).collect()),
     }
@@ -147,6 +147,7 @@ impl Scenario {
             row.reopened.then(|| "reopened".to_owned()),
             row.rewound.then(|| "rewound".to_owned()),
             row.reopens_at_retry.then(|| "reopens_at_retry".to_owned()),
+            row.question.as_ref().map(|question| question.change.clone()).filter(|change| !change.is_empty()),
         ];
         let parts = [format!("{number}:"), self.step_row(row)].into_iter().chain(details.into_iter().flatten());
         parts.collect::<Vec<_>>().join(" ")

@@ -147,7 +147,16 @@ impl Scenario {
             let words = Words::of(part);
             self.spec(words.at(0), &words)
         });
-        Body::Expand(Expand { tasks: tasks.collect(), task_id, epoch, agent_id, join, idempotency_key, body_hash: vec![1; 16] })
+        Body::Expand(Expand {
+            tasks: tasks.collect(),
+            task_id,
+            epoch,
+            agent_id,
+            join,
+            idempotency_key,
+            body_hash: vec![1; 16],
+            ..Expand::default()
+        })
     }
 
     /// Returns the task id, epoch and agent for a command. The epoch and agent default to the task's current ones.

@@ -127,7 +127,7 @@ impl World {
         }
         let tasks = children(&mut this.rng, now, self.budget.shares);
         let (task_id, agent_id, idempotency_key) = (task.to_vec(), this.id.clone(), format!("{task}.{epoch}"));
-        let body = Expand { task_id, epoch, agent_id, tasks, join: None, idempotency_key, body_hash: vec![1; 16] };
+        let body = Expand { task_id, epoch, agent_id, tasks, idempotency_key, body_hash: vec![1; 16], ..Expand::default() };
         let request = self.propose_for_agent(agent, Body::Expand(body));
         let this = &mut self.agents[agent];
         this.expansions.insert(request, (task, epoch));

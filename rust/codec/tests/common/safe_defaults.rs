@@ -1,0 +1,26 @@
+//! Samples for the additions of machine version 15.
+
+use codec::command::*;
+use codec::frame::FrameKind;
+use codec::row::*;
+
+use super::commands::entry;
+use super::sample::*;
+
+pub fn expansion_with_doubts() -> Body {
+    let effects_in_doubt = vec![EffectInDoubt { name: text("pay"), digest: text("py:1") }];
+    Body::Expand(Expand { effects_in_doubt, ..Expand::default() })
+}
+
+pub fn samples() -> Vec<Sample> {
+    let names = vec![EffectName { name: text("pay"), key_marks: vec![1, 2], ..EffectName::default() }];
+    let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
+    let dialogue = Dialogue { change: text("changed"), times_outdated: 2, ..Dialogue::default() };
+    let question = AskedQuestion { change: text("changed"), ..AskedQuestion::default() };
+    vec![
+        frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
+        row_sample("task_effect_key_marks", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),
+        row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),
+        row_sample("step_question_with_change", StepRow { question: Some(question.into()), ..StepRow::default() }),
+    ]
+}
