@@ -57,7 +57,7 @@ class Bench:
     async def agents(self, function: Callable[[Context, Any], Awaitable[Any]], count: int = 1) -> AsyncIterator[None]:
         stop, serving = asyncio.Event(), []
         for _ in range(count):
-            agent = Agent(self.servers, strict_replay=True, drain_grace_s=0)
+            agent = Agent(self.servers, drain_grace_s=0)
             agent.add("bench", function)
             serving.append(asyncio.create_task(agent.serve(stop)))
         try:

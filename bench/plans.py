@@ -65,7 +65,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     given = parser.parse_args()
     with LocalCluster() as cluster:
-        agent = Agent(cluster.url, slots=WIDTH, capabilities={"python": 0.9}, strict_replay=True)
+        agent = Agent(cluster.url, slots=WIDTH, capabilities={"python": 0.9})
         agent.add("migrate", migrate)
         agent.add("port", port, publish=True)
         cluster.start_agent(agent)

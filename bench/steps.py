@@ -118,7 +118,7 @@ async def killed(ctx: Context, terms: dict[str, Any]) -> int:
 
 
 def serve(servers: str, killed_type: str) -> None:
-    agent = Agent(servers, slots=100, strict_replay=True)
+    agent = Agent(servers, slots=100)
     if killed_type:
         agent.add(killed_type, killed)
     else:

@@ -35,7 +35,7 @@ async def ask(ctx: Context, question: int) -> dict[str, Any]:
 
 
 async def main(server: str) -> dict[str, Any]:
-    agent, stop = Agent(server, slots=4, strict_replay=True), asyncio.Event()
+    agent, stop = Agent(server, slots=4), asyncio.Event()
     agent.add("ask", ask)
     working = asyncio.create_task(agent.serve(stop))
     async with AsyncClient(server) as client:

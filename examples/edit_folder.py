@@ -21,7 +21,7 @@ EDITS = 6
 
 def editor(server: str, name: str, folder: Path) -> Agent:
     """Returns an agent that slowly appends a line to files."""
-    agent = Agent(server, id=name, slots=4, strict_replay=True)
+    agent = Agent(server, id=name, slots=4)
 
     @agent.task("edit")
     def edit(ctx: Context, data: Any) -> list[str]:

@@ -23,15 +23,20 @@ APPROVAL = {
 }
 
 
+def transfer(recipient: str, amount: int) -> int:
+    return amount  # Call the bank here.
+
+
 async def pay(ctx: Context, invoice: dict[str, Any]) -> dict[str, Any]:
     """Runs twice. The first attempt is suspended at `ask`, and in the second attempt `ask` returns the answer."""
     total = await ctx.step("total", sum, invoice["items"])  # The second attempt reuses the recorded total.
     answer = await ctx.ask(f"Pay {total} to {invoice['to']}?", schema=APPROVAL, match=invoice)
-    return {"paid": total if answer["approved"] else 0, "attempt": ctx.attempt, "note": answer.get("note")}
+    paid = await ctx.effect("transfer", transfer, invoice["to"], total) if answer["approved"] else 0
+    return {"paid": paid, "attempt": ctx.attempt, "note": answer.get("note")}
 
 
 async def main(server: str) -> dict[str, Any]:
-    agent, stop = Agent(server, strict_replay=True), asyncio.Event()
+    agent, stop = Agent(server), asyncio.Event()
     agent.add("pay", pay)
     working = asyncio.create_task(agent.serve(stop))
     async with AsyncClient(server) as client:

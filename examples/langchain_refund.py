@@ -25,10 +25,16 @@ async def check_order(order: int) -> str:
     return await taskquorum.current().call(Task("inspect_order", order), returns=str)
 
 
+def pay_back(order: int) -> str:
+    return f"Order {order} was refunded."  # Call your payment provider here.
+
+
 async def refund(order: int) -> str:
     """Pays the refund for an order."""
-    is_approved = await taskquorum.current().ask(f"Refund order {order}?", schema={"type": "boolean"})
-    return f"Order {order} was refunded." if is_approved else "The refund was declined."
+    ctx = taskquorum.current()
+    if not await ctx.ask(f"Refund order {order}?", match=order):
+        return "The refund was declined."
+    return await ctx.effect("refund", pay_back, order)
 
 
 agent = create_agent(
@@ -50,7 +56,7 @@ async def support(ctx: Context, request: str) -> str:
 
 
 async def main(server: str) -> dict[str, Any]:
-    worker, stop = Agent(server, strict_replay=True), asyncio.Event()
+    worker, stop = Agent(server), asyncio.Event()
     worker.add("support", support)
     worker.add("inspect_order", inspect_order)
     working = asyncio.create_task(worker.serve(stop))

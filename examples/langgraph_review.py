@@ -52,7 +52,7 @@ async def announce(ctx: Context, topic: str) -> str | None:
 
 
 async def main(server: str) -> dict[str, Any]:
-    worker, stop = Agent(server, strict_replay=True), asyncio.Event()
+    worker, stop = Agent(server), asyncio.Event()
     worker.add("announce", announce)
     working = asyncio.create_task(worker.serve(stop))
     approved = []

@@ -20,7 +20,7 @@ FIRST_S, SECOND_S = 20, 600
 
 
 def translator(server: str, name: str, p90_s: int, cost: int) -> Agent:
-    agent = Agent(server, id=f"translator-{name}", strict_replay=True)
+    agent = Agent(server, id=f"translator-{name}")
 
     @agent.task("translate")
     async def translate(ctx: Context, text: str) -> dict[str, str]:

@@ -28,10 +28,14 @@ async def check_order(order: int) -> str:
     return await taskquorum.current().call(Task("inspect_order", order), returns=str)
 
 
+def pay_back(order: int) -> str:
+    return f"Order {order} was refunded."  # Call your payment provider here.
+
+
 @function_tool(needs_approval=True)
 async def refund(order: int) -> str:
     """Pays the refund for an order."""
-    return f"Order {order} was refunded."
+    return await taskquorum.current().effect("refund", pay_back, order)
 
 
 agent = Agent(name="support", instructions="Check an order before you refund it.", model="gpt-4o", tools=[check_order, refund])
@@ -50,7 +54,7 @@ async def support(ctx: Context, request: str) -> str:
 
 
 async def main(server: str) -> dict[str, Any]:
-    worker, stop = taskquorum.Agent(server, strict_replay=True), asyncio.Event()
+    worker, stop = taskquorum.Agent(server), asyncio.Event()
     worker.add("support", support)
     worker.add("inspect_order", inspect_order)
     working = asyncio.create_task(worker.serve(stop))

@@ -33,10 +33,14 @@ async def check_order(order: int) -> str:
     return await taskquorum.current().call(Task("inspect_order", order), returns=str)
 
 
+def pay_back(order: int) -> str:
+    return f"Order {order} was refunded."  # Call your payment provider here.
+
+
 @agent.tool_plain(requires_approval=True)
 async def refund(order: int) -> str:
     """Pays the refund for an order."""
-    return f"Order {order} was refunded."
+    return await taskquorum.current().effect("refund", pay_back, order)
 
 
 async def inspect_order(ctx: Context, order: int) -> str:
@@ -49,7 +53,7 @@ async def support(ctx: Context, request: str) -> str:
 
 
 async def main(server: str) -> dict[str, Any]:
-    worker, stop = taskquorum.Agent(server, strict_replay=True), asyncio.Event()
+    worker, stop = taskquorum.Agent(server), asyncio.Event()
     worker.add("support", support)
     worker.add("inspect_order", inspect_order)
     working = asyncio.create_task(worker.serve(stop))

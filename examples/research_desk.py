@@ -77,7 +77,7 @@ class Desk:
 
 def work(folder: Path, server: str) -> None:
     folder.mkdir(parents=True, exist_ok=True)
-    desk, agent = Desk(folder), Agent(server, id=f"desk-{os.getpid()}", slots=2, strict_replay=True)
+    desk, agent = Desk(folder), Agent(server, id=f"desk-{os.getpid()}", slots=2)
     for function in (desk.supervise, desk.research, desk.write):
         agent.task(function)
     agent.run()

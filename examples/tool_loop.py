@@ -54,7 +54,7 @@ async def plan_trip(ctx: Context, wish: str) -> str | None:
 
 
 async def main(server: str) -> dict[str, Any]:
-    agent, stop, approved = Agent(server, strict_replay=True), asyncio.Event(), []
+    agent, stop, approved = Agent(server), asyncio.Event(), []
     agent.add("plan_trip", plan_trip)
     working = asyncio.create_task(agent.serve(stop))
     async with AsyncClient(server) as client, openai:

@@ -20,7 +20,7 @@ from taskquorum import Agent, AsyncClient, Context, InvalidError, MalformedError
 
 BODY_BYTES_MAX = 256 * 1024
 TENANT = os.environ.get("WEBHOOK_TENANT", "default")
-agent = Agent(strict_replay=True)
+agent = Agent()
 
 
 @agent.task

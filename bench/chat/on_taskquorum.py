@@ -67,7 +67,7 @@ def main(name: str) -> None:
     async def whole_turn(ctx: Context, data: Any) -> Any:
         return await chat_turn(ctx, data, lambda turn: turn.respond(request(client, turn.messages)), turns=EARLIER_TURNS)
 
-    agent = Agent(slots=2000, strict_replay=True)
+    agent = Agent(slots=2000)
     agent.add(name, wrapped if name == "wrapped" else whole_turn)
     agent.run()
 

@@ -80,7 +80,7 @@ def serve(servers: str, version: str) -> None:
         return [earlier, await ctx.session.items()]
 
     logging.disable(logging.ERROR)
-    agent = Agent(servers, slots=1_000, version=version, strict_replay=True)
+    agent = Agent(servers, slots=1_000, version=version)
     for function in (started, note, remember, chat, spend, numbered):
         agent.add(function.__name__, function)
     agent.run()

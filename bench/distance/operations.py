@@ -74,7 +74,7 @@ class Site:
         runner = web.AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, HOST, PROVIDER_PORT + self._node).start()
-        agent = Agent(URLS[self._node], slots=64, strict_replay=True)
+        agent = Agent(URLS[self._node], slots=64)
         functions: list[Callable[..., Any]] = [self._start, self._steps, self._crowd, self._parent, self._chat]
         for function in functions:
             agent.add(self._type_of(function), function)

@@ -28,7 +28,7 @@ assistant = Agent(
     model_settings={"max_tokens": 500},
     capabilities=[TaskquorumDurability(stream=True, prices=own_prices())],
 )
-worker = taskquorum.Agent(strict_replay=True, slots=32, version=os.environ.get("CHAT_VERSION") or "1")
+worker = taskquorum.Agent(slots=32, version=os.environ.get("CHAT_VERSION") or "1")
 
 
 @assistant.tool
@@ -38,9 +38,9 @@ def track(run: RunContext[str], order: int) -> str:
 
 
 @assistant.tool(requires_approval=True)
-def refund(run: RunContext[str], order: int) -> str:
+async def refund(run: RunContext[str], order: int) -> str:
     """Refunds an order."""
-    return shop.refund(run.deps, order)
+    return await taskquorum.current().effect("refund", shop.refund, run.deps, order, key=order, verify=shop.find_refund)
 
 
 @worker.task

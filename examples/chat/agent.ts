@@ -36,6 +36,7 @@ function chat(ctx: Context, data: ChatData & { customer: string }): Promise<Chat
     stopWhen: isStepCount(10),
     tools: { track, refund },
     toolApproval: { refund: "user-approval" },
+    effects: { refund: { key: ({ order }) => order, verify: ({ order }) => shop.findRefund(data.customer, order) } },
     asksPage: ["refund"],
     outputs: ["track", "refund"],
   });

@@ -1,6 +1,6 @@
 """Stands in for the shop's own systems."""
 
-from taskquorum import Client, PreconditionFailedError
+from taskquorum import Client, NotFoundError, PreconditionFailedError
 
 client = Client()
 
@@ -19,4 +19,13 @@ def refund(customer: str, order: int) -> str:
         client.kv_put(f"refunds/{customer}/{order}", True, if_absent=True)
     except PreconditionFailedError:
         return f"Order {order} had already been refunded."
+    return f"Order {order} was refunded."
+
+
+def find_refund(customer: str, order: int) -> str | bool:
+    """Returns the result of the order's refund, or False if there is none. It is called if a refund's outcome is unknown."""
+    try:
+        client.kv_get(f"refunds/{customer}/{order}")
+    except NotFoundError:
+        return False
     return f"Order {order} was refunded."

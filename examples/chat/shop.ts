@@ -26,3 +26,14 @@ export async function refund(customer: string, order: number): Promise<string> {
   }
   return `Order ${order} was refunded.`;
 }
+
+/** Returns the result of the order's refund, or false if there is none. It is called if a refund's outcome is unknown. */
+export async function findRefund(customer: string, order: number): Promise<string | false> {
+  try {
+    await client.request("GET", `/state/${encodeURIComponent(`refunds/${customer}/${order}`)}`);
+  } catch (error) {
+    if (error instanceof ProblemError && error.status === 404) return false;
+    throw error;
+  }
+  return `Order ${order} was refunded.`;
+}

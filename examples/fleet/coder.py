@@ -17,7 +17,7 @@ parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("tier", choices=MODELS)
 parser.add_argument("--hang", action="store_true", help="hang after the model call, so that a kill always interrupts a task")
 options = parser.parse_args()
-agent = Agent(capabilities=LEVELS[options.tier], slots=1, strict_replay=True)
+agent = Agent(capabilities=LEVELS[options.tier], slots=1)
 
 
 @agent.task

@@ -19,7 +19,7 @@ It depends on the tasks for the files whose functions it calls. Avoid the proble
 CHEAP: Needs = {"code": {"min": 0.5, "weight": 0}, "fixed.cheap": {"min": 0.5, "weight": 1}}
 EXPERT: Needs = {"code": {"min": 0.8, "weight": 0}, "fixed.cheap": {"min": 0, "weight": 1}}
 
-agent = Agent(slots=8, strict_replay=True)
+agent = Agent(slots=8)
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""Three nodes and two agents, with strict replay and otherwise the default settings. All connect to the leader."""
+"""Three nodes and two agents, with the default settings. All connect to the leader."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ async def started(
 
 
 if __name__ == "__main__":
-    agent = Agent(slots=SLOTS, strict_replay=True)
+    agent = Agent(slots=SLOTS)
     for function in (steps, timed, turns, wait, stream):
         agent.add(function.__name__, function)
     agent.run()
