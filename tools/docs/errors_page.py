@@ -333,8 +333,7 @@ RETRY: Final = {
 TASK_ERRORS_INTRODUCTION: Final = (
     "The `error` of a failed task has the fields `code`, `message` and `retryable`. A task function can set its own code with "
     "`raise TaskFailed(code)`. Any other exception uses its class name as the code, and the task is "
-    "[retried](../guides/tasks.md#retries). taskquorum itself sets the codes below. Codes marked “With strict replay” fail a "
-    "task only if [strict replay](../guides/replay.md#warnings-and-strict-replay) is on."
+    "[retried](../guides/tasks.md#retries). taskquorum itself sets the codes below."
 )
 TASK_ERRORS: Final = {
     "*_not_json": (
@@ -357,6 +356,11 @@ TASK_ERRORS: Final = {
         "The task needs more than its [budget](../guides/budgets.md) has left. Raise the budget's limits and retry the task.",
     ),
     "cancelled": ("no", "The function stopped because the task was cancelled. No action is needed."),
+    "change_lost": (
+        "no",
+        "A replay lacks a change to a [watched value](replay.md#watched-values), a graph's context or a framework's session. The "
+        "message has the remedy.",
+    ),
     "child_failed": ("no", "A task in the graph failed. `cause` identifies it. Fix that task's problem, then retry the graph."),
     "clone_has_steps": (
         "no",
@@ -374,6 +378,17 @@ TASK_ERRORS: Final = {
     ),
     "deadline_exceeded": ("no", "The task exceeded its `queue_ms`, `total_ms` or `deadline`. Allow more time, or add agents."),
     "dependency_failed": ("no", "A task that this task depends on did not complete. Fix that task's problem, then retry."),
+    "error_not_recorded": (
+        "no",
+        "In a replay, the function has read an attribute of a step's error that was not stored, or the error or an unfinished "
+        "stream was too large. Catch the error inside the step, return the values that you need, and retry the task from that "
+        "step.",
+    ),
+    "input_changed": (
+        "no",
+        "An object or a captured value differs from the step's record. If the result does not depend on it, add `match=None` to "
+        "the call and retry the task. Otherwise retry the task from that step.",
+    ),
     "input_timeout": (
         "no",
         "Nobody answered the task's [question](../guides/approvals.md) in time. Retry the task to ask again.",
@@ -385,8 +400,8 @@ TASK_ERRORS: Final = {
     ),
     "lock_interrupted": (
         "no",
-        "With strict replay: the task lost a [lock](../guides/locks.md) between two steps inside the lock's block. Read and "
-        "write the protected data in one step.",
+        "The task lost a [lock](../guides/locks.md) between two steps inside the lock's block. Retry it from the first step of "
+        "the block. To prevent this, read and write the protected data in one step.",
     ),
     "gang_incomplete": (
         "no",
@@ -418,12 +433,13 @@ TASK_ERRORS: Final = {
     ),
     "question_in_effect": (
         "no",
-        "With strict replay: an effect without `verify` asked a question. Ask before the effect, or pass `verify`.",
+        "An effect without `verify` waited in the middle of its function, or asked a question in a loop. Ask before the effect, "
+        "or pass `verify`. Then retry the task.",
     ),
     "replay_diverged": (
         "no",
-        "With strict replay: the function took a different path than its [journal](../guides/replay.md) records. Base "
-        "decisions only on the task's data and the results of steps.",
+        "The function took a different path than its [journal](../guides/replay.md) records. Restore the earlier code, or retry "
+        "the task from the step that was not reached. Base decisions only on the task's data and the results of steps.",
     ),
     "session_changed": (
         "no",
@@ -446,21 +462,30 @@ TASK_ERRORS: Final = {
     ),
     "stale_read": (
         "depends on the conflict policy",
-        "A key that the result depends on changed while the task was running. Run the task again with the new value.",
+        "A key that the result depends on changed while the task was running. Run the task again with the new value. If changed "
+        "keys have [discarded an answer](../guides/approvals.md#when-the-data-changes) three times, pass `match` to the question "
+        "first.",
     ),
     "step_ambiguous": (
         "no",
-        "With strict replay: parallel calls differ only in objects, such as clients, that a replay cannot compare. Pass `key`.",
+        "A replay could swap the results of [identical calls](replay.md#identical-calls). Pass `key`, and retry the task from "
+        "the first of those calls.",
     ),
     "step_changed": (
         "no",
-        "A call does not match its [recorded step](../guides/replay.md), because its kind or its arguments changed. Make the "
-        "call the same in every attempt, or give it a new name.",
+        "A call does not match its [recorded step](../guides/replay.md), because its kind or its arguments changed. If the "
+        "arguments differ harmlessly, add `match=None` to the call and retry the task. Otherwise restore the earlier call, or "
+        "retry the task from that step.",
+    ),
+    "step_changes_input": (
+        "no",
+        "A replay lacks a [change that a step made to its input](replay.md#changes-to-inputs). Return the new value from the "
+        "step, and retry the task from that step. If the change does not matter, add `match=None` to the call and retry.",
     ),
     "step_failed": (
         "no",
-        "With strict replay: a failed step cannot run again, because the function handled its error and ran other steps. Pass "
-        "`retry` to that step.",
+        "A failed step cannot run again, because its error has caused a cleanup. Pass `retry` to that step. Then retry the task, "
+        "from the first step that the cleanup has undone if there is one.",
     ),
     "step_not_recorded": (
         "yes",
@@ -475,7 +500,16 @@ TASK_ERRORS: Final = {
         "A step's large result was still waiting for room three seconds before the attempt's timeout. Its cost is charged. Raise "
         "`max_blob_bytes` or free the disk, and retry the task.",
     ),
+    "stream_incomplete": (
+        "no",
+        "A replay has read past the point at which an earlier attempt closed a model's stream. Retry the task from that step.",
+    ),
     "timeout": ("yes", "The attempt took longer than `run_ms`. Raise `run_ms` if the task needs more time."),
+    "timeout_not_durable": (
+        "no",
+        "An asyncio timeout or a step's `timeout` encloses a wait, and would start again after it. Use "
+        "[`ctx.timeout`](../guides/waiting.md#time-limits), and retry the task.",
+    ),
     "too_many_steps": (
         "no",
         "The task has reached 10,000 steps or 64 MiB of step records. [Discard old "
@@ -492,19 +526,18 @@ TASK_ERRORS: Final = {
 }
 """For each code in a task's `error`: whether the task is retried automatically, and the cause and the remedy."""
 WARNINGS_INTRODUCTION: Final = (
-    "A task's `warnings` describe problems that did not stop the task but may have made its result wrong. Each warning has a "
-    "`code` and a `message`. If strict replay is off, the errors marked “With strict replay” are reported as warnings instead. "
-    "The same applies to `step_changed` when only the step's arguments changed. Codes marked “With `fail_on_warnings`” "
-    "become the task's error if that option is on."
+    "A task's `warnings` describe problems that did not stop the task. Each warning has a `code` and a `message`. In a "
+    "[lenient replay](replay.md#lenient-replay), replay errors are reported as warnings too. Codes marked “With "
+    "`fail_on_warnings`” become the task's error if that option is on."
 )
 WARNINGS: Final = {
     "change_lost": (
-        "A value, a session or a graph's thread lacks an earlier change, usually because a replay has skipped the step that made "
-        "it. The message has the remedy. With `fail_on_warnings`, this fails the task."
+        "A variable, a session or a graph's thread lacks an earlier change, or will lack it in a replay. The message has the "
+        "remedy. With `fail_on_warnings`, this fails the task, except for context variables and module variables."
     ),
     "checkpoint_kept": (
-        "The task was retried or forked from a step, or rolled back after a stale read, but kept a checkpoint from a later "
-        "point. Check that the checkpoint still applies."
+        "The task was retried, forked or rolled back, but kept its checkpoint, because `forget_steps` has deleted its earlier "
+        "steps. Check that the checkpoint still applies."
     ),
     "cleanup_skipped": (
         "The task was cancelled during an incompatible deploy, and its cleanup code may not have run. Check whether its steps "
@@ -540,25 +573,22 @@ WARNINGS: Final = {
         "A replay counted `ctx.add_cost` again, because the function had awaited I/O or a timer outside a step. Or the call was "
         "offset against a step's model request with another amount. Move the paid call and `add_cost` into the same step."
     ),
-    "effect_repeated": (
-        "An effect or a child started anew, although it may have run before the task's checkpoint. Skip it when the task has a "
-        "checkpoint, or give a different call its own `key`. With `fail_on_warnings`, such a child fails the task."
-    ),
     "effects_may_repeat": (
-        "An effect may run again without a decision, for example because `ctx.expand` has added children after a retry from a "
-        "step. The message names the reason. Check whether the effect has happened twice."
+        "A cluster at machine version 14 has stopped tracking the effects of a dropped child. Check whether an effect has "
+        "happened twice."
     ),
     "error_not_recorded": (
-        "The function handled an error of which a replay gets only a part. Catch the error inside the step, and return the "
-        "values that you need. With `fail_on_warnings`, this fails the task."
+        "The function handled an error that could not be stored in full, so a replay fails if it needs the missing part. Catch "
+        "the error inside the step, and return the values that you need. With `fail_on_warnings`, this fails the task."
     ),
     "hold_released": (
         "To resolve a deadlock, the task released its claims, its concurrency key or a lock while it waited. Another task may "
         "have changed the protected data."
     ),
     "input_changed": (
-        "A step got its recorded result, although an object or a captured value is different now. Pass the value as plain data, "
-        "or pass `match`. With `fail_on_warnings`, this fails the task."
+        "A model call got its recorded response although its system prompt or settings have changed, or an input could not be "
+        "compared after the task got new data. If that matters, retry the task from that step. With `fail_on_warnings`, this "
+        "fails the task."
     ),
     "python_unsupported": (
         "The SDK cannot see what the function is waiting for on this Python, so an asyncio timeout may not expire. Upgrade "
@@ -578,16 +608,13 @@ WARNINGS: Final = {
     ),
     "session_not_changed": "The task is a fork of a turn, so its changes to the session were dropped.",
     "step_ambiguous": (
-        "Identical calls have no fixed order, so a replay may swap their results. Pass `key`. With `fail_on_warnings`, this "
-        "fails the task."
-    ),
-    "stream_incomplete": (
-        "A replay has read past the point at which an earlier attempt closed a model's stream, so the response is incomplete. "
-        "Retry from that step. With `fail_on_warnings`, this fails the task."
+        "Identical calls have no fixed order, or lie on both sides of a checkpoint. A replay fails if it could swap their "
+        "results. Pass `key`. With `fail_on_warnings`, this fails the task."
     ),
     "step_changes_input": (
-        "A step changed one of its inputs, and a replay loses that change. Return the new value. With `fail_on_warnings`, this "
-        "fails the task."
+        "A step's [change to its input](replay.md#changes-to-inputs) could not be stored. A replay that lacks the change fails, "
+        "unless the change is to a client or a context variable. Return the new value. With `fail_on_warnings`, this fails the "
+        "task."
     ),
     "client_wait_in_task": (
         "The task has waited for another task with a client, which keeps its slot and can block both. Use `ctx.call` instead."
@@ -605,7 +632,8 @@ WARNINGS: Final = {
         "in `returns=`. In TypeScript, a `Map` or `Set` in the task's result was stored as an object or an array."
     ),
     "timeout_not_durable": (
-        "An asyncio timeout was active when the task was suspended, and starts again with each wait. Use `ctx.timeout` instead."
+        "The task was suspended while another branch was waiting for I/O or a timer inside an asyncio timeout. That timeout "
+        "starts again after the wait. Put the work in a step."
     ),
     "work_interrupted": (
         "The task was suspended while a branch was waiting for I/O or a thread outside a step. That work runs again after the "
@@ -649,6 +677,7 @@ def _codes() -> dict[int, set[str]]:
 
 
 _FAILS_TASK: Final = re.compile(r'(?:failure\(|\.refuse\(|\.doubt\(|TaskFailed\((?=\s*f?"[^"]+",))\s*f?"([a-z{][^"]*)"')
+_REPORTS_LOSS: Final = re.compile(r'(?:\.loss\(|\.loss, \*names\)\(|report_loss\([\w.]+,)\s*"(\w+)"')
 
 
 def _codes_of_tasks() -> set[str]:
@@ -662,6 +691,8 @@ def _codes_of_tasks() -> set[str]:
     for folder in ("agent", "integrations/chat"):
         for path in (ROOT / "pysrc" / "taskquorum" / folder).rglob("*.py"):
             found.update(_FAILS_TASK.findall(path.read_text(encoding="utf-8")))
+    for path in (ROOT / "pysrc" / "taskquorum").rglob("*.py"):
+        found.update(_REPORTS_LOSS.findall(path.read_text(encoding="utf-8")))
     return {re.sub(r"{.*}", "*", code) for code in found}
 
 
