@@ -165,7 +165,7 @@ def test_an_interrupt_inside_an_ordinary_step_is_rejected(in_subgraph):
 
     work = parallel(ask=ask).compile().invoke if in_subgraph else ask
     function = task_for(parallel(node=lambda state: taskquorum.current().step("work", work, state)))
-    with pytest.raises(TaskFailed, match=r"interrupt_in_step.*ctx\.ask"):
+    with pytest.raises(TaskFailed, match="error_not_recorded" if in_subgraph else r"interrupt_in_step.*ctx\.ask"):
         TaskEnvironment(answers={"Go?": True}).run(function)
 
 

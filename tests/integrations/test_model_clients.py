@@ -302,9 +302,13 @@ def test_identical_parallel_calls_keep_their_own_responses(provider: FakeProvide
         await ctx.sleep(60)
 
     def in_threads(ctx: Any, _: None) -> None:
+        def sample(number: int) -> Any:
+            with ctx.scope(number):
+                return ask(client)
+
         with new_client(openai, is_async=False) as client, ThreadPoolExecutor(3) as pool:
-            replies = [pool.submit(copy_context().run, ask, client) for _ in range(3)]
-            seen.append(sorted(reply.result().id for reply in replies))
+            replies = [pool.submit(copy_context().run, sample, number) for number in range(3)]
+            seen.append([reply.result().id for reply in replies])
         ctx.sleep(60)
 
     for function, calls in ((in_tasks, 4), (in_threads, 3)):

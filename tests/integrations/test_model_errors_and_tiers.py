@@ -189,7 +189,7 @@ def test_closing_a_langchain_stream_stops_the_model(is_async: bool) -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_reading_past_the_end_of_a_stream_that_an_error_has_closed_warns(fails):
+def test_reading_past_the_end_of_a_stream_that_an_error_has_closed_fails(fails):
     class Slow(BaseChatModel):
         _llm_type = "slow"
 
@@ -213,5 +213,6 @@ def test_reading_past_the_end_of_a_stream_that_an_error_has_closed_warns(fails):
     task = TaskEnvironment()
     with contextlib.suppress(ConnectionError):
         task.run(function)
-    task.run(function)
-    assert [one["code"] for one in task.warnings] == ["stream_incomplete"] * fails
+    with pytest.raises(TaskFailed, match="stream_incomplete") if fails else contextlib.nullcontext():
+        task.run(function)
+    assert not task.warnings

@@ -327,7 +327,7 @@ def test_a_task_of_an_earlier_release_keeps_its_steps(provider, monkeypatch):
 
     current = requests.records_newer_apis
     monkeypatch.setattr(requests, "records_newer_apis", as_before)
-    assert TaskEnvironment(strict_replay=True).run(job) == [TEXT] * 2
+    assert TaskEnvironment(check_replay=False).run(job) == [TEXT] * 2
     assert [one.api for one in provider.requests] == ["interactions", "chat", "interactions", "interactions"]
 
 

@@ -634,7 +634,7 @@ def test_a_run_that_an_older_sdk_began_still_adds_the_history_to_each_request(pr
     async def turn(ctx, _):
         await asyncio.gather(run(), ctx.sleep(60))
 
-    chat.task = TaskEnvironment(session=chat.session)
+    chat.task = TaskEnvironment(session=chat.session, strict_replay=not is_legacy)
     chat.task.run(turn)
     assert chat.sent().count("Why?") == copies
 

@@ -131,7 +131,7 @@ def observe(program, way, mode):
             stack.callback(requests.recorders.clear)
             if way not in DURABLE:
                 record_model_calls()
-            task = TaskEnvironment(strict_replay=True, budget={"money": "100 USD"} if mode == "budget" else None)
+            task = TaskEnvironment(check_replay=False, budget={"money": "100 USD"} if mode == "budget" else None)
             task.run(job)
             assert results == [results[0]] * 2
             assert program is without_usage or (task.cost == provider.charged and not task.warnings)

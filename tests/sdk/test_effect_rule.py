@@ -160,11 +160,11 @@ def test_the_same_arguments_need_a_decision_after_any_error():
 
 
 def test_verify_is_not_called_for_the_failure_of_another_call():
-    provider = Provider(None, ValueError())
+    provider = Provider(None, TaskFailed("declined", retryable=False))
 
     async def job(ctx, data):
         for order in "aba":
-            with contextlib.suppress(ValueError):
+            with contextlib.suppress(TaskFailed):
                 await ctx.effect("pay", provider.pay, order, verify=lambda order: pytest.fail("verify was called"))
 
     assert decided(job) == (None, []) and len(provider.paid) == 3

@@ -32,21 +32,15 @@ def two_emails(forgets, **options):
     return job
 
 
-def test_another_line_with_other_inputs_runs_with_a_warning(forgets):
-    task = TaskEnvironment(strict_replay=True)
-    task.run(two_emails(forgets))
-    assert sent == ["confirmed", "shipped"]
-    assert [warning["code"] for warning in task.warnings] == ["effect_repeated"]
+def test_another_line_with_other_inputs_asks(forgets):
+    with pytest.raises(InputRequired, match="give each its own key="):
+        TaskEnvironment().run(two_emails(forgets))
+    assert sent == ["confirmed"]
 
 
 def test_verify_still_checks_a_call_that_shares_only_its_name(forgets):
     assert TaskEnvironment().run(two_emails(forgets, verify=lambda text: "found")) == "found"
     assert sent == ["confirmed"]
-
-
-def test_fail_on_warnings_asks_instead_of_failing(forgets):
-    with pytest.raises(InputRequired):
-        TaskEnvironment(strict_replay=True, fail_on_warnings=True).run(two_emails(forgets))
 
 
 @pytest.mark.parametrize("records_inputs", [False, True])
@@ -61,25 +55,24 @@ def test_the_same_key_asks_and_shows_only_recorded_inputs(forgets, records_input
     assert ("shipped" in prompt, "confirmed" in prompt) == (records_inputs, records_inputs and not forgets)
 
 
-@pytest.mark.parametrize("key", [lambda text: None, str])
-def test_two_loops_are_different_lines(forgets, key):
+def test_other_keys_on_another_line_need_no_decision(forgets):
     async def job(ctx, data):
         if ctx.checkpoint is None:
             for text in "ab":
-                await ctx.effect("email", send, text, key=key(text))
+                await ctx.effect("email", send, text, key=text)
             await ctx.save_checkpoint(1, forget_steps=forgets)
         await ctx.sleep(60)
         for text in "cd":
-            await ctx.effect("email", send, text, key=key(text))
+            await ctx.effect("email", send, text, key=text)
 
-    TaskEnvironment(strict_replay=True).run(job)
+    TaskEnvironment().run(job)
     assert sent == list("abcd")
 
 
 def test_a_different_call_does_not_use_up_the_record(forgets):
     async def job(ctx, data):
         if ctx.checkpoint is not None:
-            await ctx.effect("email", send, "resumed")
+            await ctx.effect("email", send, "resumed", key="resumed")
         for _ in range(1):
             await ctx.effect("email", send, ctx.attempt)
         await ctx.save_checkpoint(1, forget_steps=forgets)

@@ -1,6 +1,7 @@
 """Tests `TaskEnvironment`, which runs task functions without a cluster."""
 
 import asyncio
+import contextvars
 import subprocess
 import sys
 import uuid
@@ -349,16 +350,16 @@ def test_a_task_is_cancelled_while_it_waits_for_an_answer():
     assert task.steps[-1]["name"] == "release" and task.questions == []
 
 
-def test_strict_replay_turns_a_warning_into_a_failure():
+def test_a_changed_argument_fails_unless_strict_replay_is_off():
     def work(ctx, data):
         ctx.step("greet", str, uuid.uuid4().hex)
         ctx.sleep(60)
 
-    task = TaskEnvironment()
+    task = TaskEnvironment(strict_replay=False, check_replay=False)
     task.run(work)
     assert [warning["code"] for warning in task.warnings] == ["step_changed"] and "greet" in task.warnings[0]["message"]
     with pytest.raises(TaskFailed, match="step_changed"):
-        TaskEnvironment(strict_replay=True).run(work)
+        TaskEnvironment().run(work)
 
 
 # ---- time -----------------------------------------------------------------------------------------
@@ -523,10 +524,12 @@ def test_crash_runs_detect_a_checkpoint_that_counts_attempts(task):
 
 
 async def test_crash_runs_detect_a_step_that_changes_a_variable():
+    found = contextvars.ContextVar("found")
+
     async def work(ctx, data):
-        found = []
-        await ctx.step("search", lambda: found.append("tea"))
-        await ctx.step("count", lambda: len(found))
+        found.set([])
+        await ctx.step("search", lambda: found.get().append("tea"))
+        await ctx.step("count", lambda: len(found.get()))
 
     with pytest.raises(ReplayMismatch) as raised:
         await TaskEnvironment().run_with_crashes_async(work)
@@ -540,7 +543,7 @@ async def test_crash_runs_detect_a_step_that_changes_a_variable():
 def test_randomness_outside_steps_is_reported():
     with pytest.raises(ReplayMismatch, match="second run without any crash"):
         TaskEnvironment().run_with_crashes(lambda ctx, data: uuid.uuid4().hex)
-    with pytest.raises(ReplayMismatch, match="warning step_changed"):
+    with pytest.raises(ReplayMismatch, match=r"raised TaskFailed.*step_changed"):
         TaskEnvironment().run_with_crashes(lambda ctx, data: ctx.step("send", len, uuid.uuid4().hex))
 
 

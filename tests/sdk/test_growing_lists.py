@@ -79,7 +79,7 @@ def test_the_digests_are_those_of_the_whole_list(seed):
 
 
 @pytest.mark.parametrize("wrap", WRAPPERS)
-def test_a_step_that_edits_an_old_message_is_noticed(wrap):
+def test_a_replay_repeats_a_steps_edit_of_an_old_message(wrap):
     def reply(messages):
         if len(messages) == 40:
             edit(random.Random(0), messages, "edited")
@@ -89,10 +89,12 @@ def test_a_step_that_edits_an_old_message_is_noticed(wrap):
         messages = []
         while len(messages) <= 40:
             messages.append(wrap(await ctx.step("reply", reply, messages)))
+        await ctx.sleep(60)
+        return repr(messages)
 
     task = TaskEnvironment()
-    task.run(chat)
-    assert [warning["code"] for warning in task.warnings] == ["step_changes_input"]
+    assert "edited" in task.run(chat)
+    assert not task.warnings
 
 
 @pytest.mark.parametrize("edits", [False, True])

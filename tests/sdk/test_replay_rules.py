@@ -1,4 +1,4 @@
-"""Tests that a replay is right or warns, for inputs, changes to inputs, identical calls, errors and checkpoints."""
+"""Tests that a replay is right or fails, for inputs, changes to inputs, identical calls, errors and checkpoints."""
 
 import asyncio
 import contextlib
@@ -14,7 +14,7 @@ from taskquorum.testing import Crashed, InputRequired, TaskEnvironment
 
 
 def run(function, **options):
-    task = TaskEnvironment(strict_replay=True, **options)
+    task = TaskEnvironment(check_replay=False, **options)
     return task.run(function), sorted({one["code"] for one in task.warnings})
 
 
@@ -56,11 +56,11 @@ def test_a_changed_object_is_reported(others):
         await ctx.step("read", lambda *values: 1, *range(others), Chat([ctx.attempt]))
         await ctx.sleep(60)
 
-    assert run(job) == (None, ["input_changed"])
-    assert ("one of its inputs" if others else "argument 1") in refusal(job, fail_on_warnings=True).message
+    assert run(job, strict_replay=False) == (None, ["input_changed"])
+    assert ("one of its inputs" if others else "argument 1") in refusal(job).message
 
 
-def test_a_step_that_changes_its_object_warns_in_the_first_run_and_again_when_the_change_is_lost():
+def test_a_step_that_changes_its_object_warns_in_the_first_run_and_fails_when_the_change_is_lost():
     async def job(ctx, data, waits):
         chat = Chat()
         await ctx.step("send", chat.send, "a")
@@ -69,11 +69,12 @@ def test_a_step_that_changes_its_object_warns_in_the_first_run_and_again_when_th
         return await ctx.step("send", chat.send, "b")
 
     assert run(functools.partial(job, waits=False)) == (2, ["step_changes_input"])
-    assert run(functools.partial(job, waits=True)) == (1, ["change_lost", "step_changes_input"])
+    assert refusal(functools.partial(job, waits=True)).code == "step_changes_input"
+    assert run(functools.partial(job, waits=True), strict_replay=False) == (1, ["change_lost", "step_changes_input"])
 
 
 @pytest.mark.parametrize("writer", ["step", "branch"])
-def test_a_change_beside_other_code_warns_only_if_the_step_made_it(writer):
+def test_a_change_beside_other_code_fails_only_if_the_step_made_it(writer):
     async def job(ctx, data):
         found = []
 
@@ -89,7 +90,7 @@ def test_a_change_beside_other_code_warns_only_if_the_step_made_it(writer):
         await ctx.sleep(60)
         return found
 
-    assert run(job) == (([], ["step_changes_input"]) if writer == "step" else (["x"], []))
+    assert refusal(job).code == "step_changes_input" if writer == "step" else run(job) == (["x"], [])
 
 
 def test_caches_and_variables_outside_the_task_are_not_inputs():
@@ -132,8 +133,25 @@ def test_identical_calls_after_a_timer_need_a_scope(has_scope):
     assert run(job) == (None, [] if has_scope else ["step_ambiguous"])
 
 
+def test_identical_calls_of_tasks_that_run_one_after_another_keep_their_order():
+    async def job(ctx, data):
+        async def worker():
+            await asyncio.sleep(0.01)
+            return str(await ctx.uuid())
+
+        async def rounds():
+            return [await asyncio.create_task(worker()) for _ in range(3)]
+
+        drawn = await asyncio.create_task(rounds())
+        await ctx.step("use", len, drawn)
+        await ctx.sleep(60)
+        return len(set(drawn))
+
+    assert run(job) == (3, [])
+
+
 @pytest.mark.parametrize("size", [30_000, 3_000_000, 9_000_000])
-def test_a_long_error_is_replayed_whole_or_warns(size):
+def test_a_long_error_is_replayed_whole_or_fails(size):
     def check():
         raise subprocess.CalledProcessError(1, "tests", ". " * (size // 2) + "FAILED")
 
@@ -144,7 +162,7 @@ def test_a_long_error_is_replayed_whole_or_warns(size):
             await ctx.sleep(60)
             return error.output.endswith("FAILED")
 
-    assert run(job) == ((True, []) if size < 8 << 20 else (False, ["error_not_recorded"]))
+    assert run(job) == (True, []) if size < 8 << 20 else refusal(job).code == "error_not_recorded"
 
 
 def test_a_refusal_cannot_be_caught():
@@ -253,10 +271,12 @@ async def other_order(ctx, data):
 
 async def advanced_iterator(ctx, data):
     await ctx.step("next", next, iter([1, 2]))
+    await ctx.sleep(60)
 
 
 async def callback(ctx, data):
     await ctx.step("stream", lambda on_chunk: on_chunk("a"), [].append)
+    await ctx.sleep(60)
 
 
 async def cancelled_writer(ctx, data):
@@ -274,8 +294,9 @@ async def cancelled_writer(ctx, data):
         *((job, "step_changes_input") for job in (advanced_iterator, callback, cancelled_writer)),
     ],
 )
-def test_a_replay_that_goes_wrong_warns(job, code):
-    assert run(job) == (None, [code])
+def test_a_replay_that_goes_wrong_fails(job, code):
+    assert refusal(job).code == code
+    assert run(job, strict_replay=False) == (None, [code])
 
 
 def test_the_work_of_comparing_grows_only_with_the_number_of_steps(monkeypatch):
@@ -307,14 +328,16 @@ def test_a_replayed_error_keeps_its_context():
     assert run(job) == ("TimeoutError", [])
 
 
-def test_a_block_that_changes_a_local_list_is_reported():
+def test_a_replay_repeats_the_change_that_a_block_has_made_to_a_local_list():
     async def job(ctx, data):
         found = []
         async with ctx.open_step("search") as step:
             if not step.is_recorded:
                 found.append(1)
+        await ctx.sleep(60)
+        return found
 
-    assert "'found'" in refusal(job, fail_on_warnings=True).message
+    assert run(job) == ([1], [])
 
 
 class DeclinedError(Exception):

@@ -7,6 +7,7 @@ import anyio
 import pytest
 import uvloop
 
+from taskquorum import TaskFailed
 from taskquorum.testing import TaskEnvironment
 
 
@@ -77,8 +78,10 @@ def test_a_timeout_expires_whether_it_is_short_or_long(limited, new_loop):
     with asyncio.Runner(loop_factory=new_loop) as runner:
         for seconds in (0.2, 600):
             with pytest.raises(TimeoutError):
-                runner.run(TaskEnvironment().run_async(job, seconds))
-        runner.run((task := TaskEnvironment()).run_async(job, 7_200))
+                runner.run(TaskEnvironment(strict_replay=False).run_async(job, seconds))
+        runner.run((task := TaskEnvironment(strict_replay=False)).run_async(job, 7_200))
+        with pytest.raises(TaskFailed, match="timeout_not_durable"):
+            runner.run(TaskEnvironment().run_async(job, 7_200))
     assert [one["code"] for one in task.warnings] == ["timeout_not_durable"]
 
 

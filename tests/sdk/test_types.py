@@ -297,7 +297,7 @@ def test_steps_and_children_give_the_same_objects_in_every_attempt():
     with pytest.raises(Crashed):
         task.run(work, crash_after="last")
     task.run(work)
-    assert seen == [[Line("a"), MODEL, Struct("b"), *[Line("c")] * 4, Point(1, 2.0)]] * 2
+    assert seen == [[Line("a"), MODEL, Struct("b"), *[Line("c")] * 4, Point(1, 2.0)]] * 3
 
 
 def test_a_step_with_a_result_of_the_wrong_type_runs_once_and_fails_in_every_attempt():

@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel, HttpUrl, SecretStr
 
+from taskquorum import TaskFailed
 from taskquorum.testing import TaskEnvironment
 
 SHARED = []
@@ -43,7 +44,7 @@ class Cart:
 
 
 def run(job):
-    task = TaskEnvironment(strict_replay=True)
+    task = TaskEnvironment(check_replay=False)
     return task.run(job), {one["code"] for one in task.warnings}
 
 
@@ -104,12 +105,14 @@ def test_objects_keep_their_identity():
 
 
 @pytest.mark.parametrize("make", [io.StringIO, lambda: SecretStr("key"), lambda: "x" * 600_000])
-def test_a_value_that_cannot_be_stored_causes_a_warning(make):
-    assert changed_by(lambda cart: cart.items.append(make()))[2] == {"step_changes_input"}
+def test_a_value_that_cannot_be_stored_fails_the_replay(make):
+    with pytest.raises(TaskFailed, match="step_changes_input"):
+        changed_by(lambda cart: cart.items.append(make()))
 
 
-def test_a_change_inside_such_a_value_causes_a_warning():
-    assert changed_by(lambda cart: cart.other.write("a"), lambda: Cart(other=io.StringIO()))[2] == {"step_changes_input"}
+def test_a_change_inside_such_a_value_fails_the_replay():
+    with pytest.raises(TaskFailed, match="step_changes_input"):
+        changed_by(lambda cart: cart.other.write("a"), lambda: Cart(other=io.StringIO()))
 
 
 def test_a_global_value_is_not_changed_again():
@@ -117,10 +120,10 @@ def test_a_global_value_is_not_changed_again():
 
 
 def test_a_value_that_differs_in_the_replay_is_not_overwritten():
-    starts = iter([1, 7])
-    _, replayed, warnings = changed_by(lambda cart: cart.update(n=cart["n"] + 1), lambda: {"n": next(starts)})
-    assert replayed == {"n": 7}
-    assert warnings == {"change_lost"}
+    carts = [{"n": 1}, {"n": 7}]
+    with pytest.raises(TaskFailed, match="change_lost"):
+        changed_by(lambda cart: cart.update(n=cart["n"] + 1), iter(carts).__next__)
+    assert carts == [{"n": 2}, {"n": 7}]
 
 
 def test_a_failed_step_of_a_plain_function_keeps_its_change_to_a_captured_variable():
@@ -160,11 +163,12 @@ def test_parallel_steps_and_the_code_between_them(asks):
         seen.append(log)
         await ctx.sleep(60)
 
-    task = TaskEnvironment(strict_replay=True, answers={"sure": True})
-    task.run(job)
+    task = TaskEnvironment(answers={"sure": True})
     if asks:
-        assert {one["code"] for one in task.warnings} == {"change_lost"}
+        with pytest.raises(TaskFailed, match="change_lost"):
+            task.run(job)
     else:
+        task.run(job)
         assert seen[0] == seen[1]
         assert sorted(seen[0]) == list("ABCabc")
         assert not task.warnings
@@ -195,4 +199,5 @@ def test_a_change_by_code_that_a_timer_has_woken_is_not_made_twice():
         await ctx.sleep(60)
         return log
 
-    assert run(job) == (["hook"], {"step_changes_input"})
+    with pytest.raises(TaskFailed, match="step_changes_input"):
+        run(job)

@@ -64,7 +64,7 @@ class Site:
         self._task_ids: list[str] = []
 
     def serve(self, *functions: Callable[..., Any], slots: int = 4, **options: Any) -> Agent:
-        agent = Agent(self.cluster.url, slots=slots, **options, **({"strict_replay": True} if self.is_strict else {}))
+        agent = Agent(self.cluster.url, slots=slots, **options, **({} if self.is_strict else {"strict_replay": False}))
         for function in functions:
             agent.add(self.prefix + function.__name__, function)
         self.cluster.start_agent(agent)
@@ -133,13 +133,14 @@ def local_node() -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def site(local_node: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Site]:
-    """Provides a `Site`. Its agents use the default replay mode, unless the test is marked with `in_both_modes`."""
-    made = Site(local_node, is_strict=getattr(request, "param", "default") == "strict")
+    """Provides a `Site`. Its agents use the default replay mode, unless the test has one of the marks below."""
+    made = Site(local_node, is_strict=getattr(request, "param", "default") == "default")
     yield made
     made.close()
 
 
-in_both_modes = pytest.mark.parametrize("site", ["default", "strict"], indirect=True)
+in_both_modes = pytest.mark.parametrize("site", ["default", "lenient"], indirect=True)
+leniently = pytest.mark.parametrize("site", ["lenient"], indirect=True)
 
 
 def flaky(failures, result="ok"):

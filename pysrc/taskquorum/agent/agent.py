@@ -46,7 +46,7 @@ from taskquorum.agent.worker.publishing import Publication
 from taskquorum.agent.worker.retirement import Retirement
 from taskquorum.common.durations import seconds
 from taskquorum.common.greenlets import keep_loops_apart
-from taskquorum.common.switches import switch
+from taskquorum.common.switches import optional_switch, switch
 from taskquorum.common.urls import default_servers
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -114,8 +114,8 @@ class Agent:
             slots: The number of tasks that the agent runs at the same time.
             resources: The amount of each resource that the agent offers, such as `{"gpu_milli": 4000}`.
             labels: Key-value pairs that tasks can use to select agents.
-            version: The version of your agent code. With a version and `strict_replay`, the agent hands a task back if it
-                cannot replay the steps that another version has recorded (see docs/guides/updating-agents.md).
+            version: The version of your agent code. With a version, the agent hands a task back if it cannot
+                replay the steps that another version has recorded (see docs/guides/updating-agents.md).
             drain_grace_s: How many seconds running tasks get to finish at shutdown before they go back to the queue.
             token: An access token with the `work` scope. Defaults to `TASKQUORUM_TOKEN`.
             ca: The path of the CA certificate (PEM) used to verify the servers. Defaults to `TASKQUORUM_CA`.
@@ -124,8 +124,8 @@ class Agent:
             task_logs: A `logging` level such as `"INFO"`. Records of at least this level that a task function logs are copied to
                 the task's log.
             typed: Whether to convert and validate task data and results using the functions' type annotations.
-            strict_replay: Whether a replay that may be incorrect fails the task instead of adding a warning to it. Defaults to
-                `TASKQUORUM_STRICT_REPLAY`.
+            strict_replay: Whether a replay that may be incorrect fails the task instead of adding a warning to it. By default
+                it does, unless the task began without strict replay. `TASKQUORUM_STRICT_REPLAY` also sets this option.
             max_tasks: The agent leaves after it has run this many tasks. Every attempt counts, including one that fails or
                 waits.
             max_idle_s: The agent leaves after it has had no task to run for this many seconds.
@@ -160,7 +160,7 @@ class Agent:
             isolation=isolation,
             task_logs=task_logs,
             typed=typed,
-            strict_replay=switch(strict_replay, "TASKQUORUM_STRICT_REPLAY"),
+            strict_replay=optional_switch(strict_replay, "TASKQUORUM_STRICT_REPLAY"),
             fail_on_warnings=switch(fail_on_warnings, "TASKQUORUM_FAIL_ON_WARNINGS"),
             check_replay=switch(check_replay, "TASKQUORUM_CHECK_REPLAY"),
             max_tasks=max_tasks,

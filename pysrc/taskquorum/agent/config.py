@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, cast
 
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.common.protocol import HELD_MAX
 from taskquorum.common.urls import DEFAULT_SERVER as DEFAULT_SERVER
 
@@ -67,8 +68,8 @@ class AgentConfig:
     """A `logging` level such as "INFO". Records of at least this level that a task function logs are copied to the task's log."""
     typed: bool = False
     """Whether task data and results are converted and validated using annotations by default (see docs/guides/types.md)."""
-    strict_replay: bool = False
-    """Whether a replay that may be incorrect fails the task instead of adding a warning (see docs/guides/steps.md)."""
+    strict_replay: bool | None = None
+    """Whether a replay that may be incorrect fails the task. With None it does, unless the task began leniently."""
     max_tasks: int | None = None
     """Number of attempts after which the agent leaves, or None for no limit."""
     max_idle_s: float | None = None
@@ -101,6 +102,7 @@ class AgentConfig:
             state.records_inputs = self.records_inputs_of(context.task_type)
         if self.fail_on_warnings_by_type.get(state.branches.task_type, self.fail_on_warnings):
             state.fails_on_warnings = state.strict_replay = True
+            state.strictness = Strictness.FULL
         if self.version:
             state.version = self.version
             state.version_wait_s = self.version_wait_s

@@ -94,7 +94,7 @@ class Context:
         lease: Lease,
         wake: Callable[[], None],
         calls: AttemptRequests | None = None,
-        strict_replay: bool = False,
+        strict_replay: bool | None = None,
     ) -> None:
         self._state = AttemptState(assignment, lease, wake, calls, strict_replay)
         self.inputs: Mapping[str, Any] = inputs
@@ -560,8 +560,8 @@ class Context:
     def watching(self, **values: Any) -> Iterator[None]:
         """Records the changes that the steps in this `with` block make to the values, and repeats them in a replay.
 
-        An adapter uses this method for the state that a framework passes to its tools. A change that cannot be stored causes the
-        warning `step_changes_input`. The values do not identify the step.
+        An adapter uses this method for the state that a framework passes to its tools. If a change cannot be stored, a replay
+        of that step fails with `step_changes_input`. The values do not identify the step.
 
         Args:
             **values: The objects to watch, under the names that the warning shows.
@@ -576,10 +576,14 @@ class Context:
     def warn_of_lost_state(self, message: str) -> None:
         """Gives the task the warning `change_lost`. An adapter calls this for state that it cannot restore in a replay.
 
+        A later replay that skips the newest recorded step then fails with that code.
+
         Args:
             message: A description of the state, and the remedy.
         """
-        self._state.warnings.caution("change_lost", message)
+        replay = self._state.ensure_replay()
+        replay.warnings.caution("change_lost", message)
+        call_on(replay.loop, replay.divergence.note_lost_state, message)
 
     def note_model(self, model: str, *, input_tokens: int | None = None, output_tokens: int | None = None) -> None:
         """Records which model the current step calls, for the dashboard and the metrics. Outside a step, this does nothing.
@@ -724,16 +728,16 @@ class Context:
 
     @overload
     def call(
-        self, task: Task | Dag, *, returns: type[T], key: Key = None, match: Any = ..., cancel_child: bool = False
+        self, task: Task | Dag, *, returns: type[T], key: Key = None, match: Any = ..., cancel_child: bool = True
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
     def call(
-        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = ..., cancel_child: bool = False
+        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = ..., cancel_child: bool = True
     ) -> Coroutine[Any, Any, Any]: ...
 
     def call(
-        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = Default.AUTO, cancel_child: bool = False
+        self, task: Task | Dag, *, key: Key = None, returns: Any = None, match: Any = Default.AUTO, cancel_child: bool = True
     ) -> Any:
         """Runs a child task or a graph and waits for its result. A replay gets the recorded result instead of starting it again.
 
@@ -746,7 +750,7 @@ class Context:
             returns: The type to convert the result to.
             match: A value that identifies the call instead of the child's type and data.
             cancel_child: Whether to cancel the child when this call is cancelled, for example by `ctx.timeout` or because it lost
-                a race. By default, the child keeps running until it or this task finishes.
+                a race. With False, the child keeps running until it or this task finishes.
 
         Returns:
             The child's result. For a graph, it is a dict with the result of each task that no other depends on, by name.
@@ -760,13 +764,13 @@ class Context:
     @overload
     def gather(
         self, *tasks: Task | Dag | Iterable[Task | Dag], returns: type[T], key: Key = None,
-        return_exceptions: Literal[False] = False, cancel_child: bool = False,
+        return_exceptions: Literal[False] = False, cancel_child: bool = True,
     ) -> Coroutine[Any, Any, list[T]]: ...  # fmt: skip
 
     @overload
     def gather(
         self, *tasks: Task | Dag | Iterable[Task | Dag], key: Key = None, return_exceptions: bool = False, returns: Any = None,
-        cancel_child: bool = False,
+        cancel_child: bool = True,
     ) -> Coroutine[Any, Any, list[Any]]: ...  # fmt: skip
 
     def gather(
@@ -775,7 +779,7 @@ class Context:
         key: Key = None,
         return_exceptions: bool = False,
         returns: Any = None,
-        cancel_child: bool = False,
+        cancel_child: bool = True,
     ) -> Any:
         """Runs several child tasks concurrently, like `call`, and waits until all of them have finished.
 
@@ -1078,7 +1082,7 @@ class Context:
             )
         if state.checkpoints.is_resuming_from(checkpoint):
             return  # An earlier attempt made this same call, and the journal holds the steps that followed it.
-        replay.catch_up()
+        replay.finish_replay()
         if state.ensure_replay().ledger.ending is not None:
             raise replay.ledger.interruption()
         await replay.execution.spawn(replay.journal.forget(checkpoint, replay.doubts.notes_to_keep()))
@@ -1170,9 +1174,9 @@ class Context:
             raise TypeError(f"ctx.expand takes a list of tasks, got {given}. Write ctx.expand([Task('type', data)]).")
         body: dict[str, Any] = {"epoch": self.fence, "tasks": [task.to_wire() for task in added], **join_to_wire(join, count)}
         self._state.has_expanded = True
-        if (replay := self._state.replay) is not None:
-            call_on(replay.loop, replay.note_expansion)
         state = self._state
+        if state.replay is not None and state.assignment.get("has_steps") and (in_doubt := state.replay.doubts.for_child()):
+            body["effects_in_doubt"] = in_doubt
         expansion = Expansion(state.requests.expand(state, body), _same, on_error=self._wait_for_memory)
         state.unawaited_expansions = tuple(one for one in (*state.unawaited_expansions, expansion) if not one._is_observed)
         return expansion

@@ -78,7 +78,7 @@ OPTIONS: Final = (
     Option(
         "--strict-replay",
         bool,
-        "Fail a task whose replay may be wrong, instead of warning. Same as TASKQUORUM_STRICT_REPLAY=1.",
+        "Replay strictly even the tasks that began leniently. Same as TASKQUORUM_STRICT_REPLAY=1.",
         False,
     ),
     Option("--record-inputs", bool, "Record the arguments of steps and model calls, so that the dashboard can show them.", False),

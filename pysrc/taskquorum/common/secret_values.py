@@ -79,6 +79,11 @@ def masked(text: str, secrets: list[str] | None = None) -> str:
     return _SECRET_TEXT.sub("***", without_secrets(text, secrets))
 
 
+def has_secret(text: str) -> bool:
+    """Returns whether the text contains a known secret, or something that has the form of an API key."""
+    return _SECRET_TEXT.search(text) is not None or any(secret in text for secret in known_secrets())
+
+
 def without_secrets(text: str, secrets: list[str] | None = None) -> str:
     """Masks the known secrets and the credentials in URLs."""
     for secret in known_secrets() if secrets is None else secrets:

@@ -101,9 +101,9 @@ class TaskEnvironment:
         quota: str | None = None,
         task_type: str = "test",
         typed: bool = False,
-        strict_replay: bool = False,
+        strict_replay: bool | None = None,
         fail_on_warnings: bool = False,
-        check_replay: bool = False,
+        check_replay: bool = True,
         session: MemorySession | None = None,
         devices: Sequence[int] = (),
         task_types: Sequence[Mapping[str, Any]] = (),
@@ -127,6 +127,7 @@ class TaskEnvironment:
             strict_replay: Whether a replay that may be incorrect fails the task, as in `Agent`.
             fail_on_warnings: Whether every replay warning fails the task, as in `Agent`.
             check_replay: Whether to replay the function once after it has returned and warn about differences, as in `Agent`.
+                Code outside steps then runs one more time.
             session: Makes the task a turn of this session. The turn's changes are applied to it when `run` completes.
             devices: The value of `ctx.devices`. Child tasks have no devices.
             task_types: Further fields for the result of `ctx.task_types`, such as `capabilities`, each with the type's `name`.

@@ -141,7 +141,7 @@ class _Run:
         self._history = history
         self._function = function
         self._status = history.task["status"]
-        self._environment = TaskEnvironment()
+        self._environment = TaskEnvironment(check_replay=False)
         self._environment._restore(history)
         self._missing: list[str] = list(history.missing)
         self._has_planned = False

@@ -25,7 +25,7 @@ from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
+from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
 from taskquorum.errors import ConflictError, StaleEpochError
 from taskquorum.testing import memory_session
@@ -88,8 +88,8 @@ class MemoryAttempt:
         """The estimates of all running steps."""
         self._lock = threading.Lock()
         inputs = as_json(self.environment.inputs, "inputs")
-        strict = self.environment.strict_replay or self.environment.fail_on_warnings
-        self.machine_version = MACHINE_VERSION_FLOOR
+        strict = self.environment.fail_on_warnings or self.environment.strict_replay
+        self.machine_version = SAFE_DEFAULTS_VERSION
         self.has_stream = False
         self.steps = None
         self.context = Context(assignment, inputs, _EndlessLease(), self._report, self, strict)

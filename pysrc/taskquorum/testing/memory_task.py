@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from taskquorum.common.json_values import encode
+from taskquorum.common.rewind import numbered, position
 from taskquorum.common.yes_or_no import YES_OR_NO, not_yes_or_no, question_id_needed
 from taskquorum.errors import ConflictError, NotFoundError, StaleEpochError
 from taskquorum.testing.step_retry import reopen_for_retry, rewind
@@ -43,6 +44,7 @@ class MemoryTask:
         self._awaited_epoch = 0
         self._may_clean_up = False
         self._has_steps = False
+        self._has_forgotten_steps = False
         self._is_last_attempt = False
         self._shown: dict[int, int] = {}
         """For each epoch, the id of the question that was shown in the task's `waits_for` field."""
@@ -205,6 +207,7 @@ class MemoryTask:
                 if not (response := self.store.forget(body))["replayed"]:
                     self.checkpoint = body.get("checkpoint")
                     self.answers = []
+                    self._has_forgotten_steps = True
                 return response
             case "steps/await":
                 self._awaited = body
@@ -316,6 +319,10 @@ class MemoryTask:
                 code="wrong_state",
                 task_status=self.status,
             )
+        if self._outdates_checkpoint(body) and not self._has_forgotten_steps:
+            self.checkpoint = None
+            self.store.checkpoint_number = 0
+            self.store.rewound_after = self.store.rewound_after and 0
         response = {"kept": rewind(self.store, body["from_step"], self.status == "completed")} if "from_step" in body else {}
         if self._has_steps:
             reopen_for_retry(self.store)
@@ -330,6 +337,11 @@ class MemoryTask:
         self._last_shown = None
         self.store.data_version += "task_data" in body and bool(self.store.rows)
         return response
+
+    def _outdates_checkpoint(self, retry: Mapping[str, Any]) -> bool:
+        rows = self.store.rows
+        follows_step = "from_step" in retry and self.store.checkpoint_number >= position(rows[numbered(rows, retry["from_step"])])
+        return self.checkpoint is not None and (follows_step or "task_data" in retry)
 
 
 def check_answer(question: Mapping[str, Any], value: Any) -> None:

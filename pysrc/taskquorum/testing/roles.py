@@ -24,7 +24,7 @@ class Scenario(Protocol):
     budget: dict[str, int]
     max_cost: dict[str, int]
     held_locks: set[str]
-    strict_replay: bool
+    strict_replay: bool | None
     fail_on_warnings: bool
     check_replay: bool
     checkpoint: Any

@@ -112,7 +112,7 @@ async def test_children_take_the_lock_of_their_parent_one_after_the_other(shared
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-async def test_tasks_that_need_each_others_kept_locks_finish_with_a_warning(shared: Cluster, is_nested: bool) -> None:
+async def test_one_of_two_tasks_that_need_each_others_kept_locks_fails(shared: Cluster, is_nested: bool) -> None:
     """Each task needs the other task's lock, either in a nested block after the wait or while it replays an earlier block."""
     both_inside, both_passed = asyncio.Barrier(2), asyncio.Barrier(2)
 
@@ -137,8 +137,7 @@ async def test_tasks_that_need_each_others_kept_locks_finish_with_a_warning(shar
         for task in tasks:
             await fleet.client.give_input(task.id, True)
         states = [await fleet.client.wait(task.id, timeout_s=60) for task in tasks]
-    assert all(state.succeeded for state in states), [state.error for state in states]
-    assert "lock_interrupted" in warning_codes(*states)
+    assert {state.error and state.error["code"] for state in states} == {None, "lock_interrupted"}
 
 
 async def test_a_waiter_that_cannot_be_run_again_gets_the_lock_instead_of_blocking_the_only_slot(shared: Cluster) -> None:
@@ -164,12 +163,9 @@ async def test_a_waiter_that_cannot_be_run_again_gets_the_lock_instead_of_blocki
     assert "hold_released" in warning_codes(states[0])
 
 
-@pytest.mark.parametrize(
-    ("is_strict", "options", "warnings"),
-    [(False, {}, ["lock_interrupted"]), (False, {"hold_while_waiting": False}, []), (True, {}, [])],
-)
-async def test_a_failure_inside_the_block_is_reported_unless_the_lock_was_kept(
-    shared: Cluster, is_strict: bool, options: dict[str, Any], warnings: list[str]
+@pytest.mark.parametrize(("is_strict", "options"), [(False, {}), (False, {"hold_while_waiting": False}), (None, {})])
+async def test_a_failure_inside_the_block_does_not_interrupt_the_lock(
+    shared: Cluster, is_strict: bool | None, options: dict[str, Any]
 ) -> None:
     async def work(ctx, data):
         async with ctx.lock(fleet.prefix):
@@ -180,7 +176,7 @@ async def test_a_failure_inside_the_block_is_reported_unless_the_lock_was_kept(
 
     async with fleet_of(shared, work, strict_replay=is_strict) as fleet:
         state = await fleet.run("work", **options)
-    assert state.succeeded and warning_codes(state) == warnings
+    assert state.succeeded and warning_codes(state) == []
 
 
 async def test_strict_replay_releases_the_lock_after_an_error_that_is_handled(shared: Cluster) -> None:

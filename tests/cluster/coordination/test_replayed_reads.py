@@ -35,7 +35,7 @@ async def approve_after_change(fleet, task, changes):
         (True, "priority", "12", 2),
         (True, "wait", "10", 1),
         (True, "reject", "stale_read", 1),
-        (False, None, "12", 1),
+        (False, None, "12", 2),
     ],
 )
 async def test_the_policy_decides_about_a_key_that_changes_during_a_wait(shared, is_strict, policy, outcome, questions):

@@ -372,7 +372,7 @@ def test_the_replacement_of_a_graph_that_timed_out_does_not_repeat_its_effect(si
     async def lead(ctx, data):
         with pytest.raises(TimeoutError):
             async with ctx.timeout(HOUR):
-                await ctx.call(Dag([member(site, "slow", pay, True)]))
+                await ctx.call(Dag([member(site, "slow", pay, True)]), cancel_child=False)
         await ctx.wait_for_signal("plan again")
         return await ctx.call(Dag([member(site, "again", pay, False)]))
 

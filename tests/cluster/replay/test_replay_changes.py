@@ -9,7 +9,7 @@ import pytest
 
 import taskquorum
 from taskquorum import TaskFailed
-from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, leniently, result_of
 
 pytestmark = pytest.mark.cluster
 
@@ -70,7 +70,7 @@ def test_a_handled_error_keeps_its_fallback(site, is_async, interruption):
 
 
 @in_both_modes
-def test_a_handled_error_is_not_silently_reopened_when_the_function_keeps_failing(site):
+def test_a_handled_error_is_not_reopened_when_the_function_keeps_failing(site):
     calls = Counter()
 
     async def work(ctx, data):
@@ -81,11 +81,7 @@ def test_a_handled_error_is_not_silently_reopened_when_the_function_keeps_failin
         raise KeyError("a mistake in the code that writes the receipt")
 
     task = site.run(work)
-    assert task.status == "failed" and calls["wallet"] == 1
-    if site.is_strict:
-        assert calls["card"] == 1
-    else:  # The SDK cannot tell this from code that collects errors and raises later, whose failed steps are retried.
-        assert_warned(task, "step_failed", "card", "retry=")
+    assert task.status == "failed" and (calls["card"], calls["wallet"]) == (1, 1)
 
 
 @in_both_modes
@@ -158,6 +154,7 @@ def test_transient_errors_of_different_steps_do_not_add_up(site, shape):
 
 
 @pytest.mark.parametrize("novelty", ["key", "name", "match", "scope", "cleanup", "inner key"])
+@leniently
 def test_a_new_step_in_each_attempt_does_not_keep_a_failing_task_alive(site, novelty):
     attempts = []
 
@@ -184,12 +181,12 @@ def test_a_new_step_in_each_attempt_does_not_keep_a_failing_task_alive(site, nov
     assert site.run(work).status == "failed" and attempts == [1, 2, 3]
 
 
-def test_a_handwritten_retry_loop_gets_new_tries_in_each_attempt(site):
+def test_a_handwritten_retry_loop_gets_a_new_try_in_each_attempt(site):
     calls = []
 
     def fetch():
         calls.append(1)
-        if len(calls) <= 4:
+        if len(calls) <= 3:
             raise OSError("not yet")
         return "ok"
 
@@ -202,10 +199,10 @@ def test_a_handwritten_retry_loop_gets_new_tries_in_each_attempt(site):
                     raise
                 await ctx.sleep(0.01)
 
-    assert site.run(work).result == "ok" and len(calls) == 5
+    assert site.run(work).result == "ok" and len(calls) == 4
 
 
-def test_errors_that_were_collected_and_raised_later_are_tried_again(site):
+def test_an_error_that_was_collected_is_tried_again_by_a_retry_from_its_step(site):
     calls = Counter()
 
     def fetch(page):
@@ -223,7 +220,10 @@ def test_errors_that_were_collected_and_raised_later_are_tried_again(site):
             raise RuntimeError("some pages are missing")
         return found
 
-    assert site.run(work).result == list("abc") and calls == {"a": 1, "b": 2, "c": 1}
+    task = site.run(work)
+    assert task.status == "failed" and calls["b"] == 1
+    site.client.retry(task.id, from_step=site.number_of(task.id, "fetch", 1))
+    assert result_of(site.finish(task.id)) == list("abc")
 
 
 # ---- deploys -------------------------------------------------------------------------------------

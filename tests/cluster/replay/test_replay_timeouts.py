@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from taskquorum.agent.replay import waits
-from tests.support.replaying import HOUR, assert_warned, result_of
+from tests.support.replaying import HOUR, assert_failed, assert_warned, leniently, result_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -30,12 +30,28 @@ def test_a_short_asyncio_timeout_around_a_wait_expires(site, form, what):
     assert result_of(site.reach(site.submit(work), "completed")) == "timed out"
 
 
+@leniently
 def test_a_long_asyncio_timeout_around_a_wait_gets_a_warning(site):
     async def work(ctx, data):
         async with asyncio.timeout(HOUR):
             await ctx.sleep(2 * HOUR)
 
     assert_warned(site.reach(site.submit(work), "delayed"), "timeout_not_durable", "ctx.timeout")
+
+
+def test_a_long_asyncio_timeout_fails_the_task_until_it_is_replaced(site):
+    limits = []
+
+    async def work(ctx, data):
+        await ctx.step("draft", int)
+        async with (ctx.timeout if limits else asyncio.timeout)(HOUR):
+            return await ctx.ask("Go?")
+
+    task = site.run(work)
+    assert_failed(task, "timeout_not_durable", "ctx.timeout")
+    limits.append("durable")
+    site.client.retry(task.id)
+    assert result_of(site.finish(task.id, {"Go?": True})) is True
 
 
 async def limited(form, waiting):
@@ -58,6 +74,7 @@ def shown_question(site, task_id, prompt):
 @pytest.mark.parametrize("form", ["timeout", "wait_for", "wait"])
 @pytest.mark.parametrize("is_in_step", [False, True])
 @pytest.mark.slow_cases
+@leniently
 def test_a_long_asyncio_timeout_expires_during_a_suspension_and_at_once_in_later_replays(site, form, is_in_step):
     reminders = []
 
@@ -82,6 +99,7 @@ def test_a_long_asyncio_timeout_expires_during_a_suspension_and_at_once_in_later
     assert {warning["code"] for warning in task["warnings"]} == {"timeout_not_durable"}
 
 
+@leniently
 def test_a_reminder_after_a_long_timeout_is_sent_once_while_the_question_stays_open(site):
     reminders = []
 

@@ -1,4 +1,4 @@
-"""Tests that task functions written for earlier releases, which had no single journal, still work in the default mode."""
+"""Tests that task functions written for earlier releases, which had no single journal, still work."""
 
 import asyncio
 import contextlib
@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import taskquorum
-from tests.support.replaying import HOUR, result_of
+from tests.support.replaying import HOUR, leniently, result_of
 
 pytestmark = pytest.mark.cluster
 
@@ -69,6 +69,7 @@ def test_a_plain_function_waits_durably_on_a_loop_of_its_own(site):
 
 
 @pytest.mark.parametrize("kind", ["step", "effect", "child", "question"])
+@leniently
 def test_an_argument_that_varies_does_not_repeat_the_call(site, kind):
     calls = []
 
@@ -203,6 +204,7 @@ def test_a_step_that_a_background_task_runs_at_the_end_does_not_fail_the_task(si
     assert site.run(work).result is False
 
 
+@leniently
 def test_a_step_may_run_in_only_one_attempt(site):
     async def work(ctx, data):
         if ctx.attempt == 1:

@@ -12,7 +12,7 @@ import pytest
 from taskquorum import Cancelled, TaskFailed
 from taskquorum.agent.replay.waits import KEEP_FROM_ENTRIES
 from tests.support import isolated_programs
-from tests.support.replaying import HOUR, assert_failed, assert_warned, in_both_modes, result_of
+from tests.support.replaying import HOUR, assert_failed, assert_warned, flaky, in_both_modes, result_of
 from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
@@ -153,7 +153,7 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
 
     async def outcome_of_child(ctx):
         try:
-            return await ctx.call(site.task(child))
+            return await ctx.call(site.task(child), cancel_child=False)
         except TaskFailed as error:
             return error.code
 
@@ -171,6 +171,53 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
     site.serve(work, child)
     assert result_of(site.run(work)) == ("child_is_down" if child_fails else "done")
     assert len(children) == 1
+
+
+def test_a_child_that_a_transient_error_has_cancelled_continues_in_the_next_attempt(site):
+    has_booked, booked, sibling = threading.Event(), [], flaky(1)
+
+    async def child(ctx, data):
+        await ctx.effect("book", booked.append, "seat")
+        has_booked.set()
+        if ctx.attempt == 1:
+            await asyncio.Event().wait()
+        return "booked"
+
+    def after_the_booking():
+        assert has_booked.wait(TIMEOUT_S)
+        return sibling()
+
+    async def work(ctx, data):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(ctx.step("sibling", after_the_booking))
+            called = group.create_task(ctx.call(site.task(child)))
+        return called.result()
+
+    site.serve(work, child)
+    assert (result_of(site.run(work)), booked) == ("booked", ["seat"])
+
+
+def test_a_child_that_has_timed_out_does_not_book_beside_its_replacement(site):
+    booked = []
+
+    async def book(ctx, hours):
+        await ctx.sleep(hours * HOUR)
+        await ctx.effect("book", booked.append, hours)
+
+    async def work(ctx, data):
+        try:
+            async with ctx.timeout(HOUR / 2):
+                await ctx.call(site.task(book, 2))
+        except TimeoutError:
+            await ctx.call(site.task(book, 0))
+
+    site.serve(work, book)
+    task_id = site.submit(work)
+    [slow] = until(lambda: site.client.list(task_type=site.prefix + "book", status="delayed").items, "the child sleeps")
+    site.reach(task_id, "waiting")
+    site.cluster.skip_time(HOUR)
+    site.reach(slow["id"], "cancelled")
+    assert site.finish(task_id).succeeded and booked == [0]
 
 
 # ---- cancels -------------------------------------------------------------------------------------

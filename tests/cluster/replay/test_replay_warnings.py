@@ -1,5 +1,6 @@
 """Tests on a real node that warnings can be found, counted and turned into failures, and that their records are stored."""
 
+import io
 import time
 import urllib.request
 from datetime import UTC, datetime
@@ -16,8 +17,7 @@ pytestmark = pytest.mark.cluster
 
 async def changing(ctx, changes):
     for name in "ab":
-        items = []
-        await ctx.step(name, items.extend, [1] * changes)
+        await ctx.step(name, io.StringIO().write, "x" * changes)
 
 
 def test_tasks_with_warnings_are_found_and_counted(site):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 import uuid
 from collections import Counter
@@ -134,17 +135,18 @@ async def changing(ctx, data):
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-async def test_a_changed_argument_is_a_warning_and_under_strict_replay_a_failure(
+async def test_a_changed_argument_is_a_failure_and_without_strict_replay_a_warning(
     node: Cluster, run: Run, tmp_path: Path, is_strict: bool
 ) -> None:
     """A second agent process resumes the task. It does not have the first attempt in memory, so it must replay the steps."""
     (tmp_path / "work.py").write_text(CHANGING)
     kind = uuid.uuid4().hex
     command = ["-m", "taskquorum", "agent", "work:changing", "--task-type", kind, "--server", node.servers]
+    environment = os.environ | ({} if is_strict else {"TASKQUORUM_STRICT_REPLAY": "0"})
     async with AsyncClient(node.servers) as client:
         task_id = (await client.submit(Task(kind))).id
         for status in ("input_required", None):
-            agent = await asyncio.create_subprocess_exec(sys.executable, *command, *["--strict-replay"] * is_strict, cwd=tmp_path)
+            agent = await asyncio.create_subprocess_exec(sys.executable, *command, cwd=tmp_path, env=environment)
             try:
                 task = await client.wait(task_id, until=status, timeout_s=60)
             finally:

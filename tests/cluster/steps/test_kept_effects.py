@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from taskquorum import Retry, TaskFailed
-from tests.support.replaying import HOUR, assert_warned, result_of
+from tests.support.replaying import HOUR, result_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -162,19 +162,19 @@ def test_a_loop_that_has_claimed_its_kept_effect_repeats_it_without_a_question(s
     assert shop.paid == [(42, 30)] * 3
 
 
-def test_forget_steps_warns_if_it_cannot_remember_all_kept_effects(site):
+def test_forget_steps_remembers_by_name_the_kept_effects_that_do_not_fit(site):
     shop = Shop()
-    counts = [130, 0]
 
     async def work(ctx, data):
-        for order in range(await ctx.step("model", lambda: counts.pop(0), match=None)):
-            await ctx.effect("pay", shop.pay, order, 1, key=order)
-        if not counts:
+        if not ctx.checkpoint and await ctx.step("model", lambda: bool(shop.paid), match=None):
             await ctx.save_checkpoint(1, forget_steps=True)
+        for order in range(140):
+            await ctx.effect("pay", shop.pay, order, 1, key=order, verify=lambda *payment: payment in shop.paid)
 
     task = site.run(work)
     site.client.retry(task.id, from_step=site.number_of(task.id, "model"))
-    assert_warned(site.finish(task.id), "effects_may_repeat", "130 effects", "only 128")
+    result_of(site.finish(task.id, lambda prompt: True))
+    assert shop.paid == [(order, 1) for order in range(140)]
 
 
 @pytest.mark.parametrize("others", [0, 40], ids=["by digest", "by name"])
@@ -199,22 +199,41 @@ def test_a_new_child_needs_a_decision_for_its_parents_kept_effect(site, others):
     assert checked == ([(42, 30), (7, 30)] if others else [(42, 30)])
 
 
-def test_expand_warns_that_its_children_may_repeat_a_kept_effect(site):
-    shop = Shop()
+def test_a_child_of_expand_needs_a_decision_for_its_parents_kept_effect(site):
+    shop = Shop(verify=lambda *payment: payment in shop.paid)
 
-    async def refund(ctx, data):
-        await shop.refund(ctx, 7, 1)
+    async def refund(ctx, order):
+        await shop.refund(ctx, order, 30)
 
     async def work(ctx, data):
         if await ctx.step("model", lambda: bool(shop.paid)):
-            await ctx.expand([site.task(refund)])
+            await ctx.expand([site.task(refund, 42), site.task(refund, 7)])
         else:
             await shop.refund(ctx, 42, 30)
 
     site.serve(work, refund)
-    task = site.run(work)
-    fork = site.client.fork(task.id, from_step=site.number_of(task.id, "model"))
-    assert_warned(site.finish(fork["id"]), "effects_may_repeat", "'pay'", "ctx.expand")
+    forked(site, site.run(work))
+    assert shop.paid == [(42, 30), (7, 30)]
+
+
+def test_a_child_that_spells_the_arguments_differently_needs_a_decision(site):
+    shop = Shop()
+
+    def is_paid(order, amount):
+        return (order, amount) in shop.paid
+
+    async def refund(ctx, data):
+        await ctx.effect("pay", shop.pay, amount=30, order=7, key=7, verify=is_paid)
+
+    async def work(ctx, data):
+        if await ctx.step("model", lambda: bool(shop.paid)):
+            await ctx.call(site.task(refund))
+        else:
+            await ctx.effect("pay", shop.pay, 7, 30, key=7, verify=is_paid)
+
+    site.serve(work, refund)
+    forked(site, site.run(work))
+    assert shop.paid == [(7, 30)]
 
 
 @pytest.mark.parametrize("is_from_step", [True, False])
@@ -229,10 +248,7 @@ def test_new_data_does_not_silently_repeat_an_earlier_effect(site, is_from_step)
     task = site.run(work, "no number", retry={"max_attempts": 1})
     site.client.retry(task.id, data="1", from_step=site.number_of(task.id, "check") if is_from_step else None)
     finished = site.finish(task.id, lambda prompt: True)
-    if is_from_step:
-        assert (result_of(finished), shop.paid, len(site.asked)) == (None, [(42, 30)], 1)
-    else:
-        assert_warned(finished, "effects_may_repeat", "data has changed")
+    assert (result_of(finished), shop.paid, len(site.asked)) == (None, [(42, 30)], 1)
 
 
 @pytest.mark.parametrize("how", ["retry", "fork"])

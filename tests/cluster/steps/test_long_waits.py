@@ -169,7 +169,7 @@ async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival
     async def job(ctx, data):
         count = await ctx.read(key) or 0
         await ctx.step("save", save, count + 1)
-        await ctx.ask("Done?")
+        await ctx.ask("Done?", match="done")
         return [count, await ctx.read(key)]
 
     async with strict(shared, job) as fleet:

@@ -48,7 +48,7 @@ async def test_a_step_runs_once_and_every_attempt_gets_the_same_value(shared: Cl
 
 
 async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> None:
-    ran = Counter()
+    ran, threads = Counter(), []
 
     @taskquorum.step
     def inner(text, *, times):
@@ -56,9 +56,9 @@ async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> N
         return text * times
 
     @taskquorum.step("outer")
-    def outer(thread):
+    def outer():
         ran["outer"] += 1
-        assert threading.get_ident() == thread, "a step must run in its caller's thread"
+        assert threading.get_ident() == threads[-1], "a step must run in its caller's thread"
         first = inner("a", times=2)
         if taskquorum.current().attempt == 1:
             raise OSError("again")
@@ -68,7 +68,8 @@ async def test_plain_functions_decorators_and_nested_steps(shared: Cluster) -> N
         return "async"
 
     def work(ctx, data):
-        return [outer(threading.get_ident()), inner("b", times=1), ctx.step("c", coroutine), asyncio.run(own_loop(ctx))]
+        threads.append(threading.get_ident())
+        return [outer(), inner("b", times=1), ctx.step("c", coroutine), asyncio.run(own_loop(ctx))]
 
     async def own_loop(ctx):
         return await ctx.step("d", coroutine)
@@ -185,7 +186,7 @@ async def test_steps_that_read_a_changed_key_run_again(shared: Cluster) -> None:
     async def work(ctx, data):
         await ctx.step("before", ran.update, ["before"])
         price = await ctx.step("quote", lambda: ran.update(["quote"]) or ctx.read(key).value)
-        await ctx.ask("go on?")
+        await ctx.ask("go on?", match="any price")
         return price
 
     async with fleet_of(shared, work) as fleet:

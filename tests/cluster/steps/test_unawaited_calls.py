@@ -68,7 +68,7 @@ def test_a_handled_error_does_not_excuse_a_call_without_await(site):
             await ctx.step("mail", flaky(1))
         return receipt is not None
 
-    # The error may be the reason why the function no longer needs the call, so the default mode only warns.
+    # The error may be the reason why the function no longer needs the call, so a lenient replay only warns.
     (assert_failed if site.is_strict else assert_warned)(site.run(work), "not_awaited", "pay")
 
 

@@ -5,7 +5,7 @@ module makes the lock's block appear uninterrupted to the function:
 
 * A lock is not released when a suspension leaves its block.
 * A lock is not released while the replay passes through earlier blocks.
-* If a block was interrupted nevertheless, the task gets a warning or, under strict replay, fails.
+* If a block was interrupted nevertheless, the task fails, or gets a warning if it is replayed leniently.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
 
 ERROR_GRACE_S: Final = 2.0
-"""Under strict replay, the seconds for which a lock stays reserved after an exception has left its block.
+"""The seconds for which a lock stays reserved after an exception has left its block.
 
 If the exception fails the attempt within this time, the task keeps the lock for its retry.
 """
@@ -64,7 +64,7 @@ class _TaskLocks:
     reserved: dict[tuple[str, bool], _Reservation] = field(default_factory=dict)
     """Reserved locks, keyed by name and by whether the lock is shared."""
     broken: dict[str, bool] = field(default_factory=dict)
-    """For each lock acquired during a strict replay, True if the task did not hold it continuously since the earlier attempt."""
+    """For each lock acquired during a replay, True if the task did not hold it continuously since the earlier attempt."""
 
 
 @dataclass
@@ -141,21 +141,16 @@ class _AttemptHold(Hold):
             self._clear_doubt()
 
     async def _note_attempt_to_take_over(self) -> bool | None:
-        """Notes in the journal that a strict replay is about to acquire the lock, and may find that the task had lost it.
+        """Notes in the journal that a replay is about to acquire the lock, and may find that the task had lost it.
 
-        Under strict replay, the server keeps a task's lock through a crash. Suppose that the task has lost the lock, and this
+        The server keeps a task's lock through a crash. Suppose that the task has lost the lock, and this
         attempt acquires it again and then crashes. Without the note, the next attempt would find the lock still held and wrongly
         assume that it was never lost.
 
         Returns True if an earlier attempt has left such a note, False if this call wrote it, or None if no note is needed.
         """
         state = self._state
-        if (
-            not state.strict_replay
-            or state.replay is None
-            or state.replay.ledger.phase is not Phase.REPLAYING
-            or self.name in self._locks.broken
-        ):
+        if state.replay is None or state.replay.ledger.phase is not Phase.REPLAYING or self.name in self._locks.broken:
             return None
         in_doubt = state.replay.history.notes.get("locks_in_doubt", [])
         if self.name in in_doubt:
@@ -192,7 +187,7 @@ class _AttemptHold(Hold):
             await self._request(yields=False)
 
     async def _request(self, yields: bool) -> None:
-        self._body |= {"keep": "retries" if self._state.strict_replay else "waits", "yields": yields}
+        self._body |= {"keep": "retries", "yields": yields}
         self._body.pop("gives_way", None)
         if yields and self.gives_way:
             self._body["gives_way"] = True
@@ -227,7 +222,7 @@ class _AttemptHold(Hold):
             f"the task did not hold the lock {self.name!r} for the whole block: {reason}. Another task may have taken the "
             "lock after the block's first steps ran, so their results may be stale. Read and write in one step, or make "
             "the write conditional on the value that was read. If the interruption is harmless, submit the task with "
-            "hold_while_waiting=False.",
+            "hold_while_waiting=False. To continue this task, retry it from the first step of the block.",
         )
 
     async def release(self) -> None:

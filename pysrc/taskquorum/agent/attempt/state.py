@@ -26,6 +26,7 @@ from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Requests
 from taskquorum.agent.replay.ledger import Phase
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
 from taskquorum.common.blob import OffloadedValue
@@ -136,6 +137,8 @@ class AttemptState:
     """True once the task's cancellation has been delivered to the function."""
     watches_cancel = False
     """True if the function has read `ctx.cancelled`. Such a function is expected to stop by itself when the task is cancelled."""
+    changed_key: str | None = None
+    """A key that someone else has changed between two reads of the task."""
     is_over_budget = False
     has_done_io = False
     """True if the task function has awaited its own I/O or timer since it last received the outcome of a step or wait."""
@@ -167,9 +170,12 @@ class AttemptState:
         lease: Lease,
         wake: Callable[[], None],
         requests: AttemptRequests | None,
-        strict_replay: bool,
+        strict_replay: bool | None,
     ) -> None:
         self.strict_replay = strict_replay
+        """The agent's option, or None if it is not set."""
+        self.strictness = Strictness.LENIENT if strict_replay is False else Strictness.FULL
+        """The replay engine lowers this if the task began leniently."""
         self._requests = requests
         self.hold = Hold(lease)
         self.checkpoints = Checkpoints()

@@ -121,7 +121,7 @@ class _Child:
         self._reports: dict[int, Report] = {}
         self._attempt: Attempt | None = None
         self._log_level = log_level
-        self._strict_replay: bool = config.strict_replay
+        self._strict_replay: bool | None = config.strict_replay
         self._apply_settings = config.apply_to
         self._fixed_variables = {CUDA_VARIABLE: os.environ[CUDA_VARIABLE]} if config.set_cuda_visible_devices else {}
         """The variables that are restored for each attempt, because the program's import or an earlier task may change them."""

@@ -13,6 +13,7 @@ from itertools import compress
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from taskquorum.agent.replay.history import Entry, Group, StepId
+from taskquorum.agent.replay.lineage import Lineage
 from taskquorum.agent.replay.records import Doubt, Kind, Mark, Notes, Status
 from taskquorum.agent.retry import Retry
 from taskquorum.agent.runtime.callers import Caller
@@ -25,6 +26,9 @@ from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 
 NAME_BYTES_MAX: Final = 255
 MODEL_NAME_MAX: Final = 100
+NOW: Final = "ctx.now"
+DRAWN_VALUES: Final = (NOW, "ctx.uuid", "ctx.random")
+"""The names of the steps that record the time and random values."""
 THREAD: Final = "thread"
 """The branch name shared by all calls from threads and event loops that the task function has started itself."""
 _ON_LOOP: Final = Caller()
@@ -219,6 +223,8 @@ class DurableCall:
     """The earlier calls that this effect may be retrying. Normally, these are calls with the same inputs. If the effect has
     `key=` but no `match=`, a call with the same key counts even if its inputs differ.
     """
+    lineage: Lineage | None = None
+    """The branch that has made the call, or None for a thread."""
     was_queued: bool = False
     """True if the call's branch has just been waiting for a semaphore or a lock."""
     may_repeat_effect: bool = False
@@ -515,7 +521,9 @@ def _relation(call: DurableCall, twin: DurableCall, identical: DurableCall | Non
         if has_other_objects and _is_confusable(call, identical):
             return Twins.DIFFER_IN_OBJECTS
         # A call of the task function's own coroutine in a fixed order cannot change places with that of another branch.
-        if (call.is_timed or identical.is_timed) and all(one.is_timed or one.branch for one in (call, identical)):
+        depends_on_timing = (call.is_timed or identical.is_timed) and all(one.is_timed or one.branch for one in (call, identical))
+        is_later_wave = call.lineage and identical.lineage and call.lineage.is_in_other_wave(identical.lineage)
+        if depends_on_timing and not is_later_wave:
             return Twins.HAVE_NO_ORDER
     if call.work is not None and call.inputs != twin.inputs and _is_confusable(call, twin):
         return Twins.DIFFER_IN_DIGESTS

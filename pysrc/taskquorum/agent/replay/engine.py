@@ -1,7 +1,7 @@
 """The replay engine. It runs one task function against its journal, on the agent's event loop, by five rules:
 
-1. A call takes the record that has its name, its key and its inputs. If there is none, it takes the record at its position, and
-   the task gets a warning, or fails in strict replay (matching.py).
+1. A call takes the record that has its name, its key and its inputs. If the record at its position has other inputs, the task
+   fails. A lenient replay takes that record, and gets a warning (matching.py, strictness.py).
 
 2. Outcomes are delivered one at a time, in journal order (delivery.py). After each one, the engine waits until all coroutines of
    the function are idle (pace.py). Calls from threads have no order, and get their outcomes at once.
@@ -62,8 +62,9 @@ from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.recording import Recording
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.semaphores import queueing
+from taskquorum.agent.replay.strictness import Strictness, strictness_of
 from taskquorum.agent.replay.waits import Waits
-from taskquorum.agent.replay.warnings import Warnings, WarningSink
+from taskquorum.agent.replay.warnings import Report, Warnings, WarningSink
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.callers import EngineFuture, call_on
 from taskquorum.agent.step_errors.error_details import CUT
@@ -103,7 +104,7 @@ class Replay:
         """
         self.divergence = Divergence(self.ledger, self.warnings, self.refuse)
         self.replayed_count = 0
-        self.changes = InputChanges(state.branches, self.warnings)
+        self.changes = InputChanges(self.ledger, state, self.warnings)
         self.watching = Watching(state.branches, self.warnings)
         self.pace = Pace(self.ledger, state, self._advance, self.end)
         self.recording = Recording(self.ledger, state, self.warnings, self.wall_ms)
@@ -113,7 +114,7 @@ class Replay:
         self._loading: asyncio.Future[None] | None = None
         self._holds = self._barriers = 0
         self._follows_error = False
-        self._lossy_errors: list[str] = []
+        self._lossy_errors: list[tuple[Report, str]] = []
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
         checkpoints.ledger = self.ledger
@@ -124,7 +125,10 @@ class Replay:
             call_on(self.loop, self.journal.warn, code, message)
 
         refuse = functools.partial(call_on, self.loop, self.refuse)
-        return Warnings(attach, refuse, is_strict=self.state.strict_replay, fails_on_cautions=self.state.fails_on_warnings)
+        return Warnings(attach, refuse, self.state)
+
+    def has_warned(self, message: str) -> bool:
+        return isinstance(self.warnings, Warnings) and message in self.warnings.messages
 
     def restart(self) -> None:
         """Finishes the attempt without a failure, so that the next attempt starts immediately."""
@@ -144,6 +148,7 @@ class Replay:
         self._startable: dict[DurableCall, None] = {}
         self._last_called: list[Entry] = []
         self._last_recorded = 0
+        state.strictness = strictness_of(state.strict_replay, self.history)
         state.branches.has_old_names = ledger.matcher.has_old_branches
         if not (entries := list(self.history.entries.values())):
             return
@@ -178,7 +183,7 @@ class Replay:
     @property
     def doubts(self) -> Doubts:
         if self._doubts is None:
-            self._doubts = Doubts(self.ledger, self.warnings, self.state.assignment.get("effects_in_doubt", ()))
+            self._doubts = Doubts(self.ledger, self.state.assignment.get("effects_in_doubt", ()))
         return self._doubts
 
     @property
@@ -196,6 +201,7 @@ class Replay:
     async def _load(self) -> None:
         await self.journal.load()
         history = self.history
+        history.has_checkpoint = self.state.assignment.get("checkpoint") is not None
         self.written_by = self.history.version
         self._hold.reads.update(history.reads)
         self.begin()
@@ -203,6 +209,7 @@ class Replay:
         self.ledger.began_at = self.ledger.moved_at = self.loop.time()
         if order.needs_start(history):
             self.journal.note(ordered_after=history.last_number)
+        self.divergence.check_lost_state()
 
     @property
     def is_replaying(self) -> bool:
@@ -236,6 +243,7 @@ class Replay:
             notes = call.extra_notes
             notes["data_version"] = self.journal.history.data_version
             notes["start_ms"] = now_ms
+            notes["strict"] = self.state.strictness is Strictness.FULL
             notes |= self.timing(call)
             ledger.pending[call] = None
             ledger.calls.append(call)
@@ -304,7 +312,8 @@ class Replay:
     def warn_about_lossy_errors(self) -> None:
         """Called when the function continues, which shows that it has handled the errors that it has received."""
         while self._lossy_errors:
-            self.warnings.caution("error_not_recorded", self._lossy_errors.pop(0))
+            report, message = self._lossy_errors.pop(0)
+            report("error_not_recorded", message)
 
     def wall_ms(self) -> int:
         """Returns the time that is recorded for people to read. A replay does not depend on it."""
@@ -349,7 +358,7 @@ class Replay:
                 return True
             found = True
         for call in left:
-            may_match_by_position = not self.state.strict_replay or "gist" in call.extra_notes
+            may_match_by_position = self.state.strictness is Strictness.LENIENT or "gist" in call.extra_notes
             if may_match_by_position and self.ledger.matcher.misplaced(call):
                 # An earlier call was wrongly given this call's record. Restart the function, and match calls with this name only
                 # by their inputs. The restart is safe, because no new work has started yet.
@@ -376,11 +385,22 @@ class Replay:
         is_certain = not match.doubt and not match.is_by_gist
         if has_begun and is_certain and not entry.is_legacy:
             call.fingerprint = entry.notes.get("fingerprint")
+        self._check_question(call)
         self.divergence.check_match(call, match, has_same_kind=self.waits.fits(call, entry))
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
         self._follow(call, entry)
         self.mode.on_claimed()
+
+    def _check_question(self, call: DurableCall) -> None:
+        """Ends the attempt if a question follows a key that has changed. The cluster then resolves that conflict, and the task
+        asks again (invariants.md: answer-fits-its-data).
+        """
+        key = self.state.changed_key
+        if key is None or call.kind != "question" or call.extra_notes.get("matched"):
+            return
+        if not (self.state.is_cancel_pending or self.state.is_cancelled):
+            self.refuse("step_changed", f"{call.title} follows a read of the key {key!r}, which has changed. Retry the task.")
 
     def _previews(self, call: DurableCall, entry: Entry) -> Iterator[Preview]:
         function: object = call.work and call.work.function
@@ -489,10 +509,13 @@ class Replay:
             outcome.result = self.history.details.get(entry.notes["error_key"])
             lost = lost or (CUT if outcome.result is None else None)
         if lost:
-            self._lossy_errors.append(
+            # A missing attribute is noticed when the function reads it. Nothing shows whether it reads a text that was cut.
+            is_cut_now = CUT in lost and call.raised is None
+            message = (
                 f"a replay gets the error of {call.title} without {lost}. If the function depends on that, catch the error "
                 "inside the step and return the values that it needs."
             )
+            self._lossy_errors.append((self.warnings.loss if is_cut_now else self.warnings.caution, message))
 
     def _deliver_unordered(self, call: DurableCall, entry: Entry) -> None:
         self._holds -= 1
@@ -630,13 +653,19 @@ class Replay:
     # ---- new work -------------------------------------------------------------------------------
 
     def catch_up(self, first: DurableCall | None = None) -> None:
-        """Marks the replay as finished. `first` is the new call that is about to start, if there is one."""
-        if self.ledger.phase is Phase.REPLAYING:
-            left = self.ledger.matcher.unreached() if first is not None and self.checkpoints.saved is None else []
-            if left and all(map(self.ledger.matcher.is_ahead_of_resumption, left)):
+        """Finishes the replay, unless the function can still reach its other records. `first` is the new call that is about to
+        start, or None if the function waits.
+        """
+        if self.ledger.phase is Phase.REPLAYING and self.checkpoints.saved is None and (left := self.ledger.matcher.unreached()):
+            if all(map(self.ledger.matcher.is_ahead_of_resumption, left)):
                 return
-            if left and ((queued := queueing(self.state.branches)).is_shared or left[0].notes.get("branch") in queued.paths):
+            queued = queueing(self.state.branches)
+            if first is not None and (queued.is_shared or left[0].notes.get("branch") in queued.paths):
                 return  # The recorded calls follow when their branches get the semaphore.
+        self.finish_replay(first)
+
+    def finish_replay(self, first: DurableCall | None = None) -> None:
+        if self.ledger.phase is Phase.REPLAYING:
             self.ledger.go_live()
             if not self.state.is_interrupted and (first is None or first.branch != THREAD):
                 self.check_reached(first, with_threads=False)
@@ -651,6 +680,8 @@ class Replay:
         self.delivery.discard(call)
         if doubt:
             self.warnings.doubt("step_changed", doubt)
+        if "ambiguous" in call.extra_notes:
+            self.divergence.check_new_twin(call)
 
     def _start(self, call: DurableCall) -> None:
         self._startable.pop(call, None)
@@ -660,10 +691,13 @@ class Replay:
         """Gives a call its id and the doubts about its effects, and marks it as started. Returns False if it must not run."""
         if call.id is None:
             self.create(call)
-            if call.kind == "effect" and self.doubts.on_created(call, avoids_warning=self.state.fails_on_warnings):
-                self._warn_of_repetition(call)
+            if call.kind == "effect":
+                self.doubts.on_created(call)
+            elif call.kind == "question":
+                self._check_question(call)
             elif call.kind == "child" and (self.doubts.hidden.repeated_by(call) or call.may_repeat_effect):
-                self._note_repeated_child(call)
+                # The child then needs a decision before it repeats an effect of an earlier child.
+                call.request = {**call.request, "may_repeat": True}
         if self.ledger.ending is not None or call.stage is Stage.OVER:
             return False
         if call.kind == "effect" and (doubt := self.doubts.of(call)) is not None:
@@ -679,24 +713,6 @@ class Replay:
             self.waits.start(call)
         else:
             self.execution.start(call)
-
-    def _note_repeated_child(self, call: DurableCall) -> None:
-        # This child may repeat an earlier child's effects. `may_repeat` makes it ask `verify` or a person before it runs one of
-        # them. Send the flag only if the assignment has the field `effects_in_doubt`, which shows that the cluster supports it.
-        if "effects_in_doubt" in self.state.assignment:
-            call.request = {**call.request, "may_repeat": True}
-        self._warn_of_repetition(call)
-
-    def note_expansion(self) -> None:
-        if self.ledger.life is Life.ACTIVE:
-            self.doubts.warn_about_children("because it is added with ctx.expand")
-
-    def _warn_of_repetition(self, call: DurableCall) -> None:
-        self.warnings.caution(
-            "effect_repeated",
-            f"{call.title} starts anew, although an earlier attempt may have made the same call. If it must happen only once, "
-            "skip it when the task has a checkpoint. If it is a different call, give it its own key=.",
-        )
 
     def on_step_ended(self, call: DurableCall) -> None:
         self.ledger.running.pop(call, None)

@@ -34,7 +34,7 @@ from taskquorum.agent.replay.call import (
 from taskquorum.agent.replay.costs import Costs
 from taskquorum.agent.replay.effects import doubts, prompts
 from taskquorum.agent.replay.host import Host
-from taskquorum.agent.replay.input_changes import InputChanges
+from taskquorum.agent.replay.input_changes import CANCELLED, Before, InputChanges
 from taskquorum.agent.replay.ledger import Ledger, Life
 from taskquorum.agent.replay.recording import NoRoom, Recording, Unrecorded
 from taskquorum.agent.replay.reservations import Reservations
@@ -198,7 +198,7 @@ class Execution:
         failed = 0
         refused = 0
         is_cleanup = self._state.is_cancelled
-        runs = self._changes.before_run(call)
+        before = self._changes.before_run(call)
         if call.watched:
             self._watching.begin(call)
         while True:
@@ -221,7 +221,7 @@ class Execution:
                 if call.is_cut_off:
                     return self._abandon(call, work, round_)
                 lasting = failures.lasting(error)
-                is_unknown = call.kind == "effect" and unknown_outcomes.is_unknown(error)
+                is_unknown = call.kind == "effect" and unknown_outcomes.is_unknown(error, can_verify=work.verify is not None)
                 pause_ms = None if work.quota is None or lasting else provider_errors.rate_limited_ms(error, refused)
                 if pause_ms is None and work.estimate and provider_errors.is_free(error):
                     call.cost = dict.fromkeys(work.estimate, 0) | call.cost
@@ -262,14 +262,14 @@ class Execution:
                 if call.kind == "effect":
                     call.extra_notes["failure"] = "unknown" if is_unknown else "known"
                 self._recording.note_unfinished_stream(call, work.function)
-                self._note_changes(call, runs)
+                self._note_changes(call, before)
                 if lasting is None:
                     await self._recording.record_whole_error(call, error)
                 recorded = failures.with_traceback(lasting or failures.encode_error(error), error)
                 return await self._recording.record(call, "failed", round_, {"error": recorded})
             except BaseException as error:
                 if call.is_unwinding and isinstance(error, asyncio.CancelledError) and not self._state.is_interrupted:
-                    self._changes.after_run(call, runs, -1)
+                    self._changes.after_run(call, before, CANCELLED)
                     self._recording.note_unfinished_stream(call, work.function)
                 if not isinstance(error, GeneratorExit):
                     self._abandon(call, work, round_)
@@ -278,7 +278,7 @@ class Execution:
                 self._engine.refuse("not_awaited", ledger.dropped_call)
             if call.is_cut_off or call.has_dropped_call:
                 return self._abandon(call, work, round_)
-            self._note_changes(call, runs)
+            self._note_changes(call, before)
             try:
                 return await self._recording.record(call, "completed", round_, {}, result)
             except NoRoom as refusal:
@@ -300,11 +300,11 @@ class Execution:
         if was_free and work.estimate:
             call.cost = {**work.estimate, **call.cost}
 
-    def _note_changes(self, call: DurableCall, runs: int) -> None:
+    def _note_changes(self, call: DurableCall, before: Before) -> None:
         ledger = self._ledger
         if call.watched and (row := self._watching.finish(call)) is not None:
             call.extra_notes["patch"] = [self._recording.write_details(call, "changes", row), ledger.delivered]
-        self._changes.after_run(call, runs, ledger.delivered)
+        self._changes.after_run(call, before, ledger.delivered)
 
     async def _call_with_room(self, call: DurableCall, work: Work, round_: int) -> Any:
         depth = 0
@@ -400,7 +400,7 @@ class Execution:
             question = new_call("question", f"effect {blake2b(asked, digest_size=8).hexdigest()}", None, call)
             prompt = prompts.prompt(doubt, call)
             question.request = {"question": {"name": question.name, "prompt": prompt, "schema": {"type": "boolean"}}}
-            question.extra_notes["optional"] = True
+            question.extra_notes |= {"optional": True, "matched": True}
             ledger.positions.count(question)
             waiter = self._engine.register([question])
             await self._engine.wait(waiter)

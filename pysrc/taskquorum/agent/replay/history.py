@@ -126,6 +126,8 @@ class History:
         self.submit_revision = 0
         self.calls_ended = 0
         self.data_version = 0
+        self.has_checkpoint = True
+        """False if the task had no checkpoint when this run began."""
         self.rewound_after: int | None = None
         """The number of the last row before the checkpoint with which the last retry or fork from a step began.
 

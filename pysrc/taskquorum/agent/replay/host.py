@@ -15,6 +15,7 @@ from taskquorum.agent.exceptions import Suspended
 from taskquorum.agent.replay.branches import Branches
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.history import HistoryCache
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import BlobAccess
 
@@ -100,7 +101,9 @@ class Host(Function, Protocol):
     old_answers: Sequence[Mapping[str, Any]]
     trace: str | None
     has_expanded: bool
-    strict_replay: bool
+    strict_replay: bool | None
+    strictness: Strictness
+    changed_key: str | None
     fails_on_warnings: bool
     may_suspend: bool
     in_memory_s: float

@@ -1,88 +1,176 @@
-"""Detects that a step has changed one of its inputs. A replay skips the step, so such a change is lost."""
+"""Handles the changes that a step makes to its inputs. A replay skips the step, so it must repeat them or report their loss.
+
+Changes are stored only if the step ran alone, because otherwise nobody can tell who has made them.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+import contextlib
+import functools
+from collections.abc import Sequence
+from typing import Any, Final
 
-from taskquorum.agent.replay.branches import Branches
-from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.replay.call import THREAD, DurableCall, ModelWork
+from taskquorum.agent.replay.host import Host
+from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.replay.records import Notes
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import reporter
-from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, shown
+from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, Value, shown, without_clients
+from taskquorum.agent.step_inputs.input_patches import InputPatches
+from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.agent.step_inputs.value_walk import ATOMS
+from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
 
 CHANGES_MAX: Final = 4
 """Maximum number of changed inputs that a step's record lists."""
+PATCH_BYTES_MAX: Final = 250 << 10
+"""Maximum size of a step's changes. The cluster allows 256 KiB for all notes of a step."""
+OLD_PATCH_BYTES_MAX: Final = 300
+"""The same limit while the cluster is at machine version 14, which allows 2 KiB."""
+CANCELLED: Final = -1
+"""Stands for the position at which a step has ended, if it was cancelled."""
+
+_REMEDY: Final = "Return the new value, and assign it outside the step."
+
+type Before = tuple[int, Snapshot | None] | None
+"""The number of times that the task's own code had run before a step, and a copy of the step's inputs if it began alone. It is
+None if no input can change.
+"""
 
 
 class InputChanges:
     """Compares the inputs of each step before and after its function runs."""
 
-    def __init__(self, branches: Branches, warnings: WarningSink) -> None:
-        self._branches = branches
+    def __init__(self, ledger: Ledger, state: Host, warnings: WarningSink) -> None:
+        self._ledger = ledger
+        self._state = state
+        self._branches = state.branches
         self._warnings = warnings
+        self._alone: list[DurableCall] = []
+        """The running step beside which no other has started, and the enclosing steps for which the same is true."""
+        self._patched: set[int] = set()
+        """The ids of the inputs whose changes have been stored or repeated."""
 
     @property
     def _digests(self) -> Digests:
         return self._branches.digests
 
-    def before_run(self, call: DurableCall) -> int:
+    @functools.cached_property
+    def _patches(self) -> InputPatches:
+        return InputPatches(self._digests)
+
+    def before_run(self, call: DurableCall) -> Before:
         """Warns if the step is about to see a value that lacks an earlier change. Returns the argument for `after_run`."""
-        for value in call.values if self._branches.digests.changed else ():
-            if step := self._digests.lost_by(value):
-                reason = f"{call.title} runs with {_shown(call, [value.name])} as it was before {step} changed it"
-                report = reporter(self._warnings, value.name)
-                report("change_lost", f"{reason}, because a replay skips that step. Return the new value from it.")
-        if self._branches.spawned or call.is_timed:
-            call.values = self._digests.again(call.values)
-        return self._branches.runs
-
-    def after_run(self, call: DurableCall, runs: int, delivered: int) -> None:
-        """Notes the inputs that have changed while the step ran, and warns if no other code can have changed them.
-
-        `delivered` is the position of the last outcome that the function has received.
-        """
+        if self._alone:
+            self._alone = [step for step in self._alone if call.is_inside(step)]
         for _, value, _, cell in call.values:
             if cell is not None or type(value) not in ATOMS:
                 break
         else:
+            return None
+        for input_ in call.values if self._digests.changed else ():
+            if step := self._digests.lost_by(input_):
+                reason = f"{call.title} runs with {_shown(call, [input_.name])} as it was before {step} changed it"
+                report = reporter(self._warnings, self._warnings.caution, input_.name)
+                report("change_lost", f"{reason}, because a replay skips that step. Return the new value from it.")
+        if self._patched:
+            call.values = list(map(self._compared_at_any_size, call.values))
+        if self._branches.spawned or call.is_timed:
+            call.values = self._digests.again(call.values)
+        return self._branches.runs, self._snapshot(call)
+
+    def _compared_at_any_size(self, value: Value) -> Value:
+        """A list that steps append to can outgrow the allowance for digests, and its further changes must still be noticed."""
+        is_skipped = value.digest == ANY and id(value.value) in self._patched
+        return value._replace(digest=self._digests.with_state(value.value)) if is_skipped else value
+
+    def _snapshot(self, call: DurableCall) -> Snapshot | None:
+        function: object = call.work and call.work.function
+        has_rival = call.branch == THREAD or any(step is not call and not call.is_inside(step) for step in self._ledger.running)
+        if has_rival or isinstance(function, ModelWork):
+            return None
+        with contextlib.suppress(Exception):  # The user's objects can raise anything, which must not fail the step.
+            snapshot = self._patches.snapshot(_own(call))
+            self._alone.append(call)
+            return snapshot
+        return None
+
+    def after_run(self, call: DurableCall, before: Before, delivered: int) -> None:
+        """Notes the inputs that have changed while the step ran, and stores the changes if it can.
+
+        `delivered` is the position of the last outcome that the function has received, or `CANCELLED`.
+        """
+        if before is None:
             return
-        pairs = list(zip(call.values, self._digests.again(call.values), strict=True))
-        changed = [old for old, new in pairs if old.digest != new.digest and ANY not in (old.digest, new.digest)][:CHANGES_MAX]
+        runs, snapshot = before
+        pairs = zip(call.values, self._digests.again(call.values), strict=True)
+        differing = [(old, new) for old, new in pairs if old.digest not in (new.digest, ANY)]
+        changed = [(old, new) for old, new in differing if without_clients(old.digest) != without_clients(new.digest)]
+        has_run_other_code = self._branches.runs != runs
+        if differing and not changed and not has_run_other_code:
+            self._caution(call, [old.name for old, _ in differing], "it is the state of a client", "")
         if not changed:
             return
-        call.extra_notes["changed"] = {one.name[:NAME_BYTES_MAX]: one.digest for one in changed}
-        if self._branches.runs == runs:
-            for value in changed:
-                self._digests.mark(value)
-            self._report(call, [one.name for one in changed])
-        else:
-            call.extra_notes["changed_to"] = [
-                delivered,
-                *(new.digest for old, new in pairs if any(old is one for one in changed)),
-            ]
+        listed = changed[:CHANGES_MAX]
+        call.extra_notes["changed"] = {old.name[:NAME_BYTES_MAX]: old.digest for old, _ in listed}
+        call.extra_notes["changed_to"] = [delivered, *(new.digest for _, new in listed)]
+        if has_run_other_code:
+            return  # That code may have made the change, and then makes it again in a replay.
+        try:
+            if snapshot is None or call not in self._alone or delivered == CANCELLED:
+                raise PatchError("the step was cancelled, or other steps ran at the same time")
+            has_large_notes = self._state.requests.machine_version >= SAFE_DEFAULTS_VERSION
+            call.extra_notes["input_patch"] = self._patches.patch(
+                snapshot, PATCH_BYTES_MAX if has_large_notes else OLD_PATCH_BYTES_MAX
+            )
+            self._patched.update(id(new.value) for _, new in changed)
+        except Exception as error:  # noqa: BLE001 — the user's objects can raise anything, which must not lose the result.
+            reason = str(error) if isinstance(error, PatchError) else f"of {error!r:.100}"
+            self._caution(call, [old.name for old, _ in listed], reason, ", and fails")
+
+    def _caution(self, call: DurableCall, names: list[str], reason: str, consequence: str) -> None:
+        change = f"{call.title} has changed {_shown(call, names)}, and that change is not stored, because {reason}"
+        report = reporter(self._warnings, self._warnings.caution, *names)
+        report("step_changes_input", f"{change}. A replay skips the step, so it lacks the change{consequence}. {_REMEDY}")
 
     def on_replayed(self, call: DurableCall, notes: Notes, delivered: int) -> None:
-        """Warns if an input that changed during the recorded step lacks that change now, because then the step had made it."""
-        changed, (finished_at, *afterwards) = notes["changed"], notes.get("changed_to", [-1])
-        suspects = [one for one in call.values if one.name[:NAME_BYTES_MAX] in changed and one.digest != ANY]
-        pairs = zip(suspects, self._digests.again(suspects), strict=True)
+        """Repeats the changes of a skipped step, or reports the inputs that lack them."""
+        changed = notes["changed"]
+        finished_at, *afterwards = notes.get("changed_to", [CANCELLED])
+        values = [*map(self._compared_at_any_size, call.values)]
+        suspects = [one for one in values if one.name[:NAME_BYTES_MAX] in changed and one.digest != ANY]
+        current = self._digests.again(suspects)
+        is_as_before = all(_is_among(now, [changed[now.name[:NAME_BYTES_MAX]]]) for now in current)
+        if "input_patch" in notes and suspects and is_as_before:
+            with contextlib.suppress(Exception):  # A deploy may have changed the classes. The digests then show the loss.
+                self._patches.apply(_own(call), notes["input_patch"])
+            current = self._digests.again(suspects)
+            self._patched.update(id(now.value) for now in current)
+        has_run_alone = "input_patch" in notes or finished_at == delivered
         lost = [
             now
-            for before, now in pairs
-            if now.digest in (before.digest, changed[now.name[:NAME_BYTES_MAX]])
-            or (finished_at == delivered and now.digest not in afterwards)
+            for at_call, now in zip(suspects, current, strict=True)
+            if not _is_among(now, afterwards)
+            and (has_run_alone or _is_among(now, [at_call.digest, changed[now.name[:NAME_BYTES_MAX]]]))
         ]
         for value in lost:
             self._digests.mark(value, call.title)
-        if lost:
-            self._report(call, [one.name for one in lost])
+        if names := [one.name for one in lost]:
+            reason = f"{call.title} has changed {_shown(call, names)}. A replay skips the step, so that change is lost"
+            advice = "Then retry the task from that step. If the change does not matter, add match=None to the call and retry."
+            report = self._warnings.loss if self._digests.knows_task_function else self._warnings.caution
+            reporter(self._warnings, report, *names)("step_changes_input", f"{reason}. {_REMEDY} {advice}")
 
-    def _report(self, call: DurableCall, names: list[str]) -> None:
-        reason = f"{call.title} has changed {_shown(call, names)}. A replay skips the step, so that change is lost"
-        report = reporter(self._warnings, *names)
-        report("step_changes_input", f"{reason}. Return the new value, and assign it outside the step.")
+
+def _own(call: DurableCall) -> list[Value]:
+    """Returns the call's inputs without the values of `ctx.watching`, whose changes watching.py stores."""
+    watched: list[Any] = list(call.watched.values())
+    return [one for one in call.values if not any(one.value is value for value in watched)]
+
+
+def _is_among(value: Value, digests: Sequence[str]) -> bool:
+    return without_clients(value.digest) in map(without_clients, digests)
 
 
 def _shown(call: DurableCall, names: list[str]) -> str:

@@ -12,6 +12,7 @@ from taskquorum.agent.step_inputs.digests import ANY, Digests, short_digest
 
 _LABEL_VALUES_MAX: Final = 8
 _LABELS_MAX: Final = 10_000
+_WAVE_DEPTH_MAX: Final = 8
 
 
 @dataclasses.dataclass(slots=True)
@@ -25,10 +26,18 @@ class _Siblings:
     """The names of the arguments that differ within the batch."""
 
 
+@dataclasses.dataclass(slots=True, eq=False)
+class _Wave:
+    """Coroutines that one branch has started, with their descendants. Its next wave begins only after they have all ended."""
+
+    starter: object
+    live: int = 0
+
+
 class Lineage:
     """The name of one branch, and whether its calls have a fixed order."""
 
-    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "is_timed", "origin", "was_queued")
+    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "_wave", "_waves", "is_timed", "origin", "was_queued")
 
     def __init__(self) -> None:
         self.is_timed = False
@@ -43,6 +52,10 @@ class Lineage:
         self._batch: tuple[_Siblings, set[str]] | None = None
         self._label: tuple[Lineage, str, int] | None = None
         self._path = ""
+        self._wave: _Wave | None = None
+        """The last wave that this branch has started."""
+        self._waves: tuple[_Wave, ...] = ()
+        """The waves to which this branch belongs, outermost first."""
 
     def child(self, coroutine: Any) -> Lineage:
         """Returns the lineage of a coroutine that this branch is about to start as an asyncio task."""
@@ -64,7 +77,17 @@ class Lineage:
         child._family = self._family
         child.was_queued = self.was_queued
         self._family[0] += 1
+        if self._wave is None or not self._wave.live:
+            self._wave = _Wave(object() if self._wave is None else self._wave.starter)
+        child._waves = (*self._waves, self._wave)[:_WAVE_DEPTH_MAX]
+        for wave in child._waves:
+            wave.live += 1
         return child
+
+    def is_in_other_wave(self, other: Lineage) -> bool:
+        """Returns whether one of the branches was started only after the other had ended, so that their order is fixed."""
+        pairs = zip(self._waves, other._waves, strict=False)
+        return any(own is not theirs and own.starter is theirs.starter for own, theirs in pairs)
 
     @property
     def is_starting(self) -> bool:
@@ -87,6 +110,8 @@ class Lineage:
 
     def end(self) -> None:
         self._family[0] -= 1
+        for wave in self._waves:
+            wave.live -= 1
 
     @property
     def path(self) -> str:

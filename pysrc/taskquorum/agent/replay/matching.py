@@ -10,13 +10,17 @@ import functools
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Mapping
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from taskquorum.agent.replay.call import THREAD, DurableCall
+from taskquorum.agent.replay.call import NOW, THREAD, DurableCall
 from taskquorum.agent.replay.history import Entry, Group, History, StepId
 from taskquorum.agent.replay.legacy import matching as legacy
 from taskquorum.agent.step_inputs.digests import ANY, BRANCH, differing, shown
 from taskquorum.agent.step_inputs.fingerprint import Stable
+
+type _Inputs = frozenset[tuple[str, str]]
+_NOTHING: Final = (b"null", "None")
+"""The result and the error message of a call that has returned None."""
 
 
 class Match(NamedTuple):
@@ -24,6 +28,14 @@ class Match(NamedTuple):
     doubt: str = ""
     """A message that explains why the record may be the wrong one and how to fix that. Empty if the match is certain."""
     is_by_gist: bool = False
+
+
+class Difference(NamedTuple):
+    """How a call differs from a record with its fingerprint."""
+
+    text: str
+    is_certain: bool = True
+    """False if an input could not be compared, so that the call may be the same."""
 
 
 class Matcher:
@@ -61,6 +73,8 @@ class Matcher:
         """The records at the places of waiting calls, and the inputs of waiting calls that go by their digests."""
         self._taken_despite: dict[tuple[Any, ...], bool] = {}
         """The inputs of the records that were given to calls with other inputs, and whether they had an outcome."""
+        self._outcomes: dict[tuple[Group, str | None], defaultdict[_Inputs, set[tuple[bytes, str]]]] = {}
+        """The results and error messages of the recorded calls, by their fingerprint and their digests."""
         self._has_joined = self._repeats_rounds = False
         self._superseded_from: int | None = None
         self._next_n: dict[Group, int] = {}
@@ -73,6 +87,7 @@ class Matcher:
         self.claims = {}
         self.unclaimed = {}
         self._spoken_for = set()
+        self._outcomes = {}
         self._index.clear()
 
     def add(self, entry: Entry) -> None:
@@ -170,7 +185,7 @@ class Matcher:
             return Match(
                 entry,
                 f"{call.title} is asked with the same prompt in several branches, so a replay may mix up the answers. Give "
-                "each branch its own key=.",
+                "each branch its own key=, and retry the task from the first of those questions.",
             )
         return self._equal(call, entry)
 
@@ -223,26 +238,27 @@ class Matcher:
         call.may_repeat_effect |= had_outcome is False
         return bool(had_outcome) and self._goes_by_digests(call) and not self._free(call, *_key_of(call))
 
-    def difference(self, call: DurableCall, entry: Entry) -> str:
-        """Describes how a call differs from a record with its fingerprint. Returns an empty string if no warning is needed."""
+    def difference(self, call: DurableCall, entry: Entry) -> Difference | None:
         twins = self._index.get(("fingerprint", call.group, call.fingerprint), ())
         function = call.work and call.work.function
         names = differing(call.inputs, entry.notes)
         # A coroutine's arguments matter only if a sibling has made the same call.
         if names := [name for name in names if name != BRANCH or any(not _in(one, call) and one is not entry for one in twins)]:
-            return f"{shown(names, function)} is different now"
+            return Difference(f"{shown(names, function)} is different now")
         has_other_data = self._has_other_data(entry)
         before = entry.notes.get("traits", {})
         if has_other_data and (partial := call.traits.get("partial") or before.get("partial")):
-            return f"the task's data has changed and {shown([partial], function)} cannot be compared"
+            return Difference(
+                f"the task's data has changed and {shown([partial], function)} cannot be compared", is_certain=False
+            )
         changed = {name for name, mark in call.traits.items() if before.get(name, mark) != mark}
         # A deploy may rename a function, so its name counts only if the data or the code chooses among several.
         if "function" in changed and (has_other_data or len({one.notes.get("traits", {}).get("function") for one in twins}) > 1):
-            return "it calls another function now"
+            return Difference("it calls another function now")
         if "order" in changed and entry.result.startswith(b"["):
-            return "a set or dictionary among its inputs has another order now"
+            return Difference("a set or dictionary among its inputs has another order now")
         own, recorded = (set(traits.get("defaults", "").split()) for traits in (call.traits, before))
-        return "" if own <= recorded or recorded <= own else "a default value in one of its inputs is different now"
+        return None if own <= recorded or recorded <= own else Difference("a default value in one of its inputs is different now")
 
     def with_other_inputs(self, call: DurableCall) -> Entry | None:
         """Returns the record at the place of an unmatched call, unless something besides the inputs explains the mismatch."""
@@ -267,9 +283,23 @@ class Matcher:
     def spans_checkpoints(self, group: Group) -> bool:
         return len(self._checkpoints[group,]) > 1
 
-    def is_guess(self, call: DurableCall) -> bool:
-        """Returns whether an earlier attempt made this call from several branches without a fixed order."""
-        return ("ambiguous", call.group, call.fingerprint) in self._index
+    def may_swap_results(self, call: DurableCall) -> bool:
+        """Returns whether an earlier attempt made this call from branches without a fixed order, and got different outcomes."""
+        return ("ambiguous", call.group, call.fingerprint) in self._index and len(self._outcomes_of_twins(call)) > 1
+
+    def has_twin_with_result(self, call: DurableCall) -> bool:
+        """Returns whether an earlier attempt has recorded an outcome other than None for an identical call."""
+        return bool(self._outcomes_of_twins(call) - {_NOTHING})
+
+    def _outcomes_of_twins(self, call: DurableCall) -> set[tuple[bytes, str]]:
+        key = call.group, call.fingerprint
+        if key not in self._outcomes:
+            by_inputs = self._outcomes[key] = defaultdict(set)
+            for entry in self._index.get(("fingerprint", *key), ()):
+                # A record without an outcome has nothing that another call could get by mistake.
+                outcome = (entry.result, str(entry.error and entry.error["message"])) if entry.has_outcome else _NOTHING
+                by_inputs[_without_branch(entry.notes.get("inputs", {}))].add(outcome)
+        return self._outcomes[key][_without_branch(call.inputs)]
 
     def _free(self, call: DurableCall, *key: Any) -> list[Entry]:
         return [entry for entry in self._index.get(key, ()) if entry.id in self.unclaimed and not self._is_skipped(entry, call)]
@@ -279,6 +309,10 @@ class Matcher:
         is_of_sibling = BRANCH in call.inputs and entry.origin != call.inputs[BRANCH] and entry.origin in self._origins
         if is_of_sibling and not self.is_last_chance:
             return True  # The record belongs to a sibling that has started in another order.
+        if call.kind == "question" and entry.has_outcome and self._has_other_data(entry) and not call.extra_notes.get("matched"):
+            return True  # The person has answered for other data (invariants.md: answer-fits-its-data).
+        if call.name == NOW and self._is_stale(entry):
+            return True
         is_exact = self._needs_equal_inputs(call) or (call.kind == "step" and self._has_other_data(entry))
         if self._spoken_for and not is_exact:
             is_exact = _by_inputs(entry.group, call.fingerprint, entry.notes.get("inputs", {})) in self._spoken_for
@@ -337,11 +371,9 @@ class Matcher:
             if is_only_round or len(self._checkpoints[call.group, entry.notes.get("fingerprint")]) > 1:
                 return Match(entry, repeated_across_checkpoints(call))
         has_data = any(map(_is_data, call.left_out))
-        if self._has_other_data(entry) and not call.has_match and (call.kind == "question" or has_data):
+        if self._has_other_data(entry) and not call.has_match and has_data:
             doubt = f"{call.title} was recorded before the task's data changed, and may depend on that data"
-            return Match(
-                entry, f"{doubt}. Pass the values that it depends on as arguments or as match=, or retry the task from that step."
-            )
+            return Match(entry, f"{doubt}. Retry the task from that step. If it does not, add match=None to the call and retry.")
         return Match(entry)
 
     def _changed(self, call: DurableCall, entry: Entry) -> Match | None:
@@ -362,8 +394,8 @@ class Matcher:
         if call.kind == "question":
             return Match(
                 entry,
-                f"the prompt of {call.title} has changed since it was asked. Keep the prompt the same in every attempt, or "
-                "pass match=.",
+                f"the prompt of {call.title} has changed since it was asked. To ask again, pass the value that is approved "
+                "as match=, and retry the task.",
             )
         return Match(entry, _other_arguments(call, entry))
 
@@ -466,6 +498,8 @@ class Matcher:
         """Returns whether a function that takes the same path as before must make the call for this entry."""
         if "optional" in entry.notes:
             return False
+        if "resumed" in entry.notes and not self._history.has_checkpoint:
+            return False  # A retry has discarded the checkpoint from which the function had resumed.
         if entry.is_legacy or entry.is_reopened or self._has_other_data(entry) or self._is_stale(entry):
             return False
         if self._superseded_from is not None and entry.called_after >= self._superseded_from:
@@ -505,15 +539,21 @@ def _other_arguments(call: DurableCall, entry: Entry) -> str:
     which = ""
     if names or unknown:
         which = f": {shown(names, function)}" if names else f": probably {shown(unknown, function)}"
+    or_rewind = "" if call.kind == "effect" else ", or retry it from that step"
     return (
-        f"{call.title} was called with different arguments than in the recorded attempt{which}. Take values that vary from "
-        "ctx.now(), ctx.uuid() or a step's result, sort values that come from a set, or pass a value that identifies the call "
-        "as match=. If a deploy has changed the call, give your agents a version."
+        f"{call.title} was called with different arguments than in the recorded attempt{which}. If the difference is "
+        "harmless, add match=None to the call and retry the task, which then uses the record. Otherwise restore the earlier "
+        f"arguments and retry the task{or_rewind}. New code should take varying values from ctx.now(), ctx.uuid() or a step, "
+        "and sort values from a set. If a deploy has changed the call, give your agents a version."
     )
 
 
 def _by_inputs(group: Group, fingerprint: str | None, inputs: Mapping[str, str]) -> tuple[Any, ...]:
     return "inputs", group, fingerprint, frozenset(inputs.items())
+
+
+def _without_branch(inputs: Mapping[str, str]) -> _Inputs:
+    return frozenset(item for item in inputs.items() if item[0] != BRANCH)
 
 
 def _key_of(call: DurableCall) -> tuple[Any, ...]:
@@ -534,5 +574,5 @@ def repeated_across_checkpoints(call: DurableCall) -> str:
     return (
         f"{call.title} is called with the same inputs before and after a checkpoint, so a replay cannot tell which "
         "iteration a record belongs to. Pass the iteration number as key= or to ctx.scope, or save the checkpoint with "
-        "forget_steps=True."
+        "forget_steps=True. Then retry the task from that step."
     )

@@ -195,7 +195,7 @@ class Recording:
                 call.extra_notes["stream_key"] = self.write_details(call, "stream", row)
             else:
                 reason = f"the unfinished stream of {call.title} is too large to be replayed"
-                self._warnings.caution("error_not_recorded", f"{reason}. Do not use its events after the error.")
+                call.extra_notes["unstored"] = ["error_not_recorded", f"{reason}. Retry the task from that step."]
 
     def write_details(self, call: DurableCall, name: str, row: bytes) -> str:
         """Queues an extra row ahead of the step's own record, and returns its key. A replay copes with a missing row."""

@@ -1,4 +1,7 @@
-"""The types of what a journal stores. Stored journals must stay readable, so never rename or reuse a value."""
+"""The types of what a journal stores. Stored journals must stay readable, so never rename or reuse a value.
+
+Old journals can also have the task notes `has_failed` and `last_resorts`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ type Shared = Literal["key", "inputs", "line"]
 
 
 class Notes(TypedDict, total=False):
-    """Metadata that the SDK stores with a journal entry. It is limited to 2 KiB.
+    """Metadata that the SDK stores with a journal entry. Apart from `input_patch`, it must fit into 2 KiB.
 
     `DurableCall.notes` collects a call's notes and leaves out empty, false and zero values, so a flag is tested with `in`.
     """
@@ -61,6 +64,7 @@ class Notes(TypedDict, total=False):
     in_outer_loop: bool  # The effect or child comes before such a loop, inside another loop.
 
     # What a replay may expect of the call.
+    strict: bool  # The task began under strict replay (strictness.py).
     at_ms: int  # The time from the start of the run to the call or its cancellation.
     after_timeout: bool  # The call was made after an asyncio timeout expired while the task was suspended.
     timed_out: bool  # The call was cancelled by an asyncio timeout that expired while the task was suspended.
@@ -78,6 +82,8 @@ class Notes(TypedDict, total=False):
     changed_to: list[
         Any
     ]  # The order of the last outcome at the step's end (-1 if it was cancelled), followed by the new digests.
+    input_patch: str  # Those changes as JSON text, if a replay can repeat them (input_changes.py).
+    unstored: list[str]  # The code and the message for something that the step did and that could not be stored.
     patch: list[Any]  # The key of the extra row with the changes to watched values, and that order.
     error_key: str  # The key of the extra row with a large error.
     stream_key: str  # The key of the extra row with an unfinished stream.
@@ -91,6 +97,7 @@ class Notes(TypedDict, total=False):
     failure: Literal["known", "unknown"]  # Whether the error leaves the outcome unknown.
     doubt: Doubt
     line: str  # A digest of the calling function's name, the line within it, and the lengths of that and the outermost function.
+    bound: str  # A digest of the inputs in their usual spelling, if the call had another (step_inputs/spellings.py).
     own_key: str  # A digest of `key=`, without the enclosing steps and scopes.
     repeats: list[Any]  # The unclaimed record that this call may repeat, as its mark and `Shared`.
     recovered: bool  # The result came from `verify` or a person.
@@ -99,6 +106,7 @@ class Notes(TypedDict, total=False):
     follows: list[Any]  # The earlier call that this one may be retrying, as its `mark` and `_Likeness` (see effects/doubts.py).
 
     # Questions and signals.
+    matched: bool  # The answer does not depend on earlier data, so the cluster keeps it in a rollback.
     opens_effect: bool  # The wait is the first call of an effect's function.
     closes: bool  # The wait closes the task's queue of signals.
     old_answer: int  # The number, from 1, of the legacy answer that was used.
@@ -135,6 +143,7 @@ class TaskNotes(TypedDict, total=False):
     forgotten_places: dict[str, list[list[str]]]  # The `site` and `line` of those effects, by a digest of the name.
     forgotten_kept: list[list[str]]  # Those effects that a retry or fork had kept, and no call had claimed (effects/kept.py).
     kept_digests: dict[str, list[str]]  # The same effects by name, until a decision settles them (effects/identical.py).
+    kept_counts: dict[str, int]  # The number of those effects that `kept_digests` has no room for, by name.
     claimed_kept: list[int]  # The journal's generation, followed by the numbers of the kept effects that calls have claimed.
     unknown_outcomes: list[list[Any]]  # The effects with unknown outcomes whose records `forget_steps` has deleted.
     stale: dict[str, Any]  # The orders whose calls followed an error that has been reopened.
@@ -146,9 +155,8 @@ class TaskNotes(TypedDict, total=False):
     running_effects: list[str]  # The effects whose threads have outlasted an attempt.
     locks_in_doubt: list[str]
     newer_apis: bool  # Whether requests to Gemini's Interactions and Bedrock's Converse are steps.
-    has_failed: bool
+    lost_state: list[Any]  # The number of a step whose change an adapter cannot restore, and a message about it.
     raised_by: dict[str, Any] | None  # The call whose error has failed the last attempt.
     # How many times in a row the task has paused for an unhandled rate limit, and how many steps it had completed by then.
     refusals: Sequence[int]
-    last_resorts: int  # How often handled errors have been reopened.
     mismatch: dict[str, Any]  # For people: the record that a replay error or warning is about (mismatches.py).

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from taskquorum.agent.exceptions import BudgetExhausted
-from taskquorum.agent.replay.call import DurableCall, Outcome
+from taskquorum.agent.replay.call import DRAWN_VALUES, DurableCall, Outcome
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.step_errors import failures, provider_errors
@@ -25,10 +25,6 @@ class Reopening:
         """The journal entries whose errors or cancellations will be removed, so that their calls run again."""
         self.cleaned_up: list[tuple[DurableCall, DurableCall]] = []
         """Pairs each step whose error failed the attempt with the first call that was made because of that error."""
-        self.standing: list[Outcome] = []
-        """The step errors that stay recorded because the function continued after them, although they may have caused its
-        failure.
-        """
         self.reopens_cause = False
         """True if a step whose error led to the exception will run again, so that the next attempt may have a different outcome.
         """
@@ -45,8 +41,8 @@ class Reopening:
         self._is_own_failure = self._escaped.isdisjoint(raised)
         self.causes = [one for one in errors if id(one.exception) in self._related]
         """The step errors that led to the exception. An error comes before the error of the step around it."""
-        self._began = [call for call in ledger.calls if call.id in self._recorded and call.kind != "sleep"]
-        self._sleeps = [call for call in ledger.calls if call.id in self._recorded and call.kind == "sleep"]
+        self._began = [call for call in ledger.calls if call.id in self._recorded and not _does_no_work(call)]
+        self._passive = [call for call in ledger.calls if call.id in self._recorded and _does_no_work(call)]
         # This attempt may have failed before it repeated all recorded calls. Those calls may still depend on a step's error, so
         # note the position of the last one.
         self._unreached_after = max((entry.called_after for entry in ledger.matcher.unreached()), default=-1)
@@ -112,8 +108,6 @@ class Reopening:
         elif responses and id(outcome.exception) in self._escaped and not is_repeated:
             self.cleaned_up.append((call, responses[-1]))
             is_reopened = self._despite_cleanup
-        elif is_related or self._is_own_failure:
-            self.standing.append(outcome)
         if is_reopened:
             self.entries[self.entry_of(call)] = None
         return is_reopened
@@ -133,9 +127,9 @@ class Reopening:
                 self.entries[self.entry_of(outcome.call)] = None
 
     def _responses(self, outcome: Outcome) -> list[DurableCall]:
-        """Returns the calls that started because of the outcome, either directly or after a sleep, latest first."""
+        """Returns the calls that started because of the outcome, directly or after calls that do no work, latest first."""
         orders = {outcome.order}
-        for call in self._sleeps:
+        for call in self._passive:
             if call.called_after in orders and (order := self.entry_of(call).order):
                 orders.add(order)
         # A branch that only got the semaphore which the failed one has released does not react to the error.
@@ -156,6 +150,11 @@ class Reopening:
         while outer is not None and not (outer.id in self._recorded and self.entry_of(outer).status == "completed"):
             outer = outer.outer
         return outer is not None
+
+
+def _does_no_work(call: DurableCall) -> bool:
+    """Returns whether the call only waits or draws a value, so that it cannot have undone anything in an error's handler."""
+    return call.kind == "sleep" or call.name in DRAWN_VALUES
 
 
 def passes_by_itself(error: BaseException) -> bool:

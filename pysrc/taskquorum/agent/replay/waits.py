@@ -21,6 +21,7 @@ from taskquorum.agent.replay.ledger import Ledger, Phase
 from taskquorum.agent.replay.pace import Pace
 from taskquorum.agent.replay.records import Mark, Status
 from taskquorum.agent.replay.semaphores import queueing
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.interpreter import broken_probes
 from taskquorum.agent.runtime.memory_waits import resume_time_us
@@ -104,7 +105,7 @@ class Waits:
             self._received = entry
             if self._has_looked_ahead:
                 reason = "ctx.input was read before the task's first question, so a replay gets a later answer from it"
-                self._warnings.caution("input_changed", f"{reason}. Use the value that ctx.ask returns.")
+                self._warnings.loss("input_changed", f"{reason}. Use the value that ctx.ask returns.")
 
     def add(self, call: DurableCall) -> None:
         (self._sleeps if call.kind == "sleep" else self._others)[call] = None
@@ -327,6 +328,12 @@ class Waits:
         name = next(call for call in (*self._others, *self._sleeps) if not call.is_time_limit).title
         limit_s = min((one.expires_at - ledger.loop.time() for one in blocked if one.expires_at is not None), default=None)
         ends_us = [self._until_us(call) for call in self._sleeps]
+        # A timeout around I/O or a timer belongs to that work, which starts again as a whole.
+        encloses_wait = any(one.expires_at is not None and not one.patience_s for one in blocked)
+        if encloses_wait and self._state.strictness is Strictness.FULL:
+            reason = f"an asyncio timeout around {name} would start again after the wait, so it could expire late or never"
+            remedy = "Replace it with `async with ctx.timeout(seconds)`, and retry the task."
+            return self._warnings.loss("timeout_not_durable", f"{reason}. {remedy}")
         if limit_s is not None and limit_s <= WORKING_S and (question := self._question_to_show()) is not None:
             if ledger.history.notes.get("shown_question", (0, 0))[0] != question.number:
                 ledger.history.notes["shown_question"] = question.number, ledger.journal.cluster_us() + int(limit_s * 1e6)
@@ -390,6 +397,8 @@ class Waits:
         ledger = self._ledger
         call.is_ordered = False
         waiter = self._engine.register([call])
+        if ledger.ending is not None:
+            raise ledger.interruption()
         entry = ledger.history.entries.get(call.id) if call.id else None
         if entry is not None and entry.status == "completed":
             self._engine.deliver(call, entry)

@@ -1,7 +1,7 @@
 """Records the changes that a step makes to the values of `ctx.watching`, and repeats them when a replay skips the step.
 
 Steps that run at the same time share one snapshot of a value. Each of them records the changes since the previous one finished,
-whichever step has made them, so a replay warns unless it can skip all of these steps.
+whichever step has made them, so a replay fails unless it can skip all of these steps.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from taskquorum.agent.replay.warnings import Report, WarningSink
 from taskquorum.agent.step_inputs import snapshots
 from taskquorum.agent.step_inputs.object_parts import is_scalar
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
+from taskquorum.common.json_values import printable
 from taskquorum.common.secret_values import is_secret_name
 
 PATCH_BYTES_MAX: Final = 512 << 10
 COMPARISONS_MAX: Final = 2_000
+REASON_CHARACTERS_MAX: Final = 200
 _REMEDY: Final = "Return the new value from the step, or keep it in a blob or a database."
 
 CONTEXT_VARIABLE: Final = "the context variable "
@@ -112,7 +114,12 @@ class Watching:
                 group.last_writer = call.id
             except Exception as error:  # noqa: BLE001 — the user's objects can raise anything, which must not lose the result.
                 reason = f"{call.title} has changed {name!r}, and a replay cannot repeat that change, because {_reason(error)}"
-                reporter(self._warnings, name)("step_changes_input", f"{reason}. {_REMEDY}")
+                reporter(self._warnings, self._warnings.caution, name)("step_changes_input", f"{reason}. {_REMEDY}")
+                if not is_unasked(name) and self._branches.digests.shared_name(value) is None:
+                    call.extra_notes["unstored"] = [
+                        "step_changes_input",
+                        f"{printable(reason, REASON_CHARACTERS_MAX)}. {_REMEDY}",
+                    ]
             call.values = [one for one in call.values if one.value is not value]  # The digests must not report it again.
             if len(group.running) > 1:
                 group.snapshot = Snapshot(value, self._branches.digests)
@@ -125,6 +132,9 @@ class Watching:
         if patch and is_unasked(name) and is_secret_name(variable := name.removeprefix(CONTEXT_VARIABLE)):
             snapshot.omitted.append(variable)
             patch = []
+        if snapshot.has_changed_client:
+            reason = f"{call.title} has changed a client in {name!r}, and a replay cannot repeat that change"
+            reporter(self._warnings, self._warnings.caution, name)("step_changes_input", f"{reason}. {_REMEDY}")
         if snapshot.omitted:
             self._warnings.warn(
                 "step_changes_input",
@@ -139,10 +149,10 @@ class Watching:
         if not values:
             return
         if (row := history.details.get(entry.notes["patch"][0])) is None:
-            self._warnings.caution("change_lost", _not_repeated(call, PatchError("its record is missing")))
+            self._warnings.loss("change_lost", _not_repeated(call, PatchError("its record is missing")))
             return
         for name, text in orjson.loads(row).items():
-            report = reporter(self._warnings, name)
+            report = reporter(self._warnings, self._warnings.loss, name)
             try:
                 patch, others, is_parallel = orjson.loads(text)
                 digests = self._branches.digests
@@ -160,9 +170,9 @@ def is_unasked(name: str) -> bool:
     return name == ASSIGNMENTS or name.startswith(CONTEXT_VARIABLE)
 
 
-def reporter(warnings: WarningSink, *names: str) -> Report:
+def reporter(warnings: WarningSink, usual: Report, *names: str) -> Report:
     """Returns the function that reports a lost change to these values. One that the SDK chose to watch never fails the task."""
-    return warnings.warn if all(map(is_unasked, names)) else warnings.caution
+    return warnings.warn if all(map(is_unasked, names)) else usual
 
 
 def _not_repeated(call: DurableCall, error: Exception) -> str:

@@ -69,7 +69,7 @@ class CheckedReplay(Mode):
             if code in CAUTIONS:
                 self.cautions.append(Found(code, message, *self._claiming))
 
-    warn = caution = doubt
+    warn = caution = loss = doubt
 
     def takes_refusal(self, code: str, message: str) -> bool:
         is_difference = code in ("step_changed", "replay_diverged")

@@ -24,6 +24,7 @@ from taskquorum.agent.replay.call import scope, title_of
 from taskquorum.agent.replay.engine import UNWINDING_S, Replay
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.records import TaskNotes
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
 from taskquorum.agent.step_errors import provider_errors
@@ -166,7 +167,7 @@ async def _hand_back_cleanup(state: AttemptState, replay: Replay) -> None:
         return
     cause = f"the replay did not reach {title_of(left[0].kind, *left[0].group)}"
     has_cleaned_up = any(call.task is not None for call in replay.ledger.calls)
-    if state.strict_replay and not has_cleaned_up and not state.has_expanded:
+    if state.strictness >= Strictness.CALLS and not has_cleaned_up and not state.has_expanded:
         raise _hand_back(state, replay, "replay_diverged", cause)
     state.warnings.warn("cleanup_skipped", f"the task was cancelled, but {cause}. Check whether its steps need to be undone.")
     await replay.journal.flush()
@@ -175,7 +176,7 @@ async def _hand_back_cleanup(state: AttemptState, replay: Replay) -> None:
 def _hand_back_if_incompatible(state: AttemptState, replay: Replay, error: BaseException | None) -> None:
     """Leaves the task to another version, if it is about to fail in the replay of that version's steps."""
     cause = replay.ledger.ending or error
-    if not _may_hand_back(state, replay):
+    if not _may_hand_back(state, replay) or state.changed_key is not None:
         return
     if state.is_cancelled or state.is_cancel_pending or state.has_expanded or not isinstance(cause, Exception):
         return
@@ -242,7 +243,7 @@ async def _outlast_outage(replay: Replay) -> None:
 def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
     """Records which failed steps the next attempt should run again, instead of replaying their errors.
 
-    This can also fail or restart the attempt for a different reason than `error`.
+    This can also fail or suspend the attempt for a different reason than `error`.
     """
     history = replay.history
     journal = replay.journal
@@ -250,7 +251,7 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
     if shown is None or not history.entries:
         return
     is_retried = shown["retryable"]
-    despite_cleanup = not state.strict_replay or reopening.passes_by_itself(error)
+    despite_cleanup = state.strictness is Strictness.LENIENT or reopening.passes_by_itself(error)
     decided = reopening.Reopening(replay.ledger, error, despite_cleanup=despite_cleanup)
     for step, cleanup in decided.cleaned_up if is_retried else ():
         reason = f"{cleanup.title} ran because {step.title} raised {_shown(step.raised or error)}"
@@ -264,25 +265,14 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
             replay.refuse(
                 "step_failed",
                 f"{reason}, so the failed {step.kind} cannot be run again. Give that {step.kind} retry= so that it is "
-                "retried before its error is handled.",
+                "retried before its error is handled. If the handler has undone nothing, retry the task. Otherwise retry it from "
+                "the first step that was undone.",
             )
             is_retried = False
             decided.entries[decided.entry_of(step)] = None  # A manual retry does run it again.
     pause_ms = _pause_instead_of_failure(state, replay, decided) if is_retried else 0
-    is_last_resort = not pause_ms and _is_last_resort(replay, decided, is_retried)
-    if is_last_resort:
-        first = decided.standing[-1].call
-        reason = f"the task keeps failing after handling the error of {first.title}, so that {first.kind} will be run again"
-        state.warnings.warn(
-            "step_failed",
-            f"{reason}, although later steps depended on its error. Give it retry= so that it is retried before its error "
-            "is handled.",
-        )
-        decided.entries |= dict.fromkeys(decided.entry_of(one.call) for one in decided.standing)
-    now = {entry for entry in decided.entries if is_last_resort or (is_retried and not reopening.is_lasting(entry))}
+    now = {entry for entry in decided.entries if is_retried and not reopening.is_lasting(entry)}
     notes: TaskNotes = {"cost_counted_until": replay.ledger.cost_counted_until}
-    if not pause_ms:
-        notes["has_failed"] = True
     if not pause_ms and (decided.causes or history.notes.get("raised_by")):
         notes["raised_by"] = _raised_by(decided, state.key[1])
     stale = decided.consequences()
@@ -290,14 +280,10 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
         earlier = history.notes.get("stale", {}).get("called_after", ())
         until_number = history.last_number
         notes["stale"] = {"called_after": sorted({*earlier, *stale})[-STALE_MAX:], "until_number": until_number}
-    if is_last_resort:
-        notes["last_resorts"] = history.notes.get("last_resorts", 0) + 1
     journal.note(**notes)
     for entry in decided.entries:
         journal.mark({**entry.id.to_wire(), "status": "reopen" if entry in now else "reopen_at_retry"})
-    if is_last_resort:
-        replay.restart()
-    elif pause_ms:
+    if pause_ms:
         replay.ledger.ending = replay.waits.suspension({"until_cluster_us": journal.cluster_us() + pause_ms * 1000})
 
 
@@ -328,24 +314,6 @@ def _raised_by(decided: reopening.Reopening, epoch: int) -> dict[str, Any] | Non
     if details and len(orjson.dumps([note, details])) <= RAISED_BY_BYTES_MAX:
         brief["details"] = details
     return note
-
-
-def _is_last_resort(replay: Replay, decided: reopening.Reopening, is_retried: bool) -> bool:
-    """Returns whether to run failed steps again although the function has caught their errors and continued.
-
-    This is done only if the task would otherwise fail permanently. Earlier releases ran every failed step again in each attempt,
-    and some programs rely on that: they collect errors, record a step and then raise. Strict replay disables this fallback.
-    """
-    history = replay.history
-    if replay.state.strict_replay or not decided.standing or not history.notes.get("has_failed"):
-        return False
-    if history.attempts_left is None or (is_retried and history.attempts_left > 0):
-        return False
-    has_progressed = any(
-        one.status == "completed" and one.order > replay.ledger.recorded_until for one in history.entries.values()
-    )
-    used: int = history.notes.get("last_resorts", 0)
-    return (used > 0 or not has_progressed) and used < max(1, history.attempts_max - 1)
 
 
 def _shown(error: BaseException) -> str:

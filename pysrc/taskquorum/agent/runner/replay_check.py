@@ -49,6 +49,8 @@ async def invoke_and_check(context: Context, function: Callable[..., Any], data:
         return result
     check = _Check(state, inputs, checkpoint if state.forgotten_at is None else decode(state.forgotten_at))
     for found in await check.run(function, fresh_data, result, state.requests.loop.time() - began_at + SLACK_S):
+        if state.replay.has_warned(found.message):
+            continue
         message = found.message if found.line is None else f"at {found.line}, {found.message}"
         if state.fails_on_warnings:
             raise TaskFailed(found.code, message, retryable=False)

@@ -93,6 +93,8 @@ def refers_to(coroutine: Any, target: object, is_excluded: Callable[[Any], objec
 
 def is_at_first_call(frame: types.FrameType) -> bool:
     """Returns whether the frame is at the first call of its function, and a coroutine awaits that call at once."""
+    if may_repeat_first_call(frame.f_code):
+        return False
     calls = 0
     for one in dis.get_instructions(frame.f_code):
         if one.offset > frame.f_lasti:
@@ -101,6 +103,13 @@ def is_at_first_call(frame: types.FrameType) -> bool:
         if one.opname in ("GET_AWAITABLE", "STORE_SUBSCR", "STORE_ATTR") or calls > 1:
             return False
     return False
+
+
+def may_repeat_first_call(code: types.CodeType) -> bool:
+    """Returns whether later code can jump back to the function's first call, as in a loop."""
+    instructions = list(dis.get_instructions(code))
+    first = next((one.offset for one in instructions if one.opname.startswith("CALL")), 0)
+    return any(one.jump_target is not None and one.jump_target <= first < one.offset for one in instructions)
 
 
 def frames_of(coroutine: Any) -> list[types.FrameType]:

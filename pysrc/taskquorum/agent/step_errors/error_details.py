@@ -8,6 +8,7 @@ A description has the following fields. Only `classes` is always present.
 | `text` | The result of `str()`, unless it equals the exception's only argument. |
 | `is_cut` | True if `text` was truncated. |
 | `args`, `attributes` | The arguments and the plain attributes. |
+| `lost` | The names of the attributes, including `args`, that could not be stored in full. |
 | `group` | The message and the members of an exception group. |
 | `validation` | The title and the errors of Pydantic's ValidationError. |
 | `cause`, `context` | The description of `__cause__`, or else of `__context__`. |
@@ -169,11 +170,14 @@ class _Writer:
             if len(error.args) != 1 or type(error.args[0]) is not str or error.args[0] != text:
                 details["text"] = self._text(text)
                 details |= {"is_cut": True} if len(text) > self._limits.characters else {}
+        incomplete = []
+        losses = len(self.lost)
         if isinstance(error, BaseExceptionGroup):
             members = [self.error(member, depth + 1, causes, is_raised=is_raised) for member in self._members(error, depth)]
             details["group"] = [self._text(error.message), members]
         else:
             details["args"] = self._items(error.args[: max(self._limits.items, 8)], depth)
+            incomplete += ["args"] if len(self.lost) > losses else []
         if type(error).__name__ == "ValidationError" and type(error).__module__.startswith("pydantic_core"):
             details["validation"] = self._validation(error, depth)
         written = {}
@@ -187,7 +191,11 @@ class _Writer:
                 self._part = f"the attribute {name!r} of the {type(error).__name__} in it"
             if name == "obj" and isinstance(error, AttributeError):  # Python sets it only to suggest similar names.
                 self._part = None
+            losses = len(self.lost)
             written[name] = self._member(name, value, depth)
+            incomplete += [name] if len(self.lost) > losses else []
+        if incomplete:
+            details["lost"] = incomplete
         details["attributes"] = {name: value for name, value in written.items() if value is not _LOST}
         is_implicit = error.__cause__ is None and not error.__suppress_context__
         link, cause = ("context", error.__context__) if is_implicit else ("cause", error.__cause__)

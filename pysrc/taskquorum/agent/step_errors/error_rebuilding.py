@@ -25,11 +25,14 @@ from taskquorum.agent.step_errors.error_details import slots
 from taskquorum.agent.step_errors.error_http import RecordedHeaders, RecordedRequest, RecordedResponse
 from taskquorum.common.imported import imported
 
+OnLostRead = Callable[[str], None] | None
+"""Is called with the name of an attribute that was not stored in full, whenever some code reads it."""
 
-def rebuild(details: Any) -> Exception | None:
+
+def rebuild(details: Any, on_lost_read: OnLostRead = None) -> Exception | None:
     """Returns the described exception, or None if the description is missing, damaged or not that of an `Exception`."""
     try:
-        return _error(details)
+        return _error(details, on_lost_read)
     except Exception:  # noqa: BLE001 — Any client may have written the row, and the caller has a fallback.
         return None
 
@@ -51,13 +54,13 @@ def rebuild_from_text(name: str, message: str) -> Exception | None:
         return None
 
 
-def _error(details: Mapping[str, Any]) -> Exception | None:
+def _error(details: Mapping[str, Any], on_lost_read: OnLostRead = None) -> Exception | None:
     names = details["classes"]
     args = tuple(_value(details.get("args", [])))
     attributes = details.get("attributes", {})
     if "group" in details:
         message, members = details["group"]
-        args = (_value(message), [_error_or_placeholder(member) for member in members])
+        args = (_value(message), [_error_or_placeholder(member, on_lost_read) for member in members])
     text = _value(details["text"]) if "text" in details else args[0] if len(args) == 1 else None
     for first in range(len(names)):  # If a class cannot be instantiated, fall back to its bases.
         kind = exception_class(names[first:])
@@ -69,16 +72,19 @@ def _error(details: Mapping[str, Any]) -> Exception | None:
             if isinstance(text, str) and not _reads_as(error, text, details.get("is_cut", False)):
                 with contextlib.suppress(Exception):
                     error = _fill(_instance(_with_text(kind, text), args), attributes)
+            if "lost" in details and on_lost_read is not None and "validation" not in details:
+                guarded = _with_guards(type(error), details["lost"], str(error), on_lost_read)
+                error = _fill(_instance(guarded, args), attributes)
             if "cause" in details:
-                error.__cause__ = rebuild(details["cause"])
+                error.__cause__ = rebuild(details["cause"], on_lost_read)
             if "context" in details:
-                error.__context__ = rebuild(details["context"])
+                error.__context__ = rebuild(details["context"], on_lost_read)
             return error
     return None
 
 
-def _error_or_placeholder(details: Mapping[str, Any]) -> Exception:
-    error = rebuild(details)
+def _error_or_placeholder(details: Mapping[str, Any], on_lost_read: OnLostRead) -> Exception:
+    error = rebuild(details, on_lost_read)
     return (
         Exception(
             f"the recorded exception {details['classes'][:1]} could not be rebuilt. Import its class before the step is replayed."
@@ -130,8 +136,22 @@ def _reads_as(error: Exception, text: str, is_cut: bool) -> bool:
 
 def _with_text(kind: type[Exception], text: str) -> type[Exception]:
     """Returns a subclass with a fixed message, for a class that builds its message from objects that were not recorded."""
-    members = {"__str__": lambda self: text, "__repr__": lambda self: f"{type(self).__name__}({text!r})"}
-    return stand_in([kind], lineage(kind), members)
+    return stand_in([kind], lineage(kind), _fixed_text(text))
+
+
+def _fixed_text(text: str) -> dict[str, Any]:
+    return {"__str__": lambda self: text, "__repr__": lambda self: f"{type(self).__name__}({text!r})"}
+
+
+def _with_guards(kind: type[Exception], lost: Sequence[str], text: str, on_lost_read: Callable[[str], None]) -> type[Exception]:
+    """Returns a subclass that reports each read of these attributes. Its message is fixed, so that logging reads none."""
+
+    def read(self: Exception, name: str) -> Any:
+        if name in lost:
+            on_lost_read(name)
+        return kind.__getattribute__(self, name)
+
+    return stand_in([kind], lineage(kind), {**_fixed_text(text), "__getattribute__": read})
 
 
 def _validation_error(kind: Any, details: Mapping[str, Any]) -> Exception:

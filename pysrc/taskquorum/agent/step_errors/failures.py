@@ -12,7 +12,7 @@ from taskquorum.agent.exceptions import BudgetExhausted, GraphFailed, StepFailed
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors.error_classes import name_of
 from taskquorum.agent.step_errors.error_details import DETAILS_BYTES_MAX, describe
-from taskquorum.agent.step_errors.error_rebuilding import rebuild, rebuild_from_text
+from taskquorum.agent.step_errors.error_rebuilding import OnLostRead, rebuild, rebuild_from_text
 from taskquorum.common.json_values import NotJsonError, TooLargeError, printable, text_of
 from taskquorum.common.secret_values import masked, without_secrets
 
@@ -60,12 +60,12 @@ def with_traceback(recorded: Mapping[str, Any], error: BaseException) -> Mapping
     return recorded
 
 
-def decode_error(error: Mapping[str, Any], step: str, child_id: str | None) -> BaseException:
+def decode_error(error: Mapping[str, Any], step: str, child_id: str | None, on_lost_read: OnLostRead = None) -> BaseException:
     """Returns the exception that a step or child with this recorded error raises. Never raises."""
     code = error.get("code") or ""
     message = error.get("message") or ""
     if child_id is None and code.startswith(RAISED):
-        rebuilt = rebuild(error.get("details"))
+        rebuilt = rebuild(error.get("details"), on_lost_read)
         if rebuilt is None:
             rebuilt = rebuild_from_text(code.removeprefix(RAISED), message)
         if rebuilt is not None:

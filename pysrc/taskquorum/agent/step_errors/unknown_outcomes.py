@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import errno
 import re
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from taskquorum.agent.exceptions import StepFailed, TaskFailed
 from taskquorum.common.json_values import NotJsonError, TooLargeError, text_of
@@ -59,8 +59,13 @@ _REQUEST_TIMEOUT: Final = 408
 _ERRORS_MAX: Final = 100
 
 
-def is_unknown(error: BaseException) -> bool:
-    """Returns whether the error, one of its causes or a member of its group leaves the outcome of the call unknown."""
+def is_unknown(error: BaseException, *, can_verify: bool = False) -> bool:
+    """Returns whether the error, one of its causes or a member of its group leaves the outcome of the call unknown.
+
+    With `can_verify`, a decision needs no person, so only the program's own verdict shows that nothing has happened.
+    """
+    if can_verify and not _is_verdict(error):
+        return True
     found = [error]
     for one in found:
         with contextlib.suppress(Exception):  # The attributes may be properties of the user's own classes.
@@ -75,11 +80,15 @@ def is_unknown(error: BaseException) -> bool:
     return False
 
 
+def _is_verdict(error: BaseException) -> TypeGuard[TaskFailed]:
+    # `StepFailed` is not the program's own verdict. It only passes on the error of a nested step or child.
+    return isinstance(error, TaskFailed) and not error.attempt_retryable and not isinstance(error, StepFailed)
+
+
 def _is_unknown_itself(error: BaseException) -> bool:
     if isinstance(error, NotJsonError | TooLargeError):
         return error.what == "step"  # The function has returned, but its result could not be recorded.
-    # `StepFailed` is not the program's own verdict. It only passes on the error of a nested step or child.
-    if isinstance(error, TaskFailed) and not error.attempt_retryable and not isinstance(error, StepFailed):
+    if _is_verdict(error):
         return bool(_CODES.search(str(error.code)))
     has_message = not isinstance(error, KeyError)
     if has_message and _MESSAGES.search(text_of(error)[:1_000]):

@@ -1,8 +1,7 @@
 """Computes a short digest of each value that a step can see: its arguments, what its function has captured, and `self`.
 
 The digests are stored beside the fingerprint, in the note `inputs`. They choose among records whose fingerprints are equal, name
-the value that differs, and show whether a step has changed one of its inputs. They cover more than the fingerprint does, so a
-difference alone never fails a task.
+the value that differs, and show whether a step has changed one of its inputs. They cover more than the fingerprint does.
 """
 
 from __future__ import annotations
@@ -20,6 +19,7 @@ import orjson
 
 from taskquorum.agent.step_inputs.fingerprint import new_hash
 from taskquorum.agent.step_inputs.growing_lists import ITEMS_MIN, GrowingList, GrowingLists, NotIncrementalError
+from taskquorum.agent.step_inputs.ownership import reachable_ids
 from taskquorum.agent.step_inputs.prefix_hash import PrefixHash
 from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured, may_capture
 
@@ -68,6 +68,8 @@ class Digests:
         self.changed: dict[int, tuple[Any, str]] = {}
         """The objects and closure cells that a step has changed, by id. The text names the step if a replay has skipped it."""
         self._function = function
+        self.knows_task_function = function is not None
+        """False if a test calls the function itself. Any value may then outlive the attempt."""
         self._allowance = FIRST_BYTES
         self._costs: dict[int, int] = {}
         """The cost of each large value that has been digested, by id."""
@@ -105,6 +107,11 @@ class Digests:
         cells = {id(cell): (cell, name) for name, _, cell in found if cell is not None}
         return cells | {id(one): (one, name) for name, one, _ in reversed(found) if type(one) not in ATOMS}
 
+    @functools.cached_property
+    def outliving(self) -> set[int]:
+        """The ids of the objects that the variables outside the task function lead to, such as a cache inside a global object."""
+        return reachable_ids(one for one, _ in self._shared.values())
+
     def shared_name(self, value: Any) -> str | None:
         return self._shared[id(value)][1] if id(value) in self._shared else None
 
@@ -133,7 +140,7 @@ class Digests:
         return digest, walk
 
     def _read(self, value: Any, cell: types.CellType | None, walk: Walk) -> str:
-        """Returns the digest of a value's data, followed by `~` and a digest of `Walk.state` if it has such state."""
+        """Returns the digest of a value's data, followed by digests of its state and of its clients' state, each after a `~`."""
         if id(value) in self.changed or id(cell) in self.changed:
             return ANY
         if cell is not None and id(cell) in self._shared:
@@ -145,10 +152,13 @@ class Digests:
             return digest
         try:
             text = walk.text(value)
-            state = b"".join(walk.state)
+            states = [b"".join(walk.state), b"".join(walk.client_state)]
         except Exception:  # noqa: BLE001 — the value is too large or too deep, or a method of a foreign object has raised.
             return ANY
-        return (self._hashes.hexdigest(text)[:8] if text else "") + (f"~{short_digest(state)}" if state else "")
+        digest = self._hashes.hexdigest(text)[:8] if text else ""
+        if not any(states):
+            return digest
+        return "~".join([digest, *(short_digest(state) if state else "" for state in states)]).rstrip("~")
 
     def _of_growing_list(self, walk: Walk, known: GrowingList, items: list[Any]) -> str:
         # Use a separate `Walk`, so that the caller can still use `walk` if this one raises an error.
@@ -232,7 +242,7 @@ def _of_new_items(walk: Walk, known: GrowingList, items: list[Any]) -> str:
     parts = known.hash(sha256, "parts", extra=set)
     if added := items[parts.count :]:
         text = b",".join([walk.text(item) for item in added])
-        if walk.opaque or walk.state:
+        if walk.opaque or walk.state or walk.client_state:
             raise NotIncrementalError
         parts.add(len(added), text)
         parts.extra |= walk.defaults
@@ -261,6 +271,11 @@ def _name_in_own_module(value: Any) -> str | None:
     return None if module is None else next((name for name, one in list(vars(module).items()) if one is value), None)
 
 
+def without_clients(digest: str) -> str:
+    """Returns a digest from `Digests.with_state` without the part that covers the state of clients."""
+    return "~".join(digest.split("~")[:2]).rstrip("~")
+
+
 def as_note(values: Iterable[Value]) -> dict[str, str]:
     """Returns the digests by name, within the size that a note may have."""
     note: dict[str, str] = {}
@@ -280,7 +295,7 @@ def as_note(values: Iterable[Value]) -> dict[str, str]:
 def differing(inputs: Mapping[str, str], notes: Mapping[str, Any]) -> list[str]:
     """Returns the names of a call's inputs that differ from those of a record. A record without the note has no differences."""
     recorded = notes.get("inputs") or {}
-    changed = notes.get("changed", ())
+    changed = () if "input_patch" in notes else notes.get("changed", ())
     pairs = ((name, digest, recorded.get(name, ANY)) for name, digest in inputs.items() if name not in changed)
     return [name for name, digest, before in pairs if digest != before and ANY not in (digest, before)]
 

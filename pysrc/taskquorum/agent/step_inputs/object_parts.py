@@ -22,6 +22,7 @@ from taskquorum.agent.step_inputs.value_walk import cached_names, is_resource, s
 
 SEQUENCES: Final = (list, deque)
 CONTAINERS: Final = (list, deque, set, dict, OrderedDict, Counter, types.SimpleNamespace)
+_DATA_CLASS_MARKS: Final = ("__dataclass_fields__", "__pydantic_validator__", "__attrs_attrs__")
 
 
 def _datetime(fields: list[Any]) -> datetime:
@@ -62,6 +63,12 @@ def is_plain(kind: type) -> bool:
     return True
 
 
+def is_data(kind: type) -> bool:
+    """Returns whether a class is a container, a dataclass or a model. An object of another class may be a client."""
+    is_container = issubclass(kind, (*CONTAINERS, tuple, frozenset, types.CellType))
+    return is_container or any(hasattr(kind, name) for name in _DATA_CLASS_MARKS)
+
+
 def parts_of(value: Any) -> dict[Any, Any] | None:
     """Returns the items, attributes or captured variables of a value, or None if it cannot be taken apart."""
     kind: Any = type(value)
@@ -76,6 +83,10 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
         for name, cell in cells_of(value).items():
             with contextlib.suppress(ValueError):  # The variable has not been assigned yet.
                 parts[name] = cell.cell_contents
+        return parts
+    if kind is types.CellType:
+        with contextlib.suppress(ValueError):  # The variable has not been assigned yet.
+            parts[""] = value.cell_contents
         return parts
     if kind is types.MethodType:
         return {"self": value.__self__}
@@ -103,6 +114,8 @@ def set_part(value: Any, key: Any, part: Any) -> None:
         value.add(key)
     elif isinstance(value, types.FunctionType):
         cells_of(value)[key].cell_contents = part
+    elif isinstance(value, types.CellType):
+        value.cell_contents = part
     elif key in _all_slots(value.__class__):
         object.__setattr__(value, key, part)
     else:

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import math
+import operator
 import threading
 import types
 from collections import deque
+from itertools import compress, count, islice
 from typing import Any, Final, NamedTuple
 
 from taskquorum.agent.step_errors.error_classes import live_classes, name_of
-from taskquorum.agent.step_inputs.digests import Digests, short_digest
+from taskquorum.agent.step_inputs.digests import Digests, short_digest, without_clients
 from taskquorum.agent.step_inputs.object_parts import (
     CONTAINERS,
     SCALARS,
+    SEQUENCES,
     cells_of,
     delete_part,
+    is_data,
     is_plain,
     is_scalar,
     parts_of,
@@ -56,12 +61,19 @@ class _Seen(NamedTuple):
 class Snapshot:
     """Shallow copies of all objects that a value consists of.
 
-    Global objects inside it are left out, because they outlive the task.
+    Global objects inside it are left out, because they outlive the task. With `only_data`, so are the objects that may be
+    clients. Once the copies have `parts_max` parts, only the root's own parts are still copied.
     """
 
-    def __init__(self, root: Any, digests: Digests) -> None:
+    def __init__(self, root: Any, digests: Digests, *, only_data: bool = False, parts_max: float = math.inf) -> None:
         self.root = root
         self._digests = digests
+        self._only_data = only_data
+        self.parts = 0
+        """Number of parts that were copied."""
+        self.edited: list[Any] = []
+        """The objects that the last patch changes."""
+        self.has_changed_client = False
         self.omitted: list[Any] = []
         """The names of the changed secrets that the last patch has left out."""
         self._omits_secrets = False
@@ -70,13 +82,16 @@ class Snapshot:
         left: deque[tuple[Any, tuple[Any, ...]]] = deque([(root, ())])
         while left and len(self._seen) < OBJECTS_MAX:
             value, path = left.popleft()
-            if id(value) not in self._seen:
+            if id(value) not in self._seen and (self.parts < parts_max or len(path) <= 1):
                 content = None if path and digests.shared_name(value) else self._content(value)
                 self._seen[id(value)] = _Seen(value, path, content)
-                if isinstance(content, dict):
+                self.parts += len(content) if isinstance(content, dict) else 0
+                if isinstance(content, dict) and (self.parts < parts_max or not path):
                     left += ((part, (*path, key)) for key, part in content.items() if not is_scalar(part))
 
-    def _content(self, value: Any) -> dict[Any, Any] | str:
+    def _content(self, value: Any) -> dict[Any, Any] | str | None:
+        if self._only_data and not is_data(type(value)):
+            return None
         if (parts := parts_of(value)) is None:
             return str(value.is_set()) if type(value) in (asyncio.Event, threading.Event) else self._digests.with_state(value)
         if type(value) is types.FunctionType:
@@ -87,6 +102,7 @@ class Snapshot:
         """Returns the changes since the snapshot was taken, with or without those to secrets. Raises PatchError."""
         self._omits_secrets = omits_secrets
         self.omitted = []
+        self.edited = []
         edits = []
         for value, path, old in self._seen.values():
             new = None if old is None else self._content(value)
@@ -95,11 +111,15 @@ class Snapshot:
                 self.omitted += secret_names[:1] if _has_changed(old, new) else []
             elif isinstance(old, dict) and isinstance(new, dict):
                 edits += self._edit(value, old, new)
+            elif old != new and without_clients(str(old)) == without_clients(str(new)):
+                self.has_changed_client = True
             elif old != new:
                 raise PatchError(f"its {type(value).__name__} cannot be stored")
         return edits
 
     def _edit(self, value: Any, old: dict[Any, Any], new: dict[Any, Any]) -> list[Any]:
+        if isinstance(value, SEQUENCES):
+            old, new = _without_common_start(old, new)
         if secrets := self._secret_keys(value, new):
             self.omitted += [name for key, name in secrets.items() if not _is_same(old.get(key, _MISSING), new[key])]
             old = {key: part for key, part in old.items() if key not in secrets}
@@ -112,7 +132,10 @@ class Snapshot:
             for key, part in new.items()
             if is_reordered or not _is_same(old.get(key, _MISSING), part)
         ]
-        return [[self._dump(value), deleted, assigned]] if deleted or assigned else []
+        if not deleted and not assigned:
+            return []
+        self.edited.append(value)
+        return [[self._dump(value), deleted, assigned]]
 
     def _old_mark(self, part: Any) -> str | None:
         """Returns None for a URL with a password. A replay cannot check it, because an earlier patch may have left it out."""
@@ -174,7 +197,7 @@ class Snapshot:
             return ["url", str(value)]
         if id(value) in self._new:
             return ["again", self._new[id(value)]]
-        if not is_plain(kind) or (kind is deque and value.maxlen is not None):
+        if not is_plain(kind) or (self._only_data and not is_data(kind)) or (kind is deque and value.maxlen is not None):
             raise PatchError(f"the new {kind.__name__} cannot be stored")
         self._new[id(value)] = len(self._new)
         return ["new", name_of(kind), *(self._dump(one) for pair in self._storable_parts(value).items() for one in pair)]
@@ -284,6 +307,13 @@ class _Loader:
                 raise PatchError(f"the class {name} has not been imported")
             self._classes[name] = found[-1]
         return self._classes[name]
+
+
+def _without_common_start(old: dict[Any, Any], new: dict[Any, Any]) -> tuple[dict[Any, Any], dict[Any, Any]]:
+    """Skips the items that two states of a sequence share, so that appending to a long one stays cheap."""
+    differences = compress(count(), map(operator.is_not, old.values(), new.values(), strict=False))
+    start = next(differences, min(len(old), len(new)))
+    return dict(islice(old.items(), start, None)), dict(islice(new.items(), start, None))
 
 
 def _has_changed(old: Any, new: Any) -> bool:

@@ -59,6 +59,8 @@ class Walk:
         """The parts whose content is not in the bytes."""
         self.state: list[bytes] = []
         """The state of parts such as iterators and queues. It shows a change, but depends on timing and identifies nothing."""
+        self.client_state: list[bytes] = []
+        """The same for the program's own clients, whose counters and connections a replay is not expected to have."""
         self.defaults: set[str] = set()
         """The fields that were left out because they have their default values."""
         self._seen: dict[int, tuple[Any, bytes]] = {}
@@ -125,7 +127,8 @@ class Walk:
             return self.text(shown)  # An immutable value such as a path, a decimal or a URL.
         if package in sys.stdlib_module_names or issubclass(kind, type) or is_resource(kind):
             self.opaque.append(value)
-            self.state.append(self._state_of(value, kind))
+            is_client = kind.__module__ in self._own_modules and not issubclass(kind, Iterator)
+            (self.client_state if is_client else self.state).append(self._state_of(value, kind))
             return b""
         return self._table(value) if hasattr(kind, "__array__") else self._fields(value, kind)
 

@@ -7,12 +7,23 @@ from typing import Any
 
 from taskquorum.agent.context import Context
 from taskquorum.agent.replay.branches import running_step
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.runtime.callers import call_on
 
 
 def caution(context: Context, code: str, message: str) -> None:
     """Warns of something that fails the task under `fail_on_warnings`."""
     context._state.warnings.caution(code, message)
+
+
+def report_loss(context: Context, code: str, message: str) -> None:
+    """Reports that this replay lacks something that the first run had, which fails a task that began strictly."""
+    context._state.warnings.loss(code, message)
+
+
+def is_fully_strict(context: Context) -> bool:
+    """Returns whether the task fails at the losses that `report_loss` reports."""
+    return context._state.strictness is Strictness.FULL
 
 
 def end_attempt(context: Context, error: Exception) -> BaseException:

@@ -63,6 +63,16 @@ def depend_on(state: AttemptState, key: str, revision: int | None) -> None:
             state.key_reads.settled_replays += 1
         else:
             state.hold.reads.setdefault(key, revision)
+            if state.replay is not None and not state.replay.mode.is_local and _has_changed(state.replay.history, key, revision):
+                state.changed_key = key
+
+
+def _has_changed(history: History, key: str, revision: int) -> bool:
+    """Returns whether the task's steps rest on another revision, and someone else has written this one."""
+    tracked = history.tracked_reads.get(key)
+    return (
+        tracked is not None and tracked["is_open"] and revision not in (tracked["revision"], history.written_revisions.get(key))
+    )
 
 
 @contextlib.asynccontextmanager

@@ -17,7 +17,7 @@ from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
 
 from taskquorum import Context, TaskFailed, current, current_or_none
-from taskquorum.agent.for_adapters import before_graph, digest_of
+from taskquorum.agent.for_adapters import before_graph, caution, digest_of
 from taskquorum.integrations.langgraph.checkpointer import (
     Run,
     TaskCheckpointer,
@@ -238,9 +238,11 @@ def _identity(value: Any) -> Any:
 def _check_own_threads(ctx: Context, own: object, thread: Any) -> None:
     """Warns if the caller may expect to continue a thread of the checkpointer that the graph was compiled with."""
     if any(own.storage.get(thread, {}).values()) if isinstance(own, InMemorySaver) else isinstance(own, BaseCheckpointSaver):
-        ctx.warn_of_lost_state(
+        caution(
+            ctx,
+            "change_lost",
             f"inside a task, the graph neither reads nor writes the threads of its {type(own).__name__}. Pass the earlier "
-            "messages as the graph's input, and leave out thread_id or the checkpointer."
+            "messages as the graph's input, and leave out thread_id or the checkpointer.",
         )
 
 

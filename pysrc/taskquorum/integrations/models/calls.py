@@ -17,7 +17,6 @@ from taskquorum.agent.for_adapters import (
     ModelWork,
     Noted,
     Preview,
-    caution,
     check_may_run,
     has_old_model_calls,
     is_rerun,
@@ -26,6 +25,7 @@ from taskquorum.agent.for_adapters import (
     note_provider_responded,
     outcome_count,
     provider_errors,
+    report_loss,
     run_in_thread,
     running_step,
     waiting_for_provider,
@@ -405,7 +405,7 @@ class _Work(ModelWork):
         if self._channel is not None and record.get("closed"):
             reason = f"an earlier attempt closed the stream of {record['model']!r} early, so the response may be incomplete"
             advice = "Retry the task from that step. If the body of a loop can fail, read the whole stream first."
-            self._channel.on_overrun = lambda: caution(self._ctx, "stream_incomplete", f"{reason}. {advice}")
+            self._channel.on_overrun = lambda: report_loss(self._ctx, "stream_incomplete", f"{reason}. {advice}")
         if self._speech is not None:
             self._speech.response = record["response"]
         usage = None if record["usage"] is None else Usage(**record["usage"])

@@ -14,7 +14,7 @@ from typing import Any, Final
 from agents import Session
 
 from taskquorum import Context, StateLog, TaskFailed
-from taskquorum.agent.for_adapters import caution, end_attempt, noted
+from taskquorum.agent.for_adapters import caution, end_attempt, is_fully_strict, noted
 
 _WRITES: Final = ("add_items", "pop_item", "clear_session", "run_compaction")
 _COMPACTION_FIELDS: Final = frozenset({"_response_id", "_deferred_response_id", "_last_unstored_response_id"})
@@ -105,19 +105,16 @@ class _Gaps:
 
     def note_missing_messages(self) -> None:
         self._log.shared[self._id] = True
-        message = f"the run's session lacks earlier messages in the replay. {_ADVICE}"
-        if self._memory is None:
-            # A later step of the task may have deleted the stored conversation.
-            caution(self._ctx, "change_lost", message)
-        else:
-            self._ctx.warn_of_lost_state(message)
+        # A later step of the task may have deleted the conversation, so the task fails only if a model would get it.
+        caution(self._ctx, "change_lost", f"the run's session lacks earlier messages in the replay. {_ADVICE}")
 
     def refusing(self, read: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         """Returns a function that ends the attempt instead of reading an incomplete session. A recorded read never calls it."""
 
         @functools.wraps(read)
         async def checked(*arguments: Any, **keywords: Any) -> Any:
-            if self._id in self._log.shared or self._lacks_write_of_step():
+            is_incomplete = self._id in self._log.shared or self._lacks_write_of_step()
+            if is_incomplete and is_fully_strict(self._ctx):
                 reason = f"the session {self._id!r} lacks messages that the task wrote before it was replayed"
                 remedy = f"{_ADVICE} Give each new conversation its own id. Then submit the task again."
                 raise end_attempt(self._ctx, TaskFailed("change_lost", f"{reason}. {remedy}", retryable=False))

@@ -114,7 +114,7 @@ class Rerun(Mode):
         if code == "change_lost":
             self.doubts_found.append(Finding("not_checked", "a recorded change could not be repeated", message))
 
-    warn = caution = doubt
+    warn = caution = loss = doubt
 
     def _halt_at(self, call: DurableCall) -> None:
         title = _title(call)

@@ -249,7 +249,7 @@ class TaskRun:
 
 def _environment_for(history: TaskHistory, limits: Mapping[str, int], currency: str) -> TaskEnvironment:
     """Returns an environment with the task's identity and inputs, but without its progress."""
-    environment = TaskEnvironment(max_cost=limits)
+    environment = TaskEnvironment(max_cost=limits, check_replay=False)
     environment._restore_inputs(history)
     task = environment._task
     task.memory.task_id = history.task["id"]

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 from taskquorum.agent.replay.call import DurableCall, Stage
 from taskquorum.agent.replay.effects import forgotten, identical
@@ -22,7 +22,7 @@ from taskquorum.agent.replay.effects.outline import digest_of, inputs_of, mark_o
 from taskquorum.agent.replay.history import Entry, StepId
 from taskquorum.agent.replay.ledger import Ledger
 from taskquorum.agent.replay.records import Doubt, Notes, TaskNotes
-from taskquorum.agent.replay.warnings import WarningSink
+from taskquorum.agent.runtime.interpreter import may_repeat_first_call
 from taskquorum.agent.step_errors import failures
 from taskquorum.agent.step_inputs.digests import BRANCH
 
@@ -93,14 +93,13 @@ class Doubts:
     whether such a call runs.
     """
 
-    def __init__(self, ledger: Ledger, warnings: WarningSink, restarted: Sequence[Mapping[str, str]]) -> None:
+    def __init__(self, ledger: Ledger, restarted: Sequence[Mapping[str, Any]]) -> None:
         """`restarted` is the assignment's `effects_in_doubt`: the effects of work that the cluster has discarded and now runs
         again.
         """
         self._journal = ledger.journal
         self._history = history = ledger.history
         self._matcher = matcher = ledger.matcher
-        self._warnings = warnings
         self._restarted = restarted
         self.hidden = HiddenCalls(history, matcher)
         self._kept = KeptEffects(history, matcher)
@@ -133,57 +132,21 @@ class Doubts:
             call.extra_notes["doubt"] = entry.notes["doubt"]
         if entry.is_reopened and call.outer is not None:
             call.outer.extra_notes["claims_kept"] = True
-        # The claim of an unprotected effect needs no note, because one that a checkpoint hides causes no warning.
-        self._kept.unprotected.claim(call, entry)
         if notes := self._kept.identical.claim(call, entry):
             self._journal.note(**notes)
 
-    def on_created(self, call: DurableCall, *, avoids_warning: bool) -> bool:
-        """Compares a new effect with the records that no call has claimed, and notes a doubt if it may repeat one.
-
-        Returns whether the call needs the warning `effect_repeated`, because it shares only its name with such a record. With
-        `avoids_warning`, such a call needs a decision instead.
-        """
+    def on_created(self, call: DurableCall) -> None:
+        """Compares a new effect with the records that no call has claimed, and notes a doubt if it may repeat one."""
         if (kept := self._kept.repeated_by(call)) is not None:
             _note_repetition(call, "restart", kept)
-            return False
-        if (found := self.hidden.repeated_by(call)) is None:
-            self._warn_if_repeated_for_new_data(call)
-            return False
-        can_verify = found.entry is not None or found.shared == "inputs"
-        if can_verify and self._is_restarted(call):
-            return False
-        if found.shared is not None or avoids_warning:
-            _note_repetition(call, "checkpoint" if can_verify else "unverifiable", found)
-            return False
-        if call.work is None or call.work.verify is None or self._is_restarted(call):
-            return True
-        _note_repetition(call, "checkpoint", found)
-        return not can_verify
-
-    def _warn_if_repeated_for_new_data(self, call: DurableCall) -> None:
-        found = self._kept.unprotected.repeated_by(call)
-        if found is not None and found.entry is not None and not self.hidden.is_hidden(found.entry):
-            self._warnings.warn(
-                "effects_may_repeat",
-                f"{call.title} is called again with the same inputs, because the task's data has changed. To be asked "
-                "first, retry the task from a step.",
-            )
+        elif (found := self.hidden.repeated_by(call)) is not None:
+            can_verify = found.entry is not None or found.shared == "inputs"
+            if not (can_verify and self._is_restarted(call)):
+                _note_repetition(call, "checkpoint" if can_verify else "unverifiable", found)
 
     def for_child(self) -> list[dict[str, str]]:
-        """Returns the kept effects that are in doubt for a new child. Only warns if the retry predates machine version 14."""
-        if self._history.rewound_after is not None:
-            return self._kept.identical.in_doubt_for_child()
-        self.warn_about_children("because a retry or fork on an older version of the cluster has kept it")
-        return []
-
-    def warn_about_children(self, reason: str) -> None:
-        """Warns that new children are not compared with the kept effects, if any of those still counts."""
-        for name, _ in islice(self._kept.identical.unclaimed(), 1):
-            self._warnings.warn(
-                "effects_may_repeat",
-                f"a new child may repeat the kept effect {name!r} without a decision, {reason}. Check the child's effects.",
-            )
+        """Returns the kept effects that are in doubt for a new child."""
+        return self._kept.identical.in_doubt_for_child()
 
     def on_ended(self, call: DurableCall) -> None:
         if call.id is None or (entry := self._history.entries.get(call.id)) is None:
@@ -200,7 +163,7 @@ class Doubts:
         assert call.id is not None
         entry = self._history.entries.get(call.id)
         if entry is not None and entry.status == "begun":
-            return None if self._stopped_at_first_wait(entry) else "lost"
+            return None if self._stopped_at_first_wait(call, entry) else "lost"
         earlier = None if "follows" in call.extra_notes else self._follow_unknown_outcome(call)
         failed = next(filter(self._has_failed, call.predecessors), None)
         if link := call.extra_notes.get("repeats") or call.extra_notes.get("follows"):
@@ -228,15 +191,7 @@ class Doubts:
         notes.update(self._kept.notes_to_keep())
         if kept:
             notes["unknown_outcomes"] = kept[-FORGOTTEN_MAX:]
-        unclaimed = list(self._kept.identical.unclaimed())
-        notes, count = forgotten.with_digests(notes, unclaimed)
-        if count < len(unclaimed):
-            self._warnings.warn(
-                "effects_may_repeat",
-                f"a retry or fork has kept {len(unclaimed):,} effects that the task has not called again, and forget_steps "
-                f"remembers only {count:,} of them. The others may be repeated without a decision, so check the later effects.",
-            )
-        return notes
+        return forgotten.with_digests(notes, list(self._kept.identical.unclaimed()))
 
     def _add(self, ended: _Ended) -> None:
         self._ended[ended.keys][ended.mark] = self._ended[ended.inputs][ended.mark] = ended
@@ -292,11 +247,14 @@ class Doubts:
     def _has_failed(self, call: DurableCall) -> bool:
         return call.id in self._history.entries and _is_raised(self._history.entries[call.id])
 
-    def _stopped_at_first_wait(self, effect: Entry) -> bool:
+    def _stopped_at_first_wait(self, call: DurableCall, effect: Entry) -> bool:
         """Returns whether the effect's function began with a question, and its attempt ended before the answer came."""
         inner = [one for one in self._history.entries.values() if one.parent == effect.id]
         if len(inner) != 1 or "opens_effect" not in inner[0].notes or inner[0].cancelled_after is not None:
             return False
+        code = getattr(call.work and call.work.function, "__code__", None)
+        if code is not None and may_repeat_first_call(code):
+            return False  # Release 0.8.0 also wrote the note for a question in a loop.
         return inner[0].status == "asked" or (inner[0].status == "completed" and inner[0].epoch > effect.epoch)
 
 
@@ -314,7 +272,9 @@ def _is_raised(entry: Entry) -> bool:
     return entry.error is not None and entry.error["code"].startswith(failures.RAISED)
 
 
-def _is_listed(call: DurableCall, effect: Mapping[str, str]) -> bool:
+def _is_listed(call: DurableCall, effect: Mapping[str, Any]) -> bool:
     has_name = effect.get("name", call.name) == call.name
     has_key = effect.get("key", call.key) in (call.key, call.own_key)
+    if "key_marks" in effect:
+        has_key = any(crc32(key.encode(errors="surrogatepass")) in effect["key_marks"] for key in (call.key, call.own_key))
     return has_name and has_key and identical.has_digest(call, effect.get("digest", ""))

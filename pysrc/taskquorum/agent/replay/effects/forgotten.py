@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -9,6 +10,7 @@ import orjson
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.effects.comparison import EarlierCall
+from taskquorum.agent.replay.effects.identical import ANY_CALL, ANY_NAME
 from taskquorum.agent.replay.effects.outline import Outline, Place, digest_of, inputs_of, place_of
 from taskquorum.agent.replay.history import Entry, Group
 from taskquorum.agent.replay.records import Notes, TaskNotes
@@ -26,19 +28,30 @@ DIGESTS_MAX: Final = 128
 """Maximum number of digests of kept effects that the task's notes keep."""
 NOTES_BYTES_MAX: Final = 6 << 10
 """Those digests may fill the notes up to this size. The cluster allows 8 KiB, and later attempts add notes of their own."""
+COUNTS_BYTES_MAX: Final = 512
+"""Maximum size of the names of further kept effects. Beyond it, an effect with any name needs a decision."""
 
 
-def with_digests(notes: TaskNotes, kept: list[tuple[str, str]]) -> tuple[TaskNotes, int]:
-    """Adds the names and digests of kept effects to the notes. Returns the new notes and the number of effects that fit."""
-    fitting = notes
+def with_digests(notes: TaskNotes, kept: list[tuple[str, str]]) -> TaskNotes:
+    """Adds the names and digests of kept effects to the notes. The effects that do not fit are counted by name."""
     digests: dict[str, list[str]] = {}
-    for count, (name, digest) in enumerate(kept):
-        digests = {**digests, name: [*digests.get(name, ()), digest]}
-        larger: TaskNotes = {**notes, "kept_digests": digests}
-        if count == DIGESTS_MAX or len(orjson.dumps(larger)) > NOTES_BYTES_MAX:
-            return fitting, count
-        fitting = larger
-    return fitting, len(kept)
+    counts = Counter[str]()
+    fitting = 0
+    for name, digest in kept:
+        has_room = fitting < DIGESTS_MAX and len(orjson.dumps([notes, digests, name, digest])) <= NOTES_BYTES_MAX
+        if digest != ANY_CALL and has_room:
+            digests.setdefault(name, []).append(digest)
+            fitting += 1
+        else:
+            counts[name] += 1
+    if len(orjson.dumps(counts)) > COUNTS_BYTES_MAX:
+        counts = Counter({ANY_NAME: counts.total()})
+    larger = notes.copy()
+    if digests:
+        larger["kept_digests"] = digests
+    if counts:
+        larger["kept_counts"] = dict(counts)
+    return larger
 
 
 def notes_of_kept(kept: list[Entry]) -> TaskNotes:
@@ -86,6 +99,14 @@ def namesakes(kept: TaskNotes, call: DurableCall) -> list[EarlierCall]:
     if is_place_unknown or digest_of(call.name, call.site) in marks:
         return [EarlierCall(Outline(place=own.place))]
     return [EarlierCall(Outline(place=Place(*place))) for place in places or ()]
+
+
+def has_new_key(kept: TaskNotes, call: DurableCall) -> bool:
+    """Returns whether an effect has a `key=` that none of the deleted effects with its name had."""
+    keys = kept.get("forgotten_keys")
+    if call.kind != "effect" or not call.has_own_key or keys is None or len(keys) >= KEYS_MAX:
+        return False
+    return digest_of(call.name, call.notes()["own_key"]) not in keys
 
 
 def notes_of_deleted(kept: TaskNotes, deleted: list[Entry]) -> TaskNotes:

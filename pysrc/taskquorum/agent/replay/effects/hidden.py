@@ -60,7 +60,8 @@ class HiddenCalls:
         if not forgotten.includes(notes, call):
             return None
         namesakes = forgotten.namesakes(notes, call) if call.kind == "effect" else []
-        return EarlierCalls(namesakes).find(Outline.of_call(call)) or Repetition(None, None)
+        found = EarlierCalls(namesakes).find(Outline.of_call(call))
+        return found or (None if forgotten.has_new_key(notes, call) else Repetition(None, None))
 
     def _groups_for(self, call: DurableCall) -> Iterator[tuple[Hashable, ...]]:
         """Yields the groups of records with which a call is compared."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.effects.comparison import Repetition
-from taskquorum.agent.replay.effects.outline import digest_of_call, mark_of
+from taskquorum.agent.replay.effects.outline import digest_of_call, digests_of_call, mark_of
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.matching import Matcher
 from taskquorum.agent.replay.records import TaskNotes
@@ -23,6 +23,10 @@ LISTED_MAX: Final = 32
 """Maximum number of effects that are listed for a new child. A longer list is replaced by the effects' names."""
 DIGEST_PREFIX: Final = "py:"
 """Marks this SDK's digests in `effects_in_doubt`. Another SDK cannot compute them, and compares only the name."""
+ANY_CALL: Final = ""
+"""Stands for the digest of an effect if the task's notes had no room for it. Every call with its name may then repeat it."""
+ANY_NAME: Final = ""
+"""Stands for the name of such an effect, if there was no room for that either."""
 
 
 class IdenticalCalls:
@@ -52,17 +56,19 @@ class IdenticalCalls:
 
     def claim(self, call: DurableCall, entry: Entry) -> TaskNotes:
         """Notes that a call has got this record. Returns the notes that tell an attempt which resumes after the call."""
-        if entry not in self._digests or entry in self._claimed or self._digests[entry] != digest_of_call(call.notes()):
+        if entry not in self._digests or entry in self._claimed or self._digests[entry] not in digests_of_call(call.notes()):
             return {}
         self._claimed.add(entry)
         self._claimed_numbers = [*self._claimed_numbers, entry.number][-CLAIMS_MAX:]
         return {"claimed_kept": [self._history.generation, *self._claimed_numbers]}
 
     def repeated_by(self, call: DurableCall) -> Repetition | None:
-        if call.name not in self._kept:
-            return None
-        counting = self._counting(call.name, digest_of_call(call.notes()))
-        return Repetition(counting[0], "key" if call.has_own_key else "inputs") if counting else None
+        for digest in digests_of_call(call.notes()) if call.name in self._kept else ():
+            if counting := self._counting(call.name, digest):
+                return Repetition(counting[0], "key" if call.has_own_key else "inputs")
+        if any(name in self._kept and self._counting(name, ANY_CALL) for name in (call.name, ANY_NAME)):
+            return Repetition(None, None)
+        return None
 
     def unclaimed(self) -> Iterator[tuple[str, str]]:
         """Yields the name and digest of each effect that still counts."""
@@ -72,9 +78,9 @@ class IdenticalCalls:
     def in_doubt_for_child(self) -> list[dict[str, str]]:
         """Returns the effects that still count, in the form of `effects_in_doubt`."""
         effects = list(islice(self.unclaimed(), LISTED_MAX + 1))
-        if len(effects) <= LISTED_MAX:
+        if len(effects) <= LISTED_MAX and all(digest != ANY_CALL for _, digest in effects):
             return [{"name": name, "digest": DIGEST_PREFIX + digest} for name, digest in effects]
-        names = [name for name in self._kept if any(self._unclaimed_digests(name))]
+        names = [name for name in self._kept if any(True for _ in self._unclaimed_digests(name))]
         return [{"name": name} for name in names] if len(names) <= LISTED_MAX else [{}]
 
     def _unclaimed_digests(self, name: str) -> Iterator[str]:
@@ -88,18 +94,23 @@ class IdenticalCalls:
     def _counting(self, name: str, digest: str) -> list[Entry | None]:
         kept = self._kept[name].get(digest, [])
         records = [entry for entry in kept if entry is not None]
-        counting = [entry for entry in records if not self._is_claimed(entry) and not self._decided(mark_of(entry), digest)]
+        counting = [entry for entry in records if not self.is_claimed(entry) and not self._decided(mark_of(entry), digest)]
         forgotten_count = len(kept) - len(records)
         if forgotten_count:
-            forgotten_count -= self._decided(name, digest)
+            forgotten_count -= self._recovered_by_name(name) if digest == ANY_CALL else self._decided(name, digest)
         return [*counting, *[None] * forgotten_count]
 
     def _decided(self, mark: str, digest: str) -> int:
         """Returns the number of calls with this digest that have completed after a decision about the effect with this mark."""
         calls = (self._history.entries.get(step) for step in self._decisions.get(mark, ()))
-        return sum(call is not None and call.status == "completed" and digest_of_call(call.notes) == digest for call in calls)
+        return sum(call is not None and call.status == "completed" and digest in digests_of_call(call.notes) for call in calls)
 
-    def _is_claimed(self, entry: Entry) -> bool:
+    def _recovered_by_name(self, name: str) -> int:
+        """Returns the number of calls that were compared by this name alone, and whose work had already been done."""
+        calls = (self._history.entries.get(step) for step in self._decisions.get(name, ()))
+        return sum(call is not None and "recovered" in call.notes and call.notes["repeats"][1] is None for call in calls)
+
+    def is_claimed(self, entry: Entry) -> bool:
         """Returns whether a call has claimed the effect, or the finished step or effect in which it happened."""
         if entry in self._claimed:
             return True
@@ -116,4 +127,4 @@ class IdenticalCalls:
 
 def has_digest(call: DurableCall, listed: str) -> bool:
     """Returns whether a call may have the digest of an item of `effects_in_doubt`."""
-    return not listed.startswith(DIGEST_PREFIX) or listed == DIGEST_PREFIX + digest_of_call(call.notes())
+    return not listed.startswith(DIGEST_PREFIX) or listed.removeprefix(DIGEST_PREFIX) in digests_of_call(call.notes())

@@ -12,7 +12,7 @@ from collections.abc import Hashable
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.replay.effects import forgotten
 from taskquorum.agent.replay.effects.comparison import EarlierCall, EarlierCalls, Repetition
-from taskquorum.agent.replay.effects.identical import IdenticalCalls
+from taskquorum.agent.replay.effects.identical import ANY_CALL, IdenticalCalls
 from taskquorum.agent.replay.effects.outline import Outline, digest_of_call, inputs_of, mark_of
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.matching import Matcher
@@ -35,11 +35,12 @@ class KeptEffects:
         """
         self._outside_loops: list[Entry] = []
         self.identical = IdenticalCalls(history, matcher, self._decisions)
-        self.unprotected = IdenticalCalls(history, matcher, self._decisions)
-        """The effects from before a change of the task's data, unless the cluster has noted a retry or fork from a step."""
         for name, digests in history.notes.get("kept_digests", {}).items():
             for digest in digests:
                 self.identical.add_forgotten(name, digest)
+        for name, count in history.notes.get("kept_counts", {}).items():
+            for _ in range(count):
+                self.identical.add_forgotten(name, ANY_CALL)
         for entry in history.entries.values():
             if entry.kind == "effect":
                 self._add(entry)
@@ -50,13 +51,14 @@ class KeptEffects:
         self._checkpoints[name].add(notes.get("checkpoint"))
         if "repeats" in notes:
             self._decisions[notes["repeats"][0] or name].append(entry.id)
-        if not entry.is_rewound and entry.status == "completed":
-            self._add_if_outdated(entry)
-        if entry.is_rewound and entry.status != "open":
+        is_rewound = entry.is_rewound and entry.status != "open"
+        is_outdated = self._is_outdated(entry)
+        if is_rewound or is_outdated:
             self.identical.add(entry)
+        if is_rewound:
             group = name
-        elif entry.is_reopened and entry.status == "completed" and "effect" in notes:
-            # A rollback follows a change of the task's inputs, so a call with other keys is new work.
+        elif (is_outdated or entry.is_reopened) and entry.status == "completed" and "effect" in notes:
+            # The task's data or inputs have changed, so a call with other keys is new work.
             group = notes["effect"][0]
         else:
             return
@@ -67,15 +69,13 @@ class KeptEffects:
                 self._records[group].add(earlier)
                 self._outside_loops.append(entry)
 
-    def _add_if_outdated(self, entry: Entry) -> None:
-        """With new data, the steps before the retried one may run again too, and leave their effects unclaimed."""
+    def _is_outdated(self, entry: Entry) -> bool:
+        """With new data, any step may run again, and leave its effects unclaimed. The steps before a kept checkpoint do not."""
         history = self._history
-        if entry.notes.get("data_version", 0) == history.data_version:
-            return
-        if history.rewound_after is None:
-            self.unprotected.add(entry)
-        elif entry.number > history.rewound_after:
-            self.identical.add(entry)
+        has_old_data = entry.notes.get("data_version", 0) != history.data_version
+        return (
+            has_old_data and not entry.is_rewound and entry.status == "completed" and entry.number > (history.rewound_after or 0)
+        )
 
     def repeated_by(self, call: DurableCall) -> Repetition | None:
         """Returns the kept effect that a call without a record may repeat."""
@@ -118,7 +118,8 @@ class KeptEffects:
         return forgotten.notes_of_kept([entry for entry in self._outside_loops if self._counts(entry, "line")])
 
     def _counts(self, entry: Entry, shared: Shared) -> bool:
-        if entry.id not in self._matcher.unclaimed:
+        is_outdated = self._is_outdated(entry)
+        if entry.id not in self._matcher.unclaimed or (is_outdated and self.identical.is_claimed(entry)):
             return False
         entries = self._history.entries
         calls = (entries.get(step) for step in self._decisions.get(mark_of(entry), ()))
@@ -128,7 +129,7 @@ class KeptEffects:
         if shared != "line":
             return True
         is_recovered = any("recovered" in notes for notes in decided)
-        return entry.is_rewound and entry.notes.get("failure") != "known" and not is_recovered
+        return (entry.is_rewound or is_outdated) and entry.notes.get("failure") != "known" and not is_recovered
 
     def _is_covered_by_outer(self, entry: Entry) -> bool:
         """Returns whether the effect is part of a finished effect, or of a finished step that has claimed it."""

@@ -82,7 +82,12 @@ def inputs_of(notes: Notes) -> str:
 
 def digest_of_call(notes: Notes) -> str:
     """Returns a digest that is equal for two calls with the same `key=` and the same inputs."""
-    return digest_of(notes.get("own_key"), inputs_of(notes))
+    return digest_of(notes.get("own_key"), notes.get("bound") or inputs_of(notes))
+
+
+def digests_of_call(notes: Notes) -> list[str]:
+    """Returns the values that `digest_of_call` can have for an identical call. A record of release 0.8.0 has no note `bound`."""
+    return list(dict.fromkeys([digest_of_call(notes), digest_of(notes.get("own_key"), inputs_of(notes))]))
 
 
 def caller_of(frames: Iterable[FrameType]) -> tuple[str, str]:
