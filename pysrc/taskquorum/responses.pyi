@@ -770,6 +770,7 @@ class Question(TypedDict):
     asked_at: str
     deadline: str | Any
     otherwise: NotRequired[Any]
+    change: NotRequired[str]
     id: NotRequired[int]
 
 class Quorum(TypedDict):

@@ -430,11 +430,13 @@ export interface components {
          * @description The name and key of an effect that may already have happened. A missing field matches every name or every key.
          *
          *     `digest` narrows the match to calls with the same key and inputs. An SDK ignores a digest that another SDK has computed.
+         *     `key_marks` narrows it to the keys whose CRC-32, as zlib computes it from their UTF-8, is in the list.
          */
         EffectInDoubt: {
             name?: string;
             key?: string;
             digest?: string;
+            key_marks?: number[];
         };
         /** FailureError */
         FailureError: {
@@ -715,6 +717,8 @@ export interface components {
             asked_at: string;
             deadline: string | null;
             otherwise?: unknown;
+            /** @description A sentence that says what has changed since an earlier question of the task. Show it with the prompt. */
+            change?: string;
             /** @description The question's id, which is unique within the task. It is absent only in `waits_for`, for a question asked through `/suspend`. */
             id?: number;
         };
@@ -1151,6 +1155,8 @@ export interface components {
             items: components["schemas"]["StepShown"][];
             next_after: number | null;
             warnings?: components["schemas"]["TaskWarning"][];
+            /** @description True if the data for replays is left out, because the token has none of the scopes `submit`, `work` and `admin`. */
+            redacted?: boolean;
             /** @description On the first page, the result that a retry or fork has given to a step. Only the SDK interprets it. */
             replacement?: unknown;
             /** @description The version of the agent that recorded the last step. */

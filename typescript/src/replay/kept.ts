@@ -30,7 +30,6 @@ type Namesake = KeptEffect & { nameDigest: string };
 type KeptCall = KeptEffect & { name: string; digest?: string };
 /** The form in which the task's notes store kept calls: each name with its digests, or with none if they did not fit. */
 type StoredCalls = [name: string, digests: string[]][];
-type ListedEffect = wire.EffectInDoubt & { key_marks?: number[] };
 
 /** The kept effects that a call may repeat. */
 export interface Repetition {
@@ -120,7 +119,7 @@ export function isKept(row: Row, dataVersion: unknown): boolean {
 }
 
 /** Returns the items of the assignment's `effects_in_doubt` that the call may repeat. */
-export function listedDoubts(listed: ListedEffect[], { entry }: Call): { isExact: boolean }[] {
+export function listedDoubts(listed: wire.EffectInDoubt[], { entry }: Call): { isExact: boolean }[] {
   const own = `${DIGEST_PREFIX}${entry.notes.digest}`;
   return listed
     .filter(({ name = entry.name, key = entry.key }) => name === entry.name && key === entry.key)

@@ -159,8 +159,10 @@ class InputChanges:
         if names := [one.name for one in lost]:
             reason = f"{call.title} has changed {_shown(call, names)}. A replay skips the step, so that change is lost"
             advice = "Then retry the task from that step. If the change does not matter, add match=None to the call and retry."
-            report = self._warnings.loss if self._digests.knows_task_function else self._warnings.caution
-            reporter(self._warnings, report, *names)("step_changes_input", f"{reason}. {_REMEDY} {advice}")
+            if self._digests.knows_task_function:
+                reporter(self._warnings, self._warnings.loss, *names)("step_changes_input", f"{reason}. {_REMEDY} {advice}")
+            else:
+                self._warnings.caution("step_changes_input", f"{reason}. {_REMEDY}")
 
 
 def _own(call: DurableCall) -> list[Value]:

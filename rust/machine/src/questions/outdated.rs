@@ -52,7 +52,12 @@ impl StateContext<'_> {
 impl ApplyContext<'_> {
     /// Makes the task's next questions show this sentence, if it has asked a person before.
     pub(crate) fn note_change(&mut self, id: TaskId, change: &str) -> ApplyResult {
-        let has_asked = self.task(id)?.dialogue.as_ref().is_some_and(|dialogue| dialogue.questions_asked > 0);
+        self.note_change_since(id, id, change)
+    }
+
+    /// Works like `note_change`, but for the earlier questions of `asker`, which is the original if the task is a fork.
+    pub(crate) fn note_change_since(&mut self, id: TaskId, asker: TaskId, change: &str) -> ApplyResult {
+        let has_asked = self.task(asker)?.dialogue.as_ref().is_some_and(|dialogue| dialogue.questions_asked > 0);
         if has_asked && self.state.asks_again_after_changes() {
             change.clone_into(&mut self.dialogue_of(id)?.change);
         }

@@ -69,7 +69,7 @@ impl ApplyContext<'_> {
         self.copy_journal(original_id, &original, id)?;
         self.copy_unlisted_effects(id, &original)?;
         if has_new_data {
-            self.note_new_data(id)?;
+            self.note_new_data(id, original_id)?;
         }
         let kept = self.rewind(id, command.from_step, has_returned(&original))?;
         self.prepare_steps_for_retry(id)?;

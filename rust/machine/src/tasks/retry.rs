@@ -158,7 +158,7 @@ impl ApplyContext<'_> {
             (row.payload_bytes, row.revision) = (payload.len() as u64, revision);
             let (row, state) = self.task_and_state(id)?;
             if state.knows_journal() && state.payload_of(id, row)?.as_ref() != Some(payload) {
-                self.note_new_data(id)?;
+                self.note_new_data(id, id)?;
             }
             let (row, state) = self.task_and_state(id)?;
             let is_small = state.is_small_value(payload);
@@ -176,11 +176,11 @@ impl ApplyContext<'_> {
     }
 
     /// Records that a retry or fork has replaced the task's data, from which its steps, answers and checkpoint have followed.
-    pub(crate) fn note_new_data(&mut self, id: TaskId) -> ApplyResult {
+    pub(crate) fn note_new_data(&mut self, id: TaskId, original: TaskId) -> ApplyResult {
         if let Some(steps) = &mut self.task(id)?.steps {
             steps.data_version = steps.data_version.wrapping_add(1);
         }
-        self.note_change(id, DATA_CHANGED)?;
+        self.note_change_since(id, original, DATA_CHANGED)?;
         self.discard_outdated_checkpoint(id)?;
         if self.task(id)?.has_checkpoint && self.state.discards_outdated_checkpoints() {
             let message = "The task has new data, but continues from its checkpoint, because forget_steps has deleted its \
