@@ -353,8 +353,8 @@ RETRIES := $(BIN)/python -m tests.replay.retries --processes $(or $(PROCESSES),$
 ##: test-replay	Crash generated task programs at every point and check their results [REPLAY_RUNS=100000 PROCESSES=n]
 .PHONY: test-replay
 test-replay: build
-	$(REPLAY) --mode strict --mix full --runs $(or $(REPLAY_RUNS),100000)
-	$(REPLAY) --mode default --mix full --runs 20000
+	$(REPLAY) --mode default --mix full --runs $(or $(REPLAY_RUNS),100000)
+	$(REPLAY) --mode lenient --mix full --runs 20000
 	$(REPLAY) --mode failing --mix full --runs 20000
 	$(RETRIES) --seeds 1000
 	$(RETRIES) --seeds 300 --real-node

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import taskquorum
+from taskquorum.testing import TaskEnvironment
 
 SETTINGS = json.loads(Path(__file__).with_suffix(".json").read_text())
 EXPECTED_TO_DIFFER: dict[str, str] = SETTINGS["expected_to_differ"]
@@ -24,6 +25,8 @@ def pytest_configure() -> None:
     imported = Path(taskquorum.__file__).resolve().parent
     if imported != Path(SETTINGS["package"]):
         raise pytest.UsageError(f"The tests imported {imported} instead of {SETTINGS['package']}. Check PYTHONPATH.")
+    # Many tests count the runs of their function, so they take the changelog's upgrade step. The manual's pages run without it.
+    TaskEnvironment.__init__.__kwdefaults__["check_replay"] = False
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

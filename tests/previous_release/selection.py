@@ -41,10 +41,93 @@ _ANSWER_WITH_OTHER_VALUES = {
 }
 """The tests, by file, that answer a question without a schema with something other than true or false."""
 
+_LENIENT_BY_DEFAULT = {
+    "cluster/replay/test_replay_changes": (
+        "a_loop_that_resumes_from_a_checkpoint_does_not_silently_get_old_results*-signal-default?",
+        "a_loop_that_resumes_from_a_checkpoint_does_not_silently_get_old_results*-uuid-default?",
+        "a_new_step_in_each_attempt_does_not_keep_a_failing_task_alive?[!m]*",
+        "a_recorded_step_that_the_replay_does_not_reach_is_reported*default?",
+        "a_step_is_not_silently_tried_again_after_its_compensation*default?",
+    ),
+    "cluster/replay/test_replay_questions": (
+        "a_changed_prompt_uses_the_answer_with_a_warning_or_fails*default?",
+        "a_question_inside_an_effect_without_verify_is_reported?default?",
+        "an_answer_does_not_go_to_another_branch_when_the_prompts_vary?default?",
+    ),
+    "cluster/replay/test_replay_unchanged": (
+        "a_step_may_run_in_only_one_attempt",
+        "an_argument_that_varies_does_not_repeat_the_call?[!q]*",
+    ),
+    "integrations/test_sessions": ("a_run_that_an_older_sdk_began_still_adds_the_history_to_each_request?True*",),
+    "sdk/test_environment": ("randomness_outside_steps_is_reported", "strict_replay_turns_a_warning_into_a_failure"),
+}
+_RERUN_A_HANDLED_STEP = {
+    "cluster/replay/test_replay_changes": (
+        "a_handled_error_is_not_silently_reopened_when_the_function_keeps_failing?default?",
+        "a_handwritten_retry_loop_gets_new_tries_in_each_attempt",
+        "errors_that_were_collected_and_raised_later_are_tried_again",
+    ),
+}
+_WARN_ABOUT_A_WRONG_REPLAY = {
+    "integrations/test_langgraph_steps": ("an_interrupt_inside_an_ordinary_step_is_rejected?True?",),
+    "integrations/test_model_clients": ("identical_parallel_calls_keep_their_own_responses",),
+    "integrations/test_model_errors_and_tiers": ("reading_past_the_end_of_a_stream_that_an_error_has_closed_warns?True?",),
+    "sdk/test_replay_rules": (
+        "a_change_beside_other_code_warns_only_if_the_step_made_it?step?",
+        "a_changed_object_is_reported*",
+        "a_long_error_is_replayed_whole_or_warns?9000000?",
+        *(f"a_replay_that_goes_wrong_warns?{job}*" for job in ("cancelled_writer", "instalments", "other_")),
+        "a_step_that_changes_its_object_warns_in_the_first_run_and_again_when_the_change_is_lost",
+    ),
+    "sdk/test_timers": ("a_timeout_expires_whether_it_is_short_or_long*",),
+    "sdk/test_watching": (
+        "a_change_by_code_that_a_timer_has_woken_is_not_made_twice",
+        "a_change_inside_such_a_value_causes_a_warning",
+        "a_value_that_cannot_be_stored_causes_a_warning*",
+        "a_value_that_differs_in_the_replay_is_not_overwritten",
+        "parallel_steps_and_the_code_between_them?True?",
+    ),
+}
+_EXPECT_A_LOST_CHANGE = {
+    "cluster/replay/test_replay_warnings": (
+        "a_task_type_overrides_the_variable_that_makes_warnings_failures",
+        "tasks_with_warnings_are_found_and_counted",
+    ),
+    "manual/test_pages": ("examples_run_as_printed?docs/guides/unit-tests.md?",),
+    "sdk/test_environment": ("crash_runs_detect_a_step_that_changes_a_variable",),
+    "sdk/test_replay_rules": ("a_block_that_changes_a_local_list_is_reported",),
+}
+_REPEAT_AN_EFFECT = {
+    "cluster/steps/test_kept_effects": (
+        "expand_warns_that_its_children_may_repeat_a_kept_effect",
+        "forget_steps_warns_if_it_cannot_remember_all_kept_effects",
+        "new_data_does_not_silently_repeat_an_earlier_effect?False?",
+    ),
+    "sdk/test_effect_rule": ("verify_is_not_called_for_the_failure_of_another_call",),
+    "sdk/test_effects_after_checkpoints": (
+        "a_different_call_does_not_use_up_the_record?False?",
+        "another_line_with_other_inputs_runs_with_a_warning*",
+        "two_loops_are_different_lines?<lambda>*",
+    ),
+}
+
 _ANY_ANSWER = 'A question without a schema accepted any answer, so "No" approved it.'
+_TESTS_BY_BUG = {
+    _ANY_ANSWER: _ANSWER_WITH_OTHER_VALUES,
+    "By default, a replay used the records of other calls, and only warned.": _LENIENT_BY_DEFAULT,
+    "A step ran again although the function had reacted to its error, so a card and a wallet both paid.": _RERUN_A_HANDLED_STEP,
+    "Even a strict replay went on without something that the first run had.": _WARN_ABOUT_A_WRONG_REPLAY,
+    "A replay lost a step's change to a list.": _EXPECT_A_LOST_CHANGE,
+    "An effect could run twice without a decision.": _REPEAT_AN_EFFECT,
+}
 
 EXPECTED_TO_DIFFER: dict[str, str] = {
-    **{f"tests/{file}.py::test_{name}": _ANY_ANSWER for file, names in _ANSWER_WITH_OTHER_VALUES.items() for name in names},
+    **{
+        f"tests/{file}.py::test_{name}": bug
+        for bug, by_file in _TESTS_BY_BUG.items()
+        for file, names in by_file.items()
+        for name in names
+    },
     "tests/sdk/test_environment.py::test_several_questions_are_open_and_each_gets_its_own_answer": _ANY_ANSWER,
     "tests/integrations/test_langgraph.py::test_a_model_call_before_an_interrupt_is_not_repeated": (
         "An answer without an id could approve a later question."
@@ -155,5 +238,8 @@ TYPESCRIPT_EXPECTED_TO_DIFFER: tuple[str, ...] = (
     "an error that the function does not handle is tried again",
     "an answer that comes after a timeout loses",
     "a version that cannot replay a task hands it back",
+    # These expect a warning where a task now fails or asks.
+    "a retry from a step runs later steps again, keeps effects",
+    "a cycle through a tool's Set causes a warning",
 )
 """Patterns for the names of TypeScript tests that are left out, for the same reason as `EXPECTED_TO_DIFFER`."""

@@ -2,14 +2,15 @@
 
 Each result feeds into the arguments of later calls, so a changed path or a swapped result shows up there. The crash points are
 before and after each write, and before each effect. A program is skipped if its events can occur in more than 400 orders (1,600
-with a cancellation). With `--mode failing`, no wrong run is accepted.
+with a cancellation). The programs set no option, and a warning excuses nothing.
 
 Each run gets one of these verdicts:
 
 * right: An uninterrupted run can have this result and these effects. Only a step that had not been recorded at a crash may have
   run twice. No sleep ended early, no other owner acquired a held lock, and the task was not suspended while a branch was working.
-* `step_failed`: The task failed as an uninterrupted run can, and strict replay did not retry the step because a cleanup had run.
-* refused: Strict replay failed the task with a specific error before anything wrong had happened.
+* `step_failed`: The task failed as an uninterrupted run can, and the step was not retried because a cleanup had run.
+* refused: The replay failed the task before anything wrong had happened, because the program breaks one of the manual's rules.
+* needlessly refused: The same happened with any other error. This is a fault, like the next three verdicts.
 * wrong with a warning: The run is not right, but the task has a warning or was refused too late.
 * silently wrong: The run is not right, and the task has no warning.
 * hung: The task did not finish.

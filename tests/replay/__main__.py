@@ -24,7 +24,7 @@ def _parser() -> argparse.ArgumentParser:
         ),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--mode", choices=MODES, default="strict", help="which SDK runs the programs (default: strict)")
+    parser.add_argument("--mode", choices=MODES, default="default", help="which SDK runs the programs (default: default)")
     parser.add_argument("--mix", choices=MIXES, default="prototype", help="a named set of features (default: prototype)")
     parser.add_argument(
         "--features", nargs="+", choices=FEATURES, default=[], metavar="NAME", help="add these features to every program"
@@ -42,7 +42,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--compare", action="store_true", help="list the programs that run correctly on the earlier SDK but not on this SDK"
     )
-    parser.add_argument("--strict", action="store_true", help="with --earlier: use strict replay, which b6dcb7e lacks")
+    parser.add_argument("--strict", action="store_true", help="with --earlier: set strict_replay=True, which b6dcb7e lacks")
     parser.add_argument("--explain", type=int, metavar="SEED", help="describe the worst run of one program")
     parser.add_argument("--at", nargs="*", metavar="POINT[:EVENT]", help="with --explain: describe the run with these events")
     parser.add_argument("--upgrade-after", type=int, default=0, metavar="N", help="with --at: upgrade after this attempt")

@@ -16,13 +16,13 @@ from tests.replay.driver import Plan, Run
 from tests.replay.oracle import Allowed, allowed_outcomes
 from tests.replay.programs import Mix, Program, generate
 from tests.replay.sdks import CurrentSdk, Sdk, sdk_in
-from tests.replay.verdicts import CAUTIONED, KINDS, RIGHT, SILENTLY_WRONG, STUCK, WARNED, Verdict, judge
+from tests.replay.verdicts import FAULTS, KINDS, RIGHT, SILENTLY_WRONG, STUCK, WARNED, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 MODES: Final = {
-    "strict": "this SDK with strict replay",
+    "default": "this SDK with no option",
     "failing": "this SDK with fail_on_warnings",
-    "default": "this SDK in the default mode",
+    "lenient": "this SDK with strict_replay=False",
     "earlier": "the SDK that --earlier names",
     "upgraded": "the earlier SDK, upgraded to this SDK after each attempt in turn",
 }
@@ -37,7 +37,7 @@ class Setup:
     earlier: Path | None = None
     """Folder that contains the `taskquorum` package of commit b6dcb7e or a later release."""
     is_strict: bool = False
-    """Whether the modes with an earlier SDK use strict replay."""
+    """Whether the modes with an earlier SDK set `strict_replay=True`."""
 
     @property
     def own_mode(self) -> str:
@@ -46,14 +46,16 @@ class Setup:
     @property
     def faults(self) -> tuple[str, ...]:
         """The kinds of verdict that no run may have in this mode."""
-        return SILENTLY_WRONG, STUCK, *{"strict": [WARNED], "failing": [WARNED, CAUTIONED]}.get(self.mode, [])
+        if self.mode == "default":
+            return FAULTS
+        return SILENTLY_WRONG, STUCK, *([WARNED] if self.mode == "failing" else [])
 
     def finish(self, run: Run) -> Run:
-        if self.mode in ("strict", "failing", "default"):
+        if self.mode in ("default", "strict", "failing", "lenient"):
             return run.finish(_current_sdk(self.mode))
         if self.earlier is None:
             raise ValueError(f"The mode {self.mode!r} needs an earlier SDK. Name its folder with --earlier.")
-        earlier = _earlier_sdk(self.earlier, self.own_mode)
+        earlier = _earlier_sdk(self.earlier, "strict" if self.is_strict else "lenient")
         return run.finish(earlier if self.mode == "earlier" else _current_sdk(self.own_mode), earlier)
 
 
@@ -122,12 +124,15 @@ class Tally:
     """For each verdict, the size and seed of every program that received it."""
     undisturbed: Counter[str] = field(default_factory=Counter)
     """Number of runs without faults, by kind of verdict."""
+    asking: int = 0
+    """Number of runs in which `verify` or a person had to decide about an effect."""
 
     def add(self, other: Tally) -> None:
         self.runs += other.runs
         self.undisturbed += other.undisturbed
         self.programs += other.programs
         self.skipped += other.skipped
+        self.asking += other.asking
         for verdict, seeds in other.seeds.items():
             self.seeds.setdefault(verdict, []).extend(seeds)
 
@@ -145,6 +150,7 @@ class Tally:
             for verdict in verdicts if kind != RIGHT else ():
                 examples = " ".join(str(seed) for _, seed in sorted(self.seeds[verdict])[:EXAMPLES_SHOWN])
                 lines.append(f"{self.runs[verdict]:26,}  {verdict.detail or 'runs'}; the smallest programs are {examples}")
+        lines.append(f"{self.asking:8,} runs {self.asking / max(1, total):7.2%}  needed a decision about an effect")
         return "\n".join(lines)
 
 
@@ -165,6 +171,7 @@ def check_seed(setup: Setup, seed: int) -> Tally:
             tally.runs[verdict] += 1
             tally.seeds[verdict] = [(size, seed)]
             tally.undisturbed[verdict.kind] += not run.plan.events
+            tally.asking += bool(run.world.decisions)
         return tally
 
 

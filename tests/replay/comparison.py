@@ -7,6 +7,8 @@ program's runs were correct earlier, all of them must be correct now.
 A program is not compared if a temporary error failed its run without faults on the earlier SDK. The oracle allows that failure,
 but the program never had a result that a user could rely on.
 
+Strict replay is now the default, so a program that breaks one of the manual's rules may be refused with that rule's code.
+
 From release 0.7.0 on, decisions are compared too. No run may ask `verify` or a person about an effect more often than before.
 """
 
@@ -21,7 +23,7 @@ from tests.replay.campaign import Setup, for_each_seed, prepare, runs_of
 from tests.replay.driver import Plan, Run
 from tests.replay.oracle import FAILED, Allowed
 from tests.replay.programs import MIXES, generate
-from tests.replay.verdicts import RIGHT, STEP_FAILED, judge
+from tests.replay.verdicts import REFUSED, RIGHT, STEP_FAILED, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 _HANDLER_RAN = "An error handler runs before its step is retried, with a warning. b6dcb7e suspended before it saw the error."
@@ -48,6 +50,8 @@ class Comparison:
     """Seeds of programs that completed earlier but now fail legitimately, because a different order of events reaches a call
     that always fails.
     """
+    refused: list[int] = field(default_factory=list)
+    """Seeds of programs that break a rule, or clean up after a temporary error, and that strict replay therefore fails."""
 
     def add(self, other: Comparison) -> None:
         for name, value in vars(other).items():
@@ -60,6 +64,7 @@ class Comparison:
                 f"{self.always_right:,} of those in every run. They ran {self.runs:,} times on this SDK.",
                 f"{len(self.other_races):,} programs now lose a race and fail in a way that the oracle allows: "
                 f"{self.other_races[:20]}",
+                f"{len(self.refused):,} programs break a rule, and are now refused: {self.refused[:20]}",
                 f"{len(self.known_differences):,} programs differ in a known way.",
                 *self.known_differences,
                 f"{len(self.regressions):,} other programs were right earlier, but fail or are wrong now.",
@@ -101,7 +106,10 @@ def _compare_runs(setup: Setup, seed: int) -> Comparison:
                 # A cancelled task is not retried, so it can end with the temporary error that it had just raised.
                 is_cancelled = "cancel" in run.plan.events.values()
                 fails_anew = run.result == FAILED and not has_failed and not is_cancelled
-                if verdict.kind not in (RIGHT, STEP_FAILED) or (fails_anew and not allowed.fails_without_bad_luck):
+                if verdict.kind in (REFUSED, STEP_FAILED):
+                    found.refused = [seed]
+                    continue
+                if verdict.kind != RIGHT or (fails_anew and not allowed.fails_without_bad_luck):
                     if mode == "upgraded" and _is_wrong_after_restart(setup, run, allowed):
                         continue
                     what = f"fails with {run.error['code']}" if verdict.kind == RIGHT else " ".join(verdict)

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from pathlib import PurePosixPath
 from typing import Any, Final
 
-KINDS: Final = ("twins", "workers", "mutation", "threads", "long_error", "object_error")
+KINDS: Final = ("twins", "workers", "mutation", "threads", "long_error", "object_error", "findings", "shared_findings", "setting")
 
 _owner: ContextVar[str] = ContextVar("owner")
 """Gives identical calls different results, in a way that the SDK cannot see."""
@@ -23,6 +23,9 @@ _owner: ContextVar[str] = ContextVar("owner")
 class _Page:
     def __init__(self, text: str) -> None:
         self.text = text
+
+    async def show(self) -> str:
+        return self.text
 
 
 class _Rejected(Exception):
@@ -37,6 +40,11 @@ async def _ticket() -> str:
 
 async def _read(page: _Page) -> str:
     return await asyncio.sleep(0.01, page.text)
+
+
+async def _scan(file: str, report: dict[str, list[str]]) -> None:
+    await asyncio.sleep(0.01)
+    report["findings"].append(file)
 
 
 async def _reject(is_long: bool) -> None:
@@ -85,6 +93,21 @@ class HardCase:
 
         await self._ctx.step(self._name, send)
         return _marker([bool(messages)])
+
+    async def findings(self) -> str:
+        findings: list[str] = []
+        for file in "ab":
+            await self._ctx.step(self._name, _scan, file, {"findings": findings})
+        return _marker([findings == ["a", "b"]])
+
+    async def shared_findings(self) -> str:
+        report: dict[str, list[str]] = {"findings": []}
+        await asyncio.gather(*(self._ctx.step(self._name, _scan, file, report) for file in "ab"))
+        return _marker([sorted(report["findings"]) == ["a", "b"]])
+
+    async def setting(self) -> str:
+        page = _Page(f"deploy {self._ctx.attempt}")
+        return _marker([await self._ctx.step(self._name, page.show) == page.text])
 
     async def threads(self) -> str:
         def draw(name: str) -> bool:

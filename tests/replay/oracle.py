@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from tests.replay.interpreter import Interpreter, ServiceDown, label_of
-from tests.replay.programs import Node, Program
+from tests.replay.programs import Node, Program, refusals_of
 from tests.replay.virtual_loop import VirtualLoop
 
 SCHEDULES_MAX: Final = 400
@@ -42,11 +42,13 @@ class Allowed:
     """The possible effects, keyed by the function's result, FAILED or CANCELLED."""
     fails_without_bad_luck: bool = False
     """True if some order of events fails the task even when every unreliable step succeeds."""
+    refusals: frozenset[str] = frozenset()
+    """The codes with which a replay may fail, because the program breaks one of the manual's rules."""
 
 
 def allowed_outcomes(program: Program) -> Allowed | None:
     """Returns all outcomes of uninterrupted runs, or None if the program has too many schedules to explore."""
-    allowed, chance = Allowed(), random.Random(0)
+    allowed, chance = Allowed(refusals=refusals_of(program)), random.Random(0)
     prefixes: list[list[int]] = [[]]
     for _ in range(SCHEDULES_MAX * (4 if "cancels" in program.features else 1)):
         run = _UninterruptedRun(prefixes.pop(), prefixes)

@@ -1,7 +1,8 @@
 """Bugs that are planted in the SDK on purpose, to show that the generated programs would detect them.
 
 `python -m tests.replay.planted_bugs` checks the recorded seed of each bug. After a change to the generator or the replay engine,
-`--search` finds new seeds. A bug is detected if a program that always runs correctly without it goes wrong, hangs or is refused.
+`--search` finds new seeds. A bug is detected if a program that has no fault without it goes wrong, hangs or is refused
+needlessly.
 """
 
 from __future__ import annotations
@@ -16,24 +17,28 @@ from unittest import mock
 
 from taskquorum.agent.attempt.state import AttemptState
 from taskquorum.agent.replay import call as calls
-from taskquorum.agent.replay import lineage, recording, reopening
+from taskquorum.agent.replay import engine, lineage, recording, reopening
 from taskquorum.agent.replay.cancellations import Cancellations
 from taskquorum.agent.replay.delivery import Delivery, Event
+from taskquorum.agent.replay.divergence import Divergence
 from taskquorum.agent.replay.effects.hidden import HiddenCalls
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.input_changes import InputChanges
 from taskquorum.agent.replay.journal import Journal
 from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.matching import Matcher
+from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.waits import Waits
+from taskquorum.agent.replay.warnings import Warnings
 from taskquorum.agent.runtime import persistence
 from taskquorum.agent.step_errors import failures
+from taskquorum.agent.step_inputs.input_patches import InputPatches
 from taskquorum.agent.steps import entries
 from taskquorum.client.lock_hold import Hold
 from tests.replay.campaign import Setup, prepare, runs_of
 from tests.replay.driver import Plan
 from tests.replay.programs import Mix, generate
-from tests.replay.verdicts import RIGHT, SILENTLY_WRONG, STEP_FAILED, judge
+from tests.replay.verdicts import FAULTS, REFUSED, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 
 SEARCHED_SEEDS: Final = 20_000
@@ -52,8 +57,6 @@ class Bug:
     needs: tuple[str, ...]
     """Space-separated lists of node kinds. A search only tries small programs that contain a node from each list."""
     seed: int
-    is_silent: bool = False
-    """True if only a silently wrong run detects the bug, because its programs may get a warning or a refusal anyway."""
 
     def planted(self) -> AbstractContextManager[Any]:
         original = getattr(self.target, self.name)
@@ -107,9 +110,17 @@ def _without_borrowing(begin: Any, own: Journal, fields: dict[str, Any], wait_ms
     return begin(own, {**fields, "borrows": False}, wait_ms)
 
 
-def _for_one_attempt(acquire: Any, hold: Hold, *rest: Any) -> Any:
+def _for_one_attempt(acquire: Any, hold: Hold, *rest: Any, **keywords: Any) -> Any:
     hold._body["keep"] = "attempt"
-    return acquire(hold, *rest)
+    return acquire(hold, *rest, **keywords)
+
+
+def _only_warn(loss: Any, warnings: Warnings, code: str, message: str) -> None:
+    warnings.warn(code, message)
+
+
+def _refuse_replay(check: Any, divergence: Divergence) -> None:
+    divergence._refuse("input_changed", "refused")
 
 
 def _returning(value: object) -> Callable[..., Any]:
@@ -168,7 +179,7 @@ BUGS: Final = (
         ("wait_for timeout", "child", "pause"),
         3263,
     ),
-    Bug("4", "A record matches a call with any arguments", Matcher, "_has_inputs", _returning(True), ("checkpoints",), (), 1),
+    Bug("4", "A record matches a call with any arguments", Matcher, "_has_inputs", _returning(True), ("checkpoints",), (), 0),
     Bug(
         "5", "A failed attempt reopens every error", reopening.Reopening, "_decide_error", _reopen_every_error, (), ("flaky",), 14
     ),
@@ -223,7 +234,6 @@ BUGS: Final = (
         ("mutations",),
         ("mutation",),
         4,
-        is_silent=True,
     ),
     Bug(
         "order",
@@ -233,19 +243,17 @@ BUGS: Final = (
         _returning(True),
         ("twins",),
         ("twins",),
-        7,
-        is_silent=True,
+        4,
     ),
     Bug(
         "order",
-        "Identical calls from threads get no warning",
+        "Identical calls from threads may swap their results",
         calls,
         "_relation",
         _returning(None),
         ("threads",),
         ("threads",),
-        8,
-        is_silent=True,
+        4,
     ),
     Bug(
         "errors",
@@ -256,7 +264,6 @@ BUGS: Final = (
         ("large-errors",),
         ("long_error",),
         4,
-        is_silent=True,
     ),
     Bug(
         "effects",
@@ -267,23 +274,49 @@ BUGS: Final = (
         ("setup-effects",),
         (),
         0,
-        is_silent=True,
     ),
+    Bug("changes", "A stored change is not repeated", InputPatches, "apply", _returning(None), ("arguments",), ("findings",), 15),
+    Bug(
+        "changes",
+        "A lost change is ignored",
+        InputChanges,
+        "on_replayed",
+        _returning(None),
+        ("arguments",),
+        ("shared_findings",),
+        7,
+    ),
+    Bug("inputs", "A changed object only gets a warning", Warnings, "loss", _only_warn, ("settings",), ("setting",), 4),
+    Bug("errors", "A lost attribute only gets a warning", Warnings, "loss", _only_warn, ("large-errors",), ("object_error",), 7),
+    Bug(
+        "strictness",
+        "A new task is replayed leniently",
+        engine,
+        "strictness_of",
+        _returning(Strictness.LENIENT),
+        (),
+        ("compensation", "flaky"),
+        98,
+    ),
+    Bug("strictness", "Every replay is refused", Divergence, "check_lost_state", _refuse_replay, (), (), 0),
 )
 
 
+def _is_avoidable(code: str, plan: Plan) -> bool:
+    """The oracle allows these refusals for any program with timers or locks, but the small programs here do without them."""
+    return code in ("step_changed", "replay_diverged") or (code == "lock_interrupted" and plan == Plan())
+
+
 def first_fault(bug: Bug, seed: int) -> str | None:
-    """Describes the program's first incorrect run under strict replay, or returns None if all runs are correct."""
-    setup = Setup("strict", Mix(frozenset(bug.features)))
+    """Describes the program's first run with a fault, or returns None if there is none."""
+    setup = Setup("default", Mix(frozenset(bug.features)))
     with abandoning_coroutines():
         program, allowed = prepare(seed, setup.mix)
         for run in runs_of(program, setup) if allowed is not None else ():
             assert allowed is not None
             verdict = judge(run.observed, allowed)
-            # `lock_interrupted` is the correct result if the agent crashes while a replay reacquires the task's lock.
-            is_expected = verdict.detail == "lock_interrupted" and run.plan != Plan()
-            is_expected |= bug.is_silent and verdict.kind != SILENTLY_WRONG
-            if verdict.kind not in (RIGHT, STEP_FAILED) and not is_expected:
+            is_avoidable = "setup-effects" not in bug.features and _is_avoidable(verdict.detail, run.plan)
+            if verdict.kind in FAULTS or (verdict.kind == REFUSED and is_avoidable):
                 return f"{verdict.kind}{verdict.detail and f' ({verdict.detail})'}, {run.plan}"
     return None
 

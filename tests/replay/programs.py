@@ -41,8 +41,12 @@ FEATURES: Final = {
     "threads": "identical calls with different results, from threads",
     "large-errors": "handlers that read the end of a long error, or an object that it holds",
     "setup-effects": "an effect with a varying argument before a loop that saves checkpoints",
+    "arguments": "steps that change a list or a dictionary among their arguments, alone or beside each other",
+    "settings": "steps that call a method of an object which differs in every attempt",
 }
-HARD_CASES: Final = frozenset({"twins", "objects", "mutations", "threads", "large-errors", "setup-effects"})
+HARD_CASES: Final = frozenset(
+    {"twins", "objects", "mutations", "threads", "large-errors", "setup-effects", "arguments", "settings"}
+)
 """The features whose calls hard_cases.py makes."""
 ONLY_NEW: Final = frozenset({"matched", "signals", "durable-timeouts", "step-options", "scopes"})
 """The features that the SDK of b6dcb7e does not have."""
@@ -91,6 +95,8 @@ _ADDED_LEAVES: Final = {
     "mutations": ("mutation",) * 2,
     "threads": ("threads",) * 2,
     "large-errors": ("long_error", "long_error", "object_error"),
+    "arguments": ("findings", "findings", "shared_findings"),
+    "settings": ("setting",) * 2,
 }
 _ADDED_BRANCHES: Final = {
     "timers": ("wait_for", "timeout", "wait_timeout"),
@@ -106,6 +112,25 @@ _NOT_INSIDE_STEPS: Final = frozenset(
 _SEQUENTIAL: Final = frozenset({"sequence", "fallback", "compensation", "finally", "nested", "nested_quota", "lock"})
 _JOINED: Final = _SEQUENTIAL | {"gather_errors", "gather_then_raise"}
 """Kinds of inner node that leave nothing running when they finish."""
+_TIMER_REFUSALS: Final = ("timeout_not_durable", "replay_diverged", "step_changed")
+_REFUSALS: Final = {
+    "varying": ("step_changed",),
+    "pause": ("replay_diverged", "step_changed"),
+    "wait_for": _TIMER_REFUSALS,
+    "timeout": _TIMER_REFUSALS,
+    "wait_timeout": _TIMER_REFUSALS,
+    "lock": ("lock_interrupted",),
+    "workers": ("replay_diverged",),
+    "threads": ("step_ambiguous",),
+    "object_error": ("error_not_recorded",),
+    "setup_effect": ("step_changed",),
+    "setting": ("input_changed",),
+    "shared_findings": ("step_changes_input", "step_changed"),
+    "findings": ("step_changes_input",),
+    "mutation": ("step_changes_input",),
+}
+"""The kinds of node for which the manual says that a replay can fail, with the codes of those failures."""
+_RESTORED_IF_ALONE: Final = ("findings", "mutation")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +154,16 @@ class Program:
     root: Node
     inserted_before: str | None
     """Name of the leaf before which a simulated deployment inserts a new step."""
+
+
+def refusals_of(program: Program) -> frozenset[str]:
+    """Returns the codes with which a replay of this program may fail. Any other refusal is needless."""
+    kinds = {node.kind for node in program.root.walk()}
+    is_sequential = all(node.kind in _SEQUENTIAL or node.kind.endswith("loop") for node in program.root.walk() if node.children)
+    if is_sequential and "cancels" not in program.features:
+        kinds -= set(_RESTORED_IF_ALONE)
+    after_deploy = () if program.inserted_before is None else ("replay_diverged", "step_changed")
+    return frozenset([*after_deploy, *(code for kind in kinds for code in _REFUSALS.get(kind, ()))])
 
 
 def generate(seed: int, mix: Mix) -> Program:

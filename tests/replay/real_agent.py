@@ -113,7 +113,7 @@ def serve(servers: str, ledger: Ledger) -> None:
             raise TaskFailed(CHILD_ERROR, data["label"], retryable=False)
         return data["label"]
 
-    agent = Agent(servers, slots=64, drain_grace_s=0, strict_replay=True)
+    agent = Agent(servers, slots=64, drain_grace_s=0)
     for function in (program, plain_program, child):
         agent.add(function.__name__, function)
     agent.run()

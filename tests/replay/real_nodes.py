@@ -23,7 +23,7 @@ from tests.replay.interpreter import LOOP_ROUNDS
 from tests.replay.oracle import FAILED, Allowed
 from tests.replay.programs import MIXES, Program
 from tests.replay.real_agent import Ledger
-from tests.replay.verdicts import HUNG, SILENTLY_WRONG, STUCK, WARNED, Observed, Verdict, judge
+from tests.replay.verdicts import FAULTS, HUNG, Observed, Verdict, judge
 from tests.replay.virtual_loop import abandoning_coroutines
 from tests.replay.world import is_about_setup
 from tests.support.cluster import PRODUCT_TIMERS, Cluster
@@ -142,7 +142,7 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=9, help="the maximum number of processes to kill (default: 9)")
     options = parser.parse_args()
     verdicts, kills = run_on_real_nodes(range(options.first_seed, options.first_seed + options.seeds), options.kills)
-    faults = {seed: found for seed, found in verdicts.items() if found[0].kind in (SILENTLY_WRONG, WARNED, STUCK)}
+    faults = {seed: found for seed, found in verdicts.items() if found[0].kind in FAULTS}
     print(f"{len(verdicts)} programs ran while {kills} processes were killed.")
     for verdict, count in Counter(verdict for verdict, _ in verdicts.values()).most_common():
         print(f"{count:6} programs: {' '.join(verdict)}")

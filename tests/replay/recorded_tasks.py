@@ -8,7 +8,7 @@ from typing import Any
 from taskquorum import Agent, Context, Retry, Task, step
 from taskquorum.integrations.models import ModelCalls, ModelRequest, ModelResult, Usage
 
-agent = Agent(slots=8, strict_replay=True)
+agent = Agent(slots=8)
 ran: Counter[str] = Counter()
 """How often each step's function has run in this process."""
 models = ModelCalls()

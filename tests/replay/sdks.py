@@ -19,10 +19,12 @@ from taskquorum.agent.replay import execution
 from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.runtime.callers import spawn
 from taskquorum.client.long_polls import LongPolls
-from taskquorum.common.protocol import MACHINE_VERSION_FLOOR
+from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
 from taskquorum.errors import ProblemError, ServerUnreachableError
 
 TaskFunction = Callable[[Any, Any], Any]
+STRICT_REPLAY = {"default": None, "strict": True, "failing": True, "lenient": False}
+"""The value of `strict_replay` in each mode."""
 
 
 class Connection(Protocol):
@@ -207,10 +209,10 @@ class CurrentSdk(Sdk):
         )
         lock_link = _lock_link(link.call, link.loop)
         calls.lock = functools.partial(self.modules.locks.attempt_lock, *lock_link)
-        calls.machine_version, calls.has_stream = MACHINE_VERSION_FLOOR, False
+        calls.machine_version, calls.has_stream = SAFE_DEFAULTS_VERSION, False
         calls.steps = _RecordSender(link, self.modules.errors) if self.has_record_sender else None
         calls.emit = lambda *event: None  # Steps report their waits to followers.
-        context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=self._mode != "default")
+        context = self.modules.context.Context(assignment, {}, self.lease, wake, calls, strict_replay=STRICT_REPLAY[self._mode])
         context._state.fails_on_warnings = self._mode == "failing"
         return context
 

@@ -10,18 +10,15 @@ from tests.replay.explain import explain
 from tests.replay.planted_bugs import BUGS, Bug, finding
 from tests.replay.programs import FEATURES, HARD_CASES, MIXES, Mix, generate
 from tests.replay.sdks import without_shortcuts
-from tests.replay.verdicts import CAUTIONED, REFUSED, RIGHT, SILENTLY_WRONG, STUCK, WARNED
+from tests.replay.verdicts import FAULTS, REFUSED, RIGHT, SILENTLY_WRONG, STUCK
 from tests.replay.virtual_loop import abandoning_coroutines
 
 
 @pytest.mark.parametrize(("position", "feature"), list(enumerate(FEATURES)), ids=list(FEATURES))
 @pytest.mark.slow_cases
-def test_no_run_is_wrong_under_strict_replay(position: int, feature: str) -> None:
-    tally = run_campaign(Setup("strict", Mix(frozenset({feature}))), range(100 * position, 100 * position + 20), runs=60)
-    assert tally.runs.total() >= 60 and tally.count(SILENTLY_WRONG, WARNED, STUCK) == 0, (
-        f"--mix basic --features {feature}\n{tally}"
-    )
-    assert feature in HARD_CASES or tally.count(CAUTIONED) == 0, tally
+def test_no_run_is_wrong_or_needlessly_refused(position: int, feature: str) -> None:
+    tally = run_campaign(Setup("default", Mix(frozenset({feature}))), range(100 * position, 100 * position + 20), runs=60)
+    assert tally.runs.total() >= 60 and tally.count(*FAULTS) == 0, f"--mix basic --features {feature}\n{tally}"
 
 
 @pytest.mark.parametrize("feature", sorted(HARD_CASES))
@@ -33,29 +30,27 @@ def test_no_run_is_wrong_when_warnings_are_failures(feature):
 
 
 @pytest.mark.slow
-def test_strict_replay_refuses_no_program_without_timers_or_varying_arguments() -> None:
-    tally = run_campaign(Setup("strict", MIXES["basic"]), range(20), runs=200)
-    assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, SILENTLY_WRONG, CAUTIONED, WARNED, STUCK) == 0, (
-        f"--mix basic\n{tally}"
-    )
+def test_no_program_without_timers_or_varying_arguments_is_refused() -> None:
+    tally = run_campaign(Setup("default", MIXES["basic"]), range(20), runs=200)
+    assert tally.count(RIGHT) >= 150 and tally.count(REFUSED, *FAULTS) == 0, f"--mix basic\n{tally}"
 
 
 @pytest.mark.slow
-def test_the_default_mode_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
-    tally = run_campaign(Setup("default", MIXES["prototype"]), range(20), runs=300)
-    assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode default\n{tally}"
+def test_a_lenient_replay_refuses_nothing_and_is_never_wrong_without_a_warning() -> None:
+    tally = run_campaign(Setup("lenient", MIXES["prototype"]), range(20), runs=300)
+    assert tally.count(RIGHT) >= 200 and tally.count(REFUSED, SILENTLY_WRONG, STUCK) == 0, f"--mode lenient\n{tally}"
 
 
 def test_a_setup_effect_needs_a_decision_after_each_checkpoint():
     """A one-time effect before a loop is reached again after each checkpoint, and must never be repeated without asking."""
-    setup = Setup("strict", MIXES["full"])
-    tally = run_campaign(setup, range(46, 47))
-    assert tally.count(RIGHT) and tally.count(*setup.faults) == 0, tally
+    setup = Setup("default", Mix(frozenset({"setup-effects"})))
+    tally = run_campaign(setup, range(6))
+    assert tally.asking and tally.count(*setup.faults) == 0, tally
 
 
 @pytest.mark.slow
 def test_the_shortcuts_for_a_lone_step_change_no_journal():
-    setup = Setup("strict", MIXES["full"])
+    setup = Setup("default", MIXES["full"])
     with abandoning_coroutines():
         for seed in range(150):
             program = generate(seed, setup.mix)
@@ -67,7 +62,7 @@ def test_the_shortcuts_for_a_lone_step_change_no_journal():
 
 @pytest.mark.slow
 def test_no_run_is_wrong_without_the_shortcuts():
-    setup = Setup("strict", MIXES["full"])
+    setup = Setup("default", MIXES["full"])
     with without_shortcuts():
         tally = run_campaign(setup, range(20), runs=300)
     assert tally.count(RIGHT) >= 100 and tally.count(*setup.faults) == 0, tally
@@ -80,12 +75,12 @@ def test_the_generator_finds_a_planted_bug(bug: Bug) -> None:
 
 
 def test_every_rule_has_a_planted_bug() -> None:
-    assert {bug.rule for bug in BUGS} >= {*"1234567", "inputs", "changes", "order", "errors", "effects"}
+    assert {bug.rule for bug in BUGS} >= {*"1234567", "inputs", "changes", "order", "errors", "effects", "strictness"}
 
 
 def test_a_run_from_a_snapshot_equals_the_run_from_the_beginning() -> None:
     """`--explain` runs a program from the start, and must reproduce the run that was judged from a snapshot."""
-    setup = Setup("strict", MIXES["prototype"])
+    setup = Setup("default", MIXES["prototype"])
     with abandoning_coroutines():
         program = generate(3, setup.mix)
         for run in runs_of(program, setup):
@@ -94,6 +89,6 @@ def test_a_run_from_a_snapshot_equals_the_run_from_the_beginning() -> None:
 
 
 def test_an_explanation_shows_the_program_the_attempts_and_the_verdict() -> None:
-    text = explain(Setup("strict", MIXES["basic"]), 2)
+    text = explain(Setup("default", MIXES["basic"]), 2)
     for part in ("async def sequence_", "attempt 2 begins", "== Journal", "== Allowed outcomes", "== Verdict: right"):
         assert part in text

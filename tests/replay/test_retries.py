@@ -8,6 +8,7 @@ from taskquorum.agent.replay.effects import forgotten
 from taskquorum.agent.replay.effects.doubts import Doubts
 from taskquorum.agent.replay.effects.identical import IdenticalCalls
 from taskquorum.agent.replay.effects.kept import KeptEffects
+from taskquorum.agent.steps import entries
 from taskquorum.testing import LocalCluster
 from tests.replay.retries.campaign import Tally, check_seed, total
 from tests.replay.retries.on_node import run_on_node
@@ -18,8 +19,9 @@ SEARCHED_SEEDS = 300
 BUGS = {
     "later rounds are not compared": (5, IdenticalCalls, "repeated_by", lambda *_: None),
     "a new child is not told": (14, Doubts, "for_child", lambda *_: []),
-    "forget_steps keeps no digests": (68, forgotten, "with_digests", lambda notes, kept: (notes, len(kept))),
-    "new data is ignored": (13, KeptEffects, "_add_if_outdated", lambda *_: None),
+    "forget_steps keeps no digests": (68, forgotten, "with_digests", lambda notes, kept: notes),
+    "new data is ignored": (13, KeptEffects, "_is_outdated", lambda *_: False),
+    "a keyword makes another call": (0, entries, "usual_spelling", lambda *_: None),
 }
 """Each bug has the seed at which the search starts, and a replacement for one function."""
 
@@ -28,6 +30,7 @@ BUGS = {
 def test_no_kept_payment_is_made_again():
     tally = total(map(check_seed, SEEDS))
     assert tally.rewinds > len(SEEDS) and not tally.wrong, str(tally)
+    assert tally.refusals < tally.rewinds / 4, str(tally)
 
 
 def test_decisions_about_parallel_effects_inside_effects_come_to_an_end():

@@ -14,21 +14,25 @@ HUNG: Final = "<hung>"
 RIGHT: Final = "right"
 STEP_FAILED: Final = "failed with the step's own error (step_failed)"
 REFUSED: Final = "refused"
+NEEDLESSLY_REFUSED: Final = "refused, although the program follows the manual's rules"
 WARNED: Final = "wrong with a warning"
-CAUTIONED: Final = "wrong with a warning that strict replay allows"
 SILENTLY_WRONG: Final = "silently wrong"
 STUCK: Final = "hung"
-KINDS: Final = (RIGHT, STEP_FAILED, REFUSED, CAUTIONED, WARNED, SILENTLY_WRONG, STUCK)
+FAULTS: Final = (NEEDLESSLY_REFUSED, WARNED, SILENTLY_WRONG, STUCK)
+KINDS: Final = (RIGHT, STEP_FAILED, REFUSED, *FAULTS)
 
-_CAUTIONS: Final = {
+_REFUSALS: Final = (
+    "step_changed",
+    "replay_diverged",
+    "question_in_effect",
+    "lock_interrupted",
     "input_changed",
     "step_changes_input",
     "change_lost",
     "step_ambiguous",
-    "effect_repeated",
     "error_not_recorded",
-}
-_REFUSALS: Final = ("step_changed", "replay_diverged", "question_in_effect", "lock_interrupted", *_CAUTIONS)
+    "timeout_not_durable",
+)
 _PROGRAM_ERRORS: Final = ("ServiceDown", "TimeoutError", "ExceptionGroup", "StepFailed", "step_failed", CHILD_ERROR)
 
 
@@ -55,7 +59,6 @@ class Verdict(NamedTuple):
 def judge(run: Observed, allowed: Allowed) -> Verdict:
     """Returns the verdict for a run. A run is right if some uninterrupted run has the same result and effects."""
     code, warnings = run.error.get("code", ""), sorted({warning["code"] for warning in run.warnings})
-    warned = WARNED if _CAUTIONS.isdisjoint(warnings) else CAUTIONED
     if run.result == HUNG:
         return Verdict(STUCK)
     if "give each branch a key=" in run.error.get("message", ""):
@@ -64,7 +67,9 @@ def judge(run: Observed, allowed: Allowed) -> Verdict:
         # A refusal must happen before any damage is done, so the effects so far must be a subset of some uninterrupted run.
         everything = (effects for outcomes in allowed.outcomes.values() for effects in outcomes)
         is_harmless = any(not _surplus(run, effects) for effects in everything)
-        return Verdict(REFUSED, code) if is_harmless else Verdict(warned, f"{code} after wrong effects")
+        if not is_harmless:
+            return Verdict(WARNED, f"{code} after wrong effects")
+        return Verdict(REFUSED if code in allowed.refusals else NEEDLESSLY_REFUSED, code)
     if run.violations:
         fault = "violated guarantee"
     elif run.result == FAILED and code not in _PROGRAM_ERRORS:
@@ -76,7 +81,7 @@ def judge(run: Observed, allowed: Allowed) -> Verdict:
     else:
         return Verdict(STEP_FAILED if code == "step_failed" else RIGHT)
     if warnings:
-        return Verdict(warned, ", ".join(warnings))
+        return Verdict(WARNED, ", ".join(warnings))
     return Verdict(SILENTLY_WRONG, fault)
 
 

@@ -129,26 +129,28 @@ def test_a_retry_from_a_step_discards_a_later_checkpoint(site):
 
 
 def test_a_new_result_of_a_dependency_is_asked_again(site):
-    prices, paid = [10, 9000], []
+    paid = []
 
-    async def quote(ctx, data):
-        return await ctx.step("quote", lambda: prices.pop(0))
+    async def quote(ctx, price):
+        if not price:
+            raise TaskFailed("no_quote", retryable=False)
+        return price
 
     async def pay(ctx, data):
         is_approved = await ctx.ask("Pay?")
-        if ctx.inputs["quote"] == 10:
-            raise TaskFailed("wrong_price", retryable=False)
+        if not (price := ctx.inputs.get("quote")):
+            await ctx.wait_for_signal("due")
         if is_approved:
-            await ctx.effect("pay", paid.append, ctx.inputs["quote"])
+            await ctx.effect("pay", paid.append, price or 10)
 
     site.serve(quote, pay)
-    members = [site.task(quote, name="quote"), site.task(pay, name="pay", dependencies=["quote"])]
-    site.client.submit(Dag(members))
+    payer = site.task(pay, name="pay", dependencies=["quote"], on_dependency_failure="run")
+    site.client.submit(Dag([site.task(quote, 0, name="quote"), payer]))
     quote_id, pay_id = (site.client.list(task_type=site.prefix + name).items[0]["id"] for name in ("quote", "pay"))
     first = next_question(site, pay_id)
     answer(site, pay_id, first)
-    assert_failed(site.finish(pay_id), "wrong_price")
-    site.client.retry(quote_id, from_step=site.number_of(quote_id, "quote"))
+    until(lambda: site.client.get(pay_id).raw.get("waits_for", {}).get("signal"), "the task waits for its date")
+    site.client.retry(quote_id, data=9000)
     question = next_question(site, pay_id, first)
     assert "inputs have changed" in question["change"]
     answer(site, pay_id, question, False)

@@ -22,6 +22,8 @@ class Tally:
     runs: int = 0
     rewinds: int = 0
     decisions: int = 0
+    refusals: int = 0
+    """Number of times that a replay has failed a task."""
     wrong: list[tuple[int, str]] = field(default_factory=list)
     """The seed and the description of each wrong run."""
 
@@ -29,6 +31,7 @@ class Tally:
         self.runs += 1
         self.rewinds += shop.era
         self.decisions += shop.decisions.total()
+        self.refusals += shop.refusals
         if shop.faults:
             lines = [pprint.pformat(shop.program, width=130), str(circumstances), *shop.story, *shop.faults]
             self.wrong.append((shop.program.seed, "\n".join(lines)))
@@ -38,7 +41,8 @@ class Tally:
             setattr(self, name, getattr(self, name) + value)
 
     def __str__(self) -> str:
-        counts = f"{self.runs:,} runs had {self.rewinds:,} retries or forks and {self.decisions:,} decisions."
+        stops = f"{self.decisions:,} decisions and {self.refusals:,} refusals"
+        counts = f"{self.runs:,} runs had {self.rewinds:,} retries or forks, {stops}."
         if not self.wrong:
             return f"{counts} All are right."
         seeds = sorted({seed for seed, _ in self.wrong})[:SEEDS_SHOWN]
@@ -47,9 +51,8 @@ class Tally:
 
 
 @functools.cache
-def _sdk(folder: Path | None, is_strict: bool) -> Sdk:
-    mode = "strict" if is_strict else "default"
-    return CurrentSdk(mode) if folder is None else sdk_in(folder, mode)
+def _sdk(folder: Path | None) -> Sdk:
+    return CurrentSdk("default") if folder is None else sdk_in(folder, "strict")
 
 
 def check_seed(seed: int, earlier: Path | None = None) -> Tally:
@@ -57,7 +60,7 @@ def check_seed(seed: int, earlier: Path | None = None) -> Tally:
     program = generate(seed)
     tally = Tally()
     with abandoning_coroutines():
-        for run in runs_of(program, _sdk(earlier, program.is_strict)):
+        for run in runs_of(program, _sdk(earlier)):
             tally.count(run.shop, run.plan)
     return tally
 
@@ -68,10 +71,12 @@ def compare_seed(seed: int, earlier: Path) -> Tally:
     has_nested_effects = any(call.route == "effect_tool" for calls in program.eras[0].rounds for call in calls)
     tally = Tally()
     with abandoning_coroutines():
-        both = (runs_of(program, _sdk(folder, program.is_strict)) for folder in (earlier, None))
+        both = (runs_of(program, _sdk(folder)) for folder in (earlier, None))
         for before, now in zip(*both, strict=True):
             if now.plan.events and program.is_parallel and has_nested_effects:
                 break  # After a crash in such effects, release 0.7.0 could ask the same questions without end.
+            if "effect_repeated" in "".join(before.shop.story):
+                continue  # That effect now needs a decision.
             now.shop.faults.clear()
             if (before.shop.decisions, before.shop.paid) != (now.shop.decisions, now.shop.paid):
                 now.shop.faults += ["On the earlier SDK, this happened instead:", *before.shop.story]

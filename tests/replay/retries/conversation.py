@@ -127,7 +127,10 @@ class Conversation:
         await self._ctx.effect(PAY, self._shop.pay, order, amount, **self._options(order))
 
     async def _pay_from_other_line(self, order: int, amount: int) -> None:
-        await self._ctx.effect(PAY, self._shop.pay, order, amount, **self._options(order))
+        if self._program.spells_out:
+            await self._ctx.effect(PAY, self._shop.pay, order, amount=amount, **self._options(order))
+        else:
+            await self._ctx.effect(PAY, self._shop.pay, order, amount, **self._options(order))
 
     def _options(self, order: int) -> dict[str, Any]:
         return {

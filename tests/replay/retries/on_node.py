@@ -26,26 +26,20 @@ def run_on_node(cluster: LocalCluster, programs: Iterable[Program]) -> list[Shop
         shop = shops[data["seed"]]
         return await Conversation(shop, ctx, lambda child: _task(shop.program, child)).run(data)
 
-    agents = [Agent(cluster.url, slots=PROGRAMS_AT_ONCE, strict_replay=is_strict) for is_strict in (False, True)]
-    for agent, is_strict in zip(agents, (False, True), strict=True):
-        agent.add(_type(is_strict), loop)
-        cluster.start_agent(agent)
+    agent = Agent(cluster.url, slots=2 * PROGRAMS_AT_ONCE)
+    agent.add("loop", loop)
+    cluster.start_agent(agent)
     try:
         with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
             list(pool.map(lambda shop: _operate(cluster.client, shop), shops.values()))
     finally:
-        for agent in agents:
-            cluster.stop_agent(agent)
+        cluster.stop_agent(agent)
     return list(shops.values())
-
-
-def _type(is_strict: bool) -> str:
-    return "strict-loop" if is_strict else "loop"
 
 
 def _task(program: Program, data: dict[str, Any]) -> Task:
     labels = {"seed": str(program.seed)}
-    return Task(_type(program.is_strict), {**data, "seed": program.seed}, retry={"max_attempts": 1}, labels=labels)
+    return Task("loop", {**data, "seed": program.seed}, retry={"max_attempts": 1}, labels=labels)
 
 
 def _operate(client: Client, shop: Shop) -> None:

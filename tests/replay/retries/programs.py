@@ -52,7 +52,8 @@ class Rewind:
 @dataclass(frozen=True)
 class Program:
     seed: int
-    is_strict: bool
+    spells_out: bool
+    """Whether one of the tools passes its arguments by keyword."""
     has_keys: bool
     has_scopes: bool
     has_verify: bool
@@ -80,7 +81,7 @@ def generate(seed: int, *, with_graphs: bool = False) -> Program:
         rewinds.append(Rewind(chance.random() < 0.5, chance.random() < 0.15, chance.random() < 0.6, chance.randrange(1_000)))
     return Program(
         seed=seed,
-        is_strict=chance.random() < 0.5,
+        spells_out=chance.random() < 0.5,
         has_keys=chance.random() < 0.6,
         has_scopes=chance.random() < 0.3,
         has_verify=chance.random() < 0.3,

@@ -14,8 +14,8 @@ Payment = tuple[int, int]
 Row = Mapping[str, Any]
 
 PAY: Final = "pay"
-EXPECTED_ERRORS: Final = ("BadResponse", "TimeoutError", "step_failed", "step_changed", "replay_diverged", "question_in_effect")
-"""The errors that the programs raise, and those with which strict replay refuses to go on."""
+PROGRAM_ERRORS: Final = ("BadResponse", "TimeoutError")
+REFUSALS: Final = ("step_failed", "step_changed", "replay_diverged", "question_in_effect")
 
 
 class BadResponse(Exception):
@@ -32,6 +32,7 @@ class Shop:
         self.kept: set[Payment] = set()
         self.decisions: Counter[str] = Counter()
         """Number of times that `verify` or a person was asked about each payment."""
+        self.refusals = 0
         self.faults: list[str] = []
         self.story: list[str] = []
 
@@ -88,9 +89,11 @@ class Shop:
         self.story.append(f"the task is {status}: {error['code'] if error else conversation}, with the warnings {codes}")
         if status == "completed":
             missing = [payment for payment in map(tuple, conversation) if not self.paid[payment]]
-            if missing and "step_changed" not in codes:
+            if missing:
                 self.faults.append(f"the task has completed without making the payments {missing}")
-        elif error is None or error["code"] not in EXPECTED_ERRORS:
+        elif error is not None and error["code"] in REFUSALS:
+            self.refusals += 1
+        elif error is None or error["code"] not in PROGRAM_ERRORS:
             self.faults.append(f"the task is {status}: {error}")
 
 
@@ -99,5 +102,6 @@ def is_asking(row: Row, question: Row) -> bool:
 
 
 def payment_of(effect: Row) -> Payment:
-    order, amount = effect["notes"]["input"]["args"][-2:]
+    given = effect["notes"]["input"]
+    order, amount = [*given["args"], *given.get("kwargs", {}).values()][-2:]
     return order, amount
