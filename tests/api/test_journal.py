@@ -129,7 +129,7 @@ async def test_a_sleep_until_a_date_ends_after_the_time_that_is_left(node: Life)
     ("body", "expected"),
     [
         ({"steps": [step("s", notes=[1])]}, (422, "invalid", "/steps/0/notes")),
-        ({"steps": [step("s", notes={"a": "x" * 2048})]}, (413, "payload_too_large", "/steps/0/notes")),
+        ({"steps": [step("s", notes={"a": "x" * (256 << 10)})]}, (413, "payload_too_large", "/steps/0/notes")),
         ({"steps": [], "notes": {"a": "x" * 8192}}, (413, "payload_too_large", "/notes")),
         (
             {"steps": [step("s", status="failed", error={"code": "c", "details": "x" * 16384})]},

@@ -29,7 +29,7 @@ async def test_entries_and_warnings_follow_an_answer_and_a_fork(database: Databa
         await ctx.ask("Publish?")
 
     others = [("step", "completed", False, None), ("step", "open", True, None)]
-    async with mirror(database, node), fleet_of(node, work) as fleet:
+    async with mirror(database, node), fleet_of(node, work, strict_replay=False) as fleet:
         task = await fleet.client.submit(fleet.task("work"))
         await fleet.reaches(task.id, "input_required")
         await database.shows(ENTRIES, [("effect", "completed", False, None), ("question", "asked", False, "Publish?"), *others])

@@ -47,6 +47,26 @@ def test_a_changed_price_is_asked_again_and_shown(site, shows_price, approves_ag
     assert site.finish(task_id).succeeded and paid == [9000] * approves_again
 
 
+@pytest.mark.parametrize("kept_in", ["step", "checkpoint"])
+def test_a_price_that_the_replay_does_not_read_again_is_asked_again(site, kept_in):
+    paid, key = [], site.prefix
+
+    async def pay(ctx, data):
+        if kept_in == "step":
+            price = await ctx.step("quote", lambda: ctx.read(key).value)
+        elif (price := ctx.checkpoint) is None:
+            await ctx.save_checkpoint(price := await ctx.read(key))
+        if await ctx.ask(f"Pay {price}?"):
+            await ctx.effect("pay", paid.append, price)
+
+    site.client.kv_put(key, 10)
+    task_id = site.submit(pay)
+    site.reach(task_id, "input_required")
+    site.client.kv_put(key, 9000)
+    assert site.finish(task_id, {"Pay 10?": True, "Pay 9000?": False}).succeeded
+    assert (site.asked, paid) == (["Pay 10?", "Pay 9000?"], [])
+
+
 def test_the_third_change_fails_the_task_and_match_rescues_it(site):
     paid, key, options = [], site.prefix, {}
     site.client.kv_put(key, 0)

@@ -1,6 +1,6 @@
 //! State conflicts, which occur when a task's work rests on keys that have since changed.
 //!
-//! They are detected when the task completes, or when its replay fails because of the new value. The other party has already acted
+//! They are detected when the task completes, gets an answer, or fails in a replay. The other party has already acted
 //! by then, so the only decision is whether the task continues or starts again.
 
 use codec::command::{
@@ -98,6 +98,29 @@ impl ApplyContext<'_> {
         }
         self.end_stopping(&StoppingRow::name(&command.agent_id, &id.0, command.epoch))?;
         Ok(true)
+    }
+
+    /// Rolls a task back if a person has just answered it although a key that it read has changed. A replay may not read that key
+    /// again, and would act on the answer (invariants.md: answer-fits-its-data).
+    pub(crate) fn resolve_stale_answer(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        if status_of(row).ended() || row.cancel_requested {
+            return Ok(());
+        }
+        let Some(stale) = state.stale_reads(row, &open_reads(row))? else { return Ok(()) };
+        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
+        let Some(loser) = verdict(rule) else { return Ok(()) };
+        let (why, undone) = ("the newer value stands".to_owned(), vec!["the steps since the read".to_owned()]);
+        self.record_stale_read(id, &stale, ConflictRow { rule: Some(rule), why, undone, ..ConflictRow::default() })?;
+        self.roll_back_stale_work(id, &stale, Answers::AskAgain)?;
+        let key = &stale.first.key;
+        match self.error_of_endless_question(id, key)? {
+            _ if rule.policy() == ConflictPolicy::Reject => self.fail_in_any_status(id, stale_read(key, false)),
+            _ if loser == Loser::Cancel => self.cancel_now(id, "stale_read"),
+            Some(error) => self.fail_in_any_status(id, error),
+            None if status_of(self.task(id)?).held() => self.requeue_with_claims(id, 0),
+            None => Ok(()),
+        }
     }
 
     /// Makes the next replay read the old revisions. Returns false if a replay has already failed with those.

@@ -95,7 +95,7 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         let is_over = crate::core::timers::hand_back_end_us(row).is_some_and(|at| at <= state.cluster_us);
         if let Some(reason) = row.steps.as_ref().and_then(|steps| steps.handed_back.clone()).filter(|_| is_over) {
-            return self.fail_for_time(id, error(&reason.code, &reason.message, false));
+            return self.fail_in_any_status(id, error(&reason.code, &reason.message, false));
         }
         self.record_missed_deadline(id)?;
         let message = self.state.reworded(
@@ -103,11 +103,11 @@ impl ApplyContext<'_> {
             "the task passed its deadline, its queue timeout or its total timeout. Allow it more time, or check that an \
              agent is free to run it",
         );
-        self.fail_for_time(id, error("deadline_exceeded", message, false))
+        self.fail_in_any_status(id, error("deadline_exceeded", message, false))
     }
 
-    /// Fails a task that has run out of time, regardless of its status, and cancels its children.
-    pub(crate) fn fail_for_time(&mut self, id: TaskId, error: TaskError) -> ApplyResult {
+    /// Fails a task regardless of its status, as when it has run out of time, and cancels its children.
+    pub(crate) fn fail_in_any_status(&mut self, id: TaskId, error: TaskError) -> ApplyResult {
         self.end_attempt(id, None, None, true)?;
         let code = error.code.clone();
         let row = self.task(id)?;

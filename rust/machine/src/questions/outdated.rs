@@ -82,7 +82,7 @@ impl ApplyContext<'_> {
         Ok((times >= TIMES_OUTDATED_MAX).then(|| {
             let message = format!(
                 "An answer was discarded {times} times, because a key had changed since the question, most recently \
-                 \"{key:.100}\". Pass the value that the person approves to ctx.ask as match=, and retry the task."
+                 \"{key:.100}\". Retry the task when the key is stable, or pass the approved value to ctx.ask as match=."
             );
             TaskError { code: "stale_read".into(), message, retryable: false }
         }))

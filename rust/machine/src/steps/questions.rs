@@ -122,6 +122,9 @@ impl ApplyContext<'_> {
             }
         }
         self.answer_question(id, number, &command.value, From::Input, 0)?;
+        if self.state.asks_again_after_changes() {
+            self.resolve_stale_answer(id)?;
+        }
         self.answer(id)
     }
 
@@ -196,7 +199,7 @@ impl ApplyContext<'_> {
             }
             match self.step_row(id, number)?.question.and_then(|question| question.ask?.otherwise) {
                 Some(otherwise) => self.answer_question(id, number, &otherwise, From::Otherwise, 0)?,
-                None => return self.fail_for_time(id, input_timeout(&self.state)),
+                None => return self.fail_in_any_status(id, input_timeout(&self.state)),
             }
         }
         Ok(())

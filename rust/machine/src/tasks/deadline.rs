@@ -133,6 +133,6 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let message = format!("the deadline is in {left_ms} ms; {found}");
-        self.fail_for_time(id, TaskError { code: "conflict".into(), message, retryable: false })
+        self.fail_in_any_status(id, TaskError { code: "conflict".into(), message, retryable: false })
     }
 }
