@@ -49,6 +49,7 @@ _URL_LOGIN_FIELD: Final = re.compile(
     re.IGNORECASE,
 )
 _WHOLE_URL: Final = re.compile(r"[\w+.:-]+://\S*")
+_QUOTED_URL: Final = re.compile(r'"[\w+.-]{1,30}://[^\s"]*"')
 _URL_SECRET: Final = re.compile(
     r"([?&](?:(?:api[-_]?)?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password|sig|signature"
     r"|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'\")]+",
@@ -80,8 +81,9 @@ def masked(text: str, secrets: list[str] | None = None) -> str:
 
 
 def has_secret(text: str) -> bool:
-    """Returns whether the text contains a known secret, or something that has the form of an API key."""
-    return _SECRET_TEXT.search(text) is not None or any(secret in text for secret in known_secrets())
+    """Returns whether JSON text contains a known secret, something that has the form of an API key, or a signed URL."""
+    has_signed_url = any(_URL_SECRET.search(url) for url in _QUOTED_URL.findall(text))
+    return has_signed_url or _SECRET_TEXT.search(text) is not None or any(secret in text for secret in known_secrets())
 
 
 def without_secrets(text: str, secrets: list[str] | None = None) -> str:

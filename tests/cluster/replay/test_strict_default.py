@@ -108,5 +108,5 @@ def test_a_question_in_a_loop_does_not_repeat_the_payments_of_its_effect(site):
 
         await ctx.effect("pay", pay_all, ["small", "large"])
 
-    assert_failed(site.run(work, answers=lambda prompt: True), "question_in_effect", "Move the wait")
+    assert_failed(site.run(work, answers=lambda prompt: True), "question_in_effect", "move the wait")
     assert not paid

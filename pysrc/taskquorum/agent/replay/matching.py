@@ -539,12 +539,12 @@ def _other_arguments(call: DurableCall, entry: Entry) -> str:
     which = ""
     if names or unknown:
         which = f": {shown(names, function)}" if names else f": probably {shown(unknown, function)}"
-    or_rewind = "" if call.kind == "effect" else ", or retry it from that step"
+    alternative = "submit a new task to make the new call" if call.kind == "effect" else "retry it from that step"
     return (
         f"{call.title} was called with different arguments than in the recorded attempt{which}. If the difference is "
-        "harmless, add match=None to the call and retry the task, which then uses the record. Otherwise restore the earlier "
-        f"arguments and retry the task{or_rewind}. New code should take varying values from ctx.now(), ctx.uuid() or a step, "
-        "and sort values from a set. If a deploy has changed the call, give your agents a version."
+        "harmless, add match=None to the call and retry the task, which then gets the recorded result without making the "
+        f"call. Otherwise restore the earlier arguments and retry the task, or {alternative}. New code should take varying "
+        "values from ctx.now(), ctx.uuid() or a step, sort sets, and not pass caches. After a deploy, give your agents a version."
     )
 
 

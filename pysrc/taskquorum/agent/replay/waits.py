@@ -331,7 +331,9 @@ class Waits:
         # A timeout around I/O or a timer belongs to that work, which starts again as a whole.
         encloses_wait = any(one.expires_at is not None and not one.patience_s for one in blocked)
         if encloses_wait and self._state.strictness is Strictness.FULL:
-            reason = f"an asyncio timeout around {name} would start again after the wait, so it could expire late or never"
+            reason = (
+                f"an asyncio timeout or a step's timeout= around {name} would start again after the wait, so it may not expire"
+            )
             remedy = "Replace it with `async with ctx.timeout(seconds)`, and retry the task."
             return self._warnings.loss("timeout_not_durable", f"{reason}. {remedy}")
         if limit_s is not None and limit_s <= WORKING_S and (question := self._question_to_show()) is not None:

@@ -265,8 +265,8 @@ def _reopen(state: AttemptState, replay: Replay, error: BaseException) -> None:
             replay.refuse(
                 "step_failed",
                 f"{reason}, so the failed {step.kind} cannot be run again. Give that {step.kind} retry= so that it is "
-                "retried before its error is handled. If the handler has undone nothing, retry the task. Otherwise retry it from "
-                "the first step that was undone.",
+                "retried before its error is handled. If the handler has undone nothing, retry the task. Otherwise submit it "
+                "again, because a retry does not repeat an effect that was undone.",
             )
             is_retried = False
             decided.entries[decided.entry_of(step)] = None  # A manual retry does run it again.

@@ -19,7 +19,7 @@ import orjson
 
 from taskquorum.agent.step_inputs.fingerprint import new_hash
 from taskquorum.agent.step_inputs.growing_lists import ITEMS_MIN, GrowingList, GrowingLists, NotIncrementalError
-from taskquorum.agent.step_inputs.ownership import reachable_ids
+from taskquorum.agent.step_inputs.ownership import reachable
 from taskquorum.agent.step_inputs.prefix_hash import PrefixHash
 from taskquorum.agent.step_inputs.value_walk import ATOMS, CALLABLES, Walk, captured, may_capture
 
@@ -107,10 +107,10 @@ class Digests:
         cells = {id(cell): (cell, name) for name, _, cell in found if cell is not None}
         return cells | {id(one): (one, name) for name, one, _ in reversed(found) if type(one) not in ATOMS}
 
-    @functools.cached_property
-    def outliving(self) -> set[int]:
-        """The ids of the objects that the variables outside the task function lead to, such as a cache inside a global object."""
-        return reachable_ids(one for one, _ in self._shared.values())
+    def find_outliving(self) -> dict[int, Any]:
+        """Returns, by id, the objects that the variables outside the task function lead to, such as a global object's cache."""
+        variables = [one for one, _ in self._shared.values()]
+        return reachable(variables, {name.partition(".")[0] for name in self._own_modules})
 
     def shared_name(self, value: Any) -> str | None:
         return self._shared[id(value)][1] if id(value) in self._shared else None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import orjson
@@ -12,10 +12,14 @@ from taskquorum.agent.step_inputs.digests import Digests, Value
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.common.secret_values import has_secret
 
-FIRST_PARTS, PARTS_PER_STEP = 50_000, 100
+FIRST_OBJECTS, OBJECTS_PER_STEP = 20_000, 50
 """The allowance for copying inputs in one run of a function, and its growth with each step."""
+FIRST_SEARCHED, SEARCHED_PER_PATCH = 20_000, 50
+"""The same for the searches for shared objects. Beyond it, the result of the last search applies."""
 RUN_BYTES_MAX: Final = 16 << 20
 """Maximum total size of a task's patches, which leaves most of its journal for results."""
+CELL: Final = "cell."
+"""The start of the name under which a patch addresses a `nonlocal` variable itself, rather than its value."""
 
 
 class InputPatches:
@@ -23,31 +27,44 @@ class InputPatches:
 
     def __init__(self, digests: Digests) -> None:
         self._digests = digests
-        self._allowance = FIRST_PARTS
+        self._allowance = FIRST_OBJECTS
+        self._full_depth = 1
+        """The deepest level at which a step has changed an input. Inputs are copied down to it whatever the allowance."""
+        self._search_allowance = FIRST_SEARCHED
+        self._outliving: dict[int, Any] = {}
         self.stored_bytes = 0
 
     def snapshot(self, values: Sequence[Value]) -> Snapshot:
         """Copies a step's inputs. A change that is too deep inside them is missed, which the digests show in the replay."""
-        self._allowance = max(0, self._allowance) + PARTS_PER_STEP
-        snapshot = Snapshot(_root(values), self._digests, only_data=True, parts_max=self._allowance)
-        self._allowance -= snapshot.parts
+        self._allowance = max(0, self._allowance) + OBJECTS_PER_STEP
+        root = _root(values)
+        snapshot = Snapshot(root, self._digests, only_data=True, objects_max=self._allowance, full_depth=self._full_depth)
+        self._allowance -= len(snapshot)
         return snapshot
 
-    def patch(self, snapshot: Snapshot, bytes_max: int) -> str:
-        """Returns the changes since the snapshot as JSON text, or raises PatchError if they may not be stored."""
+    def patch(self, snapshot: Snapshot, bytes_max: int) -> str | None:
+        """Returns the changes since the snapshot as JSON text, if there are any. Raises PatchError if they may not be stored."""
         edits = snapshot.patch(omits_secrets=True)
+        if not edits and not snapshot.omitted:
+            return None
         text = orjson.dumps(edits).decode()
         if snapshot.omitted or has_secret(text):
             raise PatchError("it holds a secret")
-        if not edits:
-            raise PatchError("it is not in a list, a dictionary or a data object")
-        if not self._digests.knows_task_function or any(id(edited) in self._digests.outliving for edited in snapshot.edited):
+        if self._is_shared(snapshot.edited.values()):
             raise PatchError("other tasks can share the value")
         size = len(orjson.dumps(text))
         if size > min(bytes_max, RUN_BYTES_MAX - self.stored_bytes):
             raise PatchError("it is too large")
         self.stored_bytes += size
+        self._full_depth = max(self._full_depth, *map(len, snapshot.edited))
         return text
+
+    def _is_shared(self, edited: Iterable[Any]) -> bool:
+        self._search_allowance += SEARCHED_PER_PATCH
+        if self._search_allowance >= len(self._outliving):
+            self._outliving = self._digests.find_outliving()
+            self._search_allowance -= len(self._outliving)
+        return not self._digests.knows_task_function or any(id(one) in self._outliving for one in edited)
 
     def apply(self, values: Sequence[Value], text: str) -> None:
         self.stored_bytes += len(text)
@@ -56,5 +73,5 @@ class InputPatches:
 
 def _root(values: Sequence[Value]) -> dict[str, Any]:
     """Returns one object that holds all inputs, so that an item keeps its identity if the step moves it between them."""
-    variables = {f"{one.name}=": one.cell for one in values if one.cell is not None}
+    variables = {f"{CELL}{one.name}": one.cell for one in values if one.cell is not None}
     return {one.name: one.value for one in values} | variables

@@ -63,8 +63,11 @@ def is_plain(kind: type) -> bool:
     return True
 
 
+@functools.lru_cache(maxsize=1_024)
 def is_data(kind: type) -> bool:
-    """Returns whether a class is a container, a dataclass or a model. An object of another class may be a client."""
+    """Returns whether a class is a container, a dataclass or a model. Any other may be a client, like one that can be closed."""
+    if any(callable(getattr(kind, name, None)) for name in ("close", "aclose")):
+        return False
     is_container = issubclass(kind, (*CONTAINERS, tuple, frozenset, types.CellType))
     return is_container or any(hasattr(kind, name) for name in _DATA_CLASS_MARKS)
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import math
 import operator
 import threading
 import types
 from collections import deque
+from collections.abc import Iterator
 from itertools import compress, count, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from taskquorum.agent.step_errors.error_classes import live_classes, name_of
 from taskquorum.agent.step_inputs.digests import Digests, short_digest, without_clients
@@ -30,6 +30,7 @@ from taskquorum.agent.step_inputs.object_parts import (
     parts_of,
     set_part,
 )
+from taskquorum.agent.step_inputs.value_walk import ATOMS
 from taskquorum.common.secret_values import (
     has_url_password,
     is_secret_input,
@@ -54,7 +55,7 @@ class PatchError(Exception):
 class _Seen(NamedTuple):
     value: Any
     path: tuple[Any, ...]
-    content: dict[Any, Any] | str | None
+    content: dict[Any, Any] | list[Any] | str | None
     """The parts of the object, or its digest if it cannot be taken apart, or None if it is not compared."""
 
 
@@ -62,17 +63,17 @@ class Snapshot:
     """Shallow copies of all objects that a value consists of.
 
     Global objects inside it are left out, because they outlive the task. With `only_data`, so are the objects that may be
-    clients. Once the copies have `parts_max` parts, only the root's own parts are still copied.
+    clients. Beyond `objects_max` objects, only those within `full_depth` levels below the root are still copied.
     """
 
-    def __init__(self, root: Any, digests: Digests, *, only_data: bool = False, parts_max: float = math.inf) -> None:
+    def __init__(
+        self, root: Any, digests: Digests, *, only_data: bool = False, objects_max: int = OBJECTS_MAX, full_depth: int = 0
+    ) -> None:
         self.root = root
         self._digests = digests
         self._only_data = only_data
-        self.parts = 0
-        """Number of parts that were copied."""
-        self.edited: list[Any] = []
-        """The objects that the last patch changes."""
+        self.edited: dict[tuple[Any, ...], Any] = {}
+        """The objects that the last patch changes, by their paths."""
         self.has_changed_client = False
         self.omitted: list[Any] = []
         """The names of the changed secrets that the last patch has left out."""
@@ -82,14 +83,20 @@ class Snapshot:
         left: deque[tuple[Any, tuple[Any, ...]]] = deque([(root, ())])
         while left and len(self._seen) < OBJECTS_MAX:
             value, path = left.popleft()
-            if id(value) not in self._seen and (self.parts < parts_max or len(path) <= 1):
-                content = None if path and digests.shared_name(value) else self._content(value)
-                self._seen[id(value)] = _Seen(value, path, content)
-                self.parts += len(content) if isinstance(content, dict) else 0
-                if isinstance(content, dict) and (self.parts < parts_max or not path):
-                    left += ((part, (*path, key)) for key, part in content.items() if not is_scalar(part))
+            if id(value) in self._seen:
+                continue
+            content = None if path and digests.shared_name(value) else self._content(value)
+            self._seen[id(value)] = _Seen(value, path, content)
+            room = OBJECTS_MAX if len(path) < full_depth else objects_max - len(self._seen) - len(left)
+            if room > 0 and isinstance(content, dict | list):
+                left += islice(_inner_objects(content, path), room)
 
-    def _content(self, value: Any) -> dict[Any, Any] | str | None:
+    def __len__(self) -> int:
+        return len(self._seen)
+
+    def _content(self, value: Any) -> dict[Any, Any] | list[Any] | str | None:
+        if type(value) in (list, dict):
+            return cast("dict[Any, Any] | list[Any]", value.copy())
         if self._only_data and not is_data(type(value)):
             return None
         if (parts := parts_of(value)) is None:
@@ -102,10 +109,14 @@ class Snapshot:
         """Returns the changes since the snapshot was taken, with or without those to secrets. Raises PatchError."""
         self._omits_secrets = omits_secrets
         self.omitted = []
-        self.edited = []
+        self.edited = {}
         edits = []
-        for value, path, old in self._seen.values():
-            new = None if old is None else self._content(value)
+        for value, path, copied in self._seen.values():
+            old = copied
+            if old is None or _is_identical(old, new := self._content(value)):
+                continue
+            if isinstance(old, list) and isinstance(new, list):
+                old, new = dict(enumerate(old)), dict(enumerate(new))
             secret_names = list(filter(is_secret_name, path)) if self._omits_secrets else []
             if secret_names:
                 self.omitted += secret_names[:1] if _has_changed(old, new) else []
@@ -118,7 +129,7 @@ class Snapshot:
         return edits
 
     def _edit(self, value: Any, old: dict[Any, Any], new: dict[Any, Any]) -> list[Any]:
-        if isinstance(value, SEQUENCES):
+        if isinstance(value, (*SEQUENCES, dict)):
             old, new = _without_common_start(old, new)
         if secrets := self._secret_keys(value, new):
             self.omitted += [name for key, name in secrets.items() if not _is_same(old.get(key, _MISSING), new[key])]
@@ -134,7 +145,7 @@ class Snapshot:
         ]
         if not deleted and not assigned:
             return []
-        self.edited.append(value)
+        self.edited[self._seen[id(value)].path] = value
         return [[self._dump(value), deleted, assigned]]
 
     def _old_mark(self, part: Any) -> str | None:
@@ -310,10 +321,26 @@ class _Loader:
 
 
 def _without_common_start(old: dict[Any, Any], new: dict[Any, Any]) -> tuple[dict[Any, Any], dict[Any, Any]]:
-    """Skips the items that two states of a sequence share, so that appending to a long one stays cheap."""
-    differences = compress(count(), map(operator.is_not, old.values(), new.values(), strict=False))
+    """Skips the first items that two states of a container share, so that adding to a large one stays cheap."""
+    has_other_key = map(operator.ne, old, new, strict=False)
+    has_other_part = map(operator.is_not, old.values(), new.values(), strict=False)
+    differences = compress(count(), map(operator.or_, has_other_key, has_other_part, strict=False))
     start = next(differences, min(len(old), len(new)))
     return dict(islice(old.items(), start, None)), dict(islice(new.items(), start, None))
+
+
+def _inner_objects(content: dict[Any, Any] | list[Any], path: tuple[Any, ...]) -> Iterator[tuple[Any, tuple[Any, ...]]]:
+    """Yields the parts that can change by themselves, each with its path."""
+    if not ATOMS.issuperset(map(type, content.values() if isinstance(content, dict) else content)):
+        parts = content.items() if isinstance(content, dict) else enumerate(content)
+        yield from ((part, (*path, key)) for key, part in parts if not is_scalar(part))
+
+
+def _is_identical(old: Any, new: Any) -> bool:
+    """Returns whether two copies of a container hold the very same objects in the same order."""
+    if isinstance(old, str) or len(old) != len(new) or not all(map(operator.is_, old, new, strict=True)):
+        return False
+    return isinstance(old, list) or all(map(operator.is_, old.values(), new.values(), strict=True))
 
 
 def _has_changed(old: Any, new: Any) -> bool:
