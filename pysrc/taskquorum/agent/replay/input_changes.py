@@ -20,6 +20,7 @@ from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import reporter
 from taskquorum.agent.step_inputs.digests import ANY, NAME_BYTES_MAX, Digests, Value, shown, without_clients
 from taskquorum.agent.step_inputs.input_patches import CELL, InputPatches
+from taskquorum.agent.step_inputs.small_copies import SmallCopies, are_unchanged, small_copies
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.agent.step_inputs.value_walk import ATOMS
 from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
@@ -37,7 +38,7 @@ CANCELLED: Final = -1
 _FAILS: Final = ", and fails"
 _REMEDY: Final = "Return the new value, and assign it outside the step."
 
-type Before = tuple[int, Snapshot | None] | None
+type Before = tuple[int, Snapshot | SmallCopies | None] | None
 """The number of times that the task's own code had run before a step, and a copy of the step's inputs if it began alone. It is
 None if no input can change.
 """
@@ -80,13 +81,14 @@ class InputChanges:
             call.values = self._digests.again(call.values)
         return self._branches.runs, self._snapshot(call)
 
-    def _snapshot(self, call: DurableCall) -> Snapshot | None:
+    def _snapshot(self, call: DurableCall) -> Snapshot | SmallCopies | None:
         function: object = call.work and call.work.function
         has_rival = call.branch == THREAD or any(step is not call and not call.is_inside(step) for step in self._ledger.running)
         if has_rival or isinstance(function, ModelWork):
             return None
         with contextlib.suppress(Exception):  # The user's objects can raise anything, which must not fail the step.
-            snapshot = self._patches.snapshot(_own(call))
+            copies = None if call.watched else small_copies(call.values)
+            snapshot = self._patches.snapshot(_own(call)) if copies is None else copies
             self._alone.append(call)
             return snapshot
         return None
@@ -99,6 +101,10 @@ class InputChanges:
         if before is None:
             return
         runs, snapshot = before
+        if isinstance(snapshot, list):
+            if are_unchanged(snapshot):
+                return
+            snapshot = self._patches.snapshot_of_copies(call.values, snapshot)
         pairs = zip(call.values, self._digests.again(call.values), strict=True)
         differing = [(old, new) for old, new in pairs if old.digest not in (new.digest, ANY)]
         changed = [(old, new) for old, new in differing if without_clients(old.digest) != without_clients(new.digest)]

@@ -9,6 +9,7 @@ import orjson
 
 from taskquorum.agent.step_inputs import snapshots
 from taskquorum.agent.step_inputs.digests import Digests, Value
+from taskquorum.agent.step_inputs.small_copies import SmallCopies
 from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.common.secret_values import has_secret
 
@@ -41,6 +42,9 @@ class InputPatches:
         snapshot = Snapshot(root, self._digests, only_data=True, objects_max=self._allowance, full_depth=self._full_depth)
         self._allowance -= len(snapshot)
         return snapshot
+
+    def snapshot_of_copies(self, values: Sequence[Value], copies: SmallCopies) -> Snapshot:
+        return Snapshot(_root(values), self._digests, only_data=True, earlier=copies)
 
     def patch(self, snapshot: Snapshot, bytes_max: int) -> str | None:
         """Returns the changes since the snapshot as JSON text, if there are any. Raises PatchError if they may not be stored."""

@@ -12,7 +12,7 @@ import operator
 import threading
 import types
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import compress, count, islice
 from typing import Any, Final, NamedTuple, cast
 
@@ -67,8 +67,17 @@ class Snapshot:
     """
 
     def __init__(
-        self, root: Any, digests: Digests, *, only_data: bool = False, objects_max: int = OBJECTS_MAX, full_depth: int = 0
+        self,
+        root: Any,
+        digests: Digests,
+        *,
+        only_data: bool = False,
+        objects_max: int = OBJECTS_MAX,
+        full_depth: int = 0,
+        earlier: Iterable[tuple[Any, Any]] = (),
     ) -> None:
+        """`earlier` has objects with copies of their parts, which the snapshot takes instead of their current parts."""
+        copies = {id(value): copy for value, copy in earlier}
         self.root = root
         self._digests = digests
         self._only_data = only_data
@@ -85,7 +94,7 @@ class Snapshot:
             value, path = left.popleft()
             if id(value) in self._seen:
                 continue
-            content = None if path and digests.shared_name(value) else self._content(value)
+            content = None if path and digests.shared_name(value) else copies.get(id(value), self._content(value))
             self._seen[id(value)] = _Seen(value, path, content)
             room = OBJECTS_MAX if len(path) < full_depth else objects_max - len(self._seen) - len(left)
             if room > 0 and isinstance(content, dict | list):
@@ -113,7 +122,7 @@ class Snapshot:
         edits = []
         for value, path, copied in self._seen.values():
             old = copied
-            if old is None or _is_identical(old, new := self._content(value)):
+            if old is None or is_identical(old, new := self._content(value)):
                 continue
             if isinstance(old, list) and isinstance(new, list):
                 old, new = dict(enumerate(old)), dict(enumerate(new))
@@ -336,7 +345,7 @@ def _inner_objects(content: dict[Any, Any] | list[Any], path: tuple[Any, ...]) -
         yield from ((part, (*path, key)) for key, part in parts if not is_scalar(part))
 
 
-def _is_identical(old: Any, new: Any) -> bool:
+def is_identical(old: Any, new: Any) -> bool:
     """Returns whether two copies of a container hold the very same objects in the same order."""
     if isinstance(old, str) or len(old) != len(new) or not all(map(operator.is_, old, new, strict=True)):
         return False
