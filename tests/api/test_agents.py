@@ -50,6 +50,14 @@ async def test_registration_returns_the_lease_and_heartbeat_interval(api: Api) -
     assert unnamed.status == 201 and unnamed.json["agent_id"].startswith("agent-")
 
 
+@pytest.mark.parametrize(("cores", "status"), [(58, 201), (59, 422)])
+async def test_an_agent_with_too_many_devices_is_refused(api, cores, status):
+    api.native.decide = lambda name, fields: {"agent_epoch": 3}
+    resources = {"core": cores, "core/device": 1, "gpu_milli": 4000, "gpu_milli/device": 1000}
+    answer = await api.call("POST", "/agents", {"id": "a", "resources": resources})
+    assert answer.status == status and ("at most 62 devices" in str(answer.json)) == (status == 422)
+
+
 async def test_a_poll_without_work_waits_and_is_woken(api: Api) -> None:
     api.native.agent_epochs["a"] = 3
     waiting = poll(api, wait_ms=30_000, poll_seq=1, load={"cpu": 0.5})

@@ -29,7 +29,6 @@ WITHOUT_ENTRY = {
     "a session must have a non-zero number and a node id of 1 to 255 bytes",
     "the session number is retired or belongs to another node. Open a session with a new number",
     # These rejections were worded plainly from the start.
-    "at most {} nested tasks can have a max_cost: leave it out for this child",
     "the task's plan is already part of its graph. Submit the graph again to get a new plan",
     "the task's steps are outdated, because one of its dependencies has been retried. Submit the task again",
     (

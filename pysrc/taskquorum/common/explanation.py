@@ -89,7 +89,8 @@ def _directly(agent_id: str) -> str:
 def _held_back(known: Document, found: Document) -> list[dict[str, Any]]:
     """Returns the reasons why a ready task cannot be assigned to any agent."""
     reasons = list(found.get("held_back", ()))
-    if known["held_back"] is not None:
+    is_named_twice = known["waits_for"] is not None and (known["held_back"] or {}).get("constraint") == "claim"
+    if known["held_back"] is not None and not is_named_twice:
         reasons.insert(0, _waits_for(known["held_back"], known["id"]))
     pause = known["pause"]
     if pause is not None:

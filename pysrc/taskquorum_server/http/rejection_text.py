@@ -92,6 +92,9 @@ MESSAGES: dict[str, str] = {
     "{} would stand for resources of every kind: begin with a name, as in doc:*": (
         "the pattern {0} would match every kind of resource. Start it with a name, as in doc:*"
     ),
+    "at most {} nested tasks can have a max_cost: leave it out for this child": (
+        "at most {0} nested tasks can have a max_cost. Leave it out for this child."
+    ),
     "at most {}": "{field} exceeds the limit of {0}. Use a smaller value or fewer items.",
     "the quota does not exist": "the quota was not found. Check its name and tenant.",
     "a task names at most {}": "a task can name at most {0} quotas. Remove some from the list.",

@@ -8,14 +8,14 @@ registrations are therefore rate-limited.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
 from taskquorum.common.ids import new_task_id
-from taskquorum.errors import BusyError, NotFoundError, ProblemError, StaleAgentError
+from taskquorum.errors import BusyError, InvalidError, NotFoundError, ProblemError, StaleAgentError
 from taskquorum_server.auth import tenancy, work_limits
 from taskquorum_server.features.agents.schema import AgentRegister, Held
 from taskquorum_server.features.tasks.specs import retry_policy
@@ -23,6 +23,7 @@ from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Heartbeat, Outcome
 from taskquorum_server.node.units import basis_points
+from taskquorum_server.scheduling.constants import DEVICES_MAX
 
 LEASE_MS: Final = 4_000
 HEARTBEAT_MS: Final = 500
@@ -109,9 +110,20 @@ def check_registered(call: Call, agent_id: str, agent_epoch: int, then: Callable
     call.node.await_read_index(check_again, call.fail)
 
 
+def _check_devices(resources: Mapping[str, int]) -> None:
+    count = sum(total // size for name, total in resources.items() if (size := resources.get(f"{name}/device")))
+    if count > DEVICES_MAX:
+        raise InvalidError(
+            f"an agent can have at most {DEVICES_MAX} devices in all its resources, got {count}. Divide fewer resources into "
+            "devices, or run several agents",
+            field="/resources",
+        )
+
+
 def register(call: Call, rate: RegistrationRate) -> None:
     """Registers an agent under a new `agent_epoch`, and sends its first heartbeat."""
     body = call.decode(_register)
+    _check_devices(body.resources)
     node = call.node
     agent_id = body.id if isinstance(body.id, str) else f"agent-{new_task_id()}"
     if body.process is UNSET:
