@@ -12,7 +12,7 @@ TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
 
 async def test_a_range_query_is_passed_on_and_returns_a_cursor(api: Api) -> None:
     answer = await api.call("GET", "/state?prefix=a/&limit=2&cursor=a/1&revision=5&tenant=t")
-    assert (len(answer.json["items"]), answer.json["next_cursor"], answer.json["revision"]) == (1, "a/2", 5)
+    assert (len(answer.json["items"]), answer.json["next_cursor"], answer.json["revision"]) == (1, "a/2!5", 5)
     assert answer.headers["taskquorum-revision"] == "5"
     assert api.native.queries == [{"tenant": "t", "prefix": "a/", "limit": 2, "after": "a/1", "revision": 5, "count": False}]
     assert (await api.call("GET", "/state?prefix=b&cursor=a")).json["field"] == "cursor"

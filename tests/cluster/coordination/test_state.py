@@ -31,7 +31,7 @@ def test_earlier_revisions_can_be_read_on_any_node(shared: Cluster) -> None:
     with Client(second.url) as client:
         assert [item["value"] for item in client.kv_list("p/").items] == ["old", "new"]
         page = client.kv_list("p/", revision=then, limit=2)
-        rest = client.kv_list("p/", revision=then, cursor=page.next_cursor)
+        rest = client.kv_list("p/", cursor=page.next_cursor)
         assert [(item["key"], item["value"]) for item in [*page.items, *rest.items]] == [
             ("p/1", "old"),
             ("p/2", "old"),

@@ -24,6 +24,8 @@ _put: Final = msgspec.json.Decoder(KeyPut)
 _ETAG: Final = re.compile(r'(?:W/)?"(\d{1,19})"')
 """Matches weak ETags too, because proxies that compress responses mark ETags as weak."""
 
+_CURSOR = re.compile(r"(.*)!([0-9]{1,18})", re.DOTALL)
+
 
 def condition(call: Call) -> cmd.KeyCondition | None:
     """Returns the condition in the request's If-Match or If-None-Match header, or None."""
@@ -154,12 +156,18 @@ def get(call: Call) -> None:
     call.read(read)
 
 
+def _position(cursor: str | None) -> tuple[str | None, int | None]:
+    """Returns the last key of the previous page, and the revision at which that page was read."""
+    found = None if cursor is None else _CURSOR.fullmatch(cursor)
+    return (cursor, None) if found is None else (found[1], int(found[2]))
+
+
 def listing(call: Call) -> None:
-    """Lists the keys that start with a prefix, ordered by name."""
+    """Lists the keys that start with a prefix, ordered by name. All pages are read at the revision of the first."""
     params = call.query
     prefix = params.get("prefix", "")
-    after = params.get("cursor")
-    at_revision = params.get("revision")
+    after, first_revision = _position(params.get("cursor"))
+    at_revision = params.get("revision", first_revision)
     if after is not None and (not after.startswith(prefix) or lists.is_native_cursor(after)):
         raise InvalidError(
             "the cursor belongs to another query. Use the same prefix as for the previous page, or leave out the cursor",
@@ -173,6 +181,6 @@ def listing(call: Call) -> None:
         if at_revision is not None:
             _check_revision(at_revision, oldest, revision)
             revision = at_revision
-        lists.answer_items(call, revision, items, cursor, count)
+        lists.answer_items(call, revision, items, cursor and f"{cursor}!{revision}", count)
 
     call.read(lambda: reads.run(call, lambda: call.state.keys(text), show))
