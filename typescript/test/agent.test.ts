@@ -221,6 +221,23 @@ test("parallel steps stay within max_cost, and continue after it is raised", asy
   assert.deepEqual([outcome(await client.wait(task.id)), calls, await costOf(task.id)], ["done", 4, { tokens: 120 }]);
 });
 
+test("steps without an estimate stop at an overdrawn max_cost, and the handler can save the work", async (t) => {
+  let calls = 0;
+  const { run } = serve(t, async (ctx) => {
+    const work = () => {
+      calls++;
+      ctx.addCost({ tokens: 40 });
+    };
+    try {
+      for (let page = 0; page < 9; page++) await ctx.step("model", work);
+    } catch (error) {
+      return ctx.step("save", () => `saved after ${(error as { code: string }).code}`);
+    }
+    return "unstopped";
+  });
+  assert.deepEqual([outcome(await run(null, { max_cost: { tokens: 100 } })), calls], ["saved after budget_exhausted", 3]);
+});
+
 test("every try is charged, also inside another step, and a quota limits the calls at once", async (t) => {
   await client.request("PUT", "/quotas/one", { body: { concurrency: 1 } });
   let [running, most] = [0, 0];

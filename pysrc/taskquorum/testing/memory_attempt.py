@@ -220,7 +220,7 @@ class MemoryAttempt:
         return self._write(path.removesuffix("/graph"), {**fields, "steps": [{**record, "status": "failed", "error": error}]})
 
     def _begin(self, path: str, fields: dict[str, Any]) -> Any:
-        if (exhausted := self._exhausted(fields["estimate"])) is not None:
+        if (exhausted := self._exhausted(fields["estimate"]) or self._overdrawn()) is not None:
             raise exhausted
         wanted = dict(fields.get("ceiling", {}))
         is_held_back = False
@@ -280,7 +280,8 @@ class MemoryAttempt:
         if path.endswith("/forget"):
             self.environment.checkpoint = unwrapped(memory.checkpoint)
         interference.after_write(self, fields)
-        return {**response, "replayed": response["replayed"] or is_changed}
+        held_back = {"held_back": "budget"} if self._overdrawn() else {}
+        return {**response, **held_back, "replayed": response["replayed"] or is_changed}
 
     def _charge_estimate(self, estimate: Mapping[str, int], reported: Mapping[str, int]) -> None:
         """Charges a step's estimate for each unit that the step has not reported, as the cluster does."""
@@ -344,6 +345,14 @@ class MemoryAttempt:
                     return BudgetExhausted(
                         f"the task needs {needed}, but {name} has only {has} left. Raise {option}= or lower the estimate."
                     )
+        return None
+
+    def _overdrawn(self) -> BudgetExhausted | None:
+        for owner, option, limits in self.task.limits():
+            for unit, limit in limits.items():
+                if (excess := _spent(owner, unit) - limit) > 0:
+                    amount = format_amount(unit, excess, self.context.currency)
+                    return BudgetExhausted(f"the task's {option} is exceeded by {amount}. Raise {option}=.")
         return None
 
     def lock(self, state: AttemptState, name: str, body: dict[str, Any], tenant: str | None, timeout_s: float | None) -> Lock:

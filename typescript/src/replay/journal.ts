@@ -6,6 +6,7 @@ import { ProblemError } from "../errors.ts";
 import { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
 import { recordOf, refusal } from "./failures.ts";
+import { Overdraft } from "./overdraft.ts";
 
 const BATCH_RECORDS_MAX = 500;
 const BATCH_CHARACTERS_MAX = 1 << 20;
@@ -32,6 +33,7 @@ export class Journal {
   isBusy = false;
   /** True if the tenant has no room for further steps. */
   isFull = false;
+  overdraft = new Overdraft();
   /** Set if the cluster had no memory for some child tasks. A replay starts them again from this cluster time on. */
   resumeAtUs: number | undefined;
   #attempt: Attempt;
@@ -53,6 +55,7 @@ export class Journal {
     const { generation, submit_revision } = this.page;
     this.#attempt = attempt;
     this.isFull = false;
+    this.overdraft = new Overdraft();
     await this.read();
     return generation === this.page.generation && [0, this.page.submit_revision].includes(submit_revision);
   }
@@ -148,6 +151,8 @@ export class Journal {
       return this.#recover(batch, error);
     }
     this.isFull = response.held_back === "tenant_bytes";
+    const hasPaid = batch.some((record) => Object.values(record.cost ?? {}).some(Boolean));
+    this.overdraft.onRecorded(response.held_back === "budget", hasPaid);
     // Build the new rows locally to save a request. Read them from the cluster instead if anything else may have changed.
     const isKnown = batch.every((record) => record.status === "begun" || "value" in record);
     if (!isKnown || response.replayed || response.last_number !== page.last_number + batch.length) return this.read();

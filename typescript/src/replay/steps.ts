@@ -49,13 +49,10 @@ export interface EffectOptions<T> extends WorkOptions {
 class NoBudget extends Error {}
 
 /** Starts a call's work. It never throws. */
-export async function startWork(
-  run: Run,
-  call: Call,
-  work: StepFunction<unknown>,
-  options: StepOptions & EffectOptions<unknown>,
-) {
+export async function startWork(run: Run, call: Call, work: StepFunction<unknown>, given: StepOptions & EffectOptions<unknown>) {
   const { attempt, journal } = run;
+  if (attempt.isCancelled) journal.overdraft.allowSaving();
+  const options = journal.overdraft.stopsSteps ? { ...given, estimate: given.estimate ?? {} } : given;
   const { entry } = call;
   const controller = new AbortController();
   call.controller = controller;
@@ -277,6 +274,7 @@ async function reserve(
       response = await attempt.request("POST", "/steps/begin", body, { wait_ms: QUOTA_WAIT_MS });
     } catch (error) {
       if (error instanceof ProblemError && error.code === "stale_epoch") attempt.stop(error);
+      if (error instanceof ProblemError && error.code === "budget_exhausted") journal.overdraft.allowSaving();
       throw error instanceof ProblemError ? refusal(error.code, error.problem.detail) : error;
     }
     if (response.replayed) throw alreadyRecorded(call);

@@ -21,6 +21,7 @@ from taskquorum.agent.exceptions import Cancelled, LeaseLost, Suspended, TaskFai
 from taskquorum.agent.replay import effect_threads, values
 from taskquorum.agent.replay.branches import Branch, running_step
 from taskquorum.agent.replay.call import (
+    DRAWN_VALUES,
     Activity,
     CallCounts,
     DurableCall,
@@ -44,6 +45,7 @@ from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.callers import Caller, ThreadCaller, is_async, spawn
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
+from taskquorum.agent.step_inputs.request_digests import is_bookkeeping
 from taskquorum.common.json_values import decode
 from taskquorum.common.protocol import STEPS_MAX
 
@@ -198,6 +200,10 @@ class Execution:
         failed = 0
         refused = 0
         is_cleanup = self._state.is_cancelled
+        if is_cleanup:
+            ledger.journal.overdraft.allow_saving()
+        if ledger.journal.overdraft.stops_steps and work.estimate is None and _may_spend(call, work):
+            work = call.work = work._replace(estimate={})
         before = self._changes.before_run(call)
         if call.watched:
             self._watching.begin(call)
@@ -475,6 +481,12 @@ class Execution:
     def _end_holding_back(self, call: DurableCall, since: float) -> None:
         call.activity = Activity.NONE
         call.count_in_notes("waited_ms", int((self._ledger.loop.time() - since) * 1000))
+
+
+def _may_spend(call: DurableCall, work: Work) -> bool:
+    """Returns False for the SDK's own steps, and for those of a `verify` function."""
+    is_in_verify = call.outer is not None and call.outer.kind == "effect" and not call.outer.has_started
+    return not (is_in_verify or call.name in DRAWN_VALUES or is_bookkeeping(work.function))
 
 
 def _is_worth_retry(error: Exception, work: Work) -> bool:

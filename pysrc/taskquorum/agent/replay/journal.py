@@ -23,6 +23,7 @@ import orjson
 from taskquorum.agent.exceptions import BudgetExhausted, Cancelled, LeaseLost, TaskFailed
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.host import Holding, Requests
+from taskquorum.agent.replay.overdraft import Overdraft
 from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.runtime.callers import EngineFuture, spawn
 from taskquorum.agent.runtime.memory_waits import resume_time_us
@@ -99,6 +100,7 @@ class Journal:
         """
         self.history = History()
         self.is_tenant_full = False
+        self.overdraft = Overdraft()
         self.announced = 0
         """The number of the newest row, if the cluster has announced it since the last `refresh`."""
         self.on_error: Callable[[Exception], None] = lambda error: None
@@ -221,6 +223,8 @@ class Journal:
         try:
             return await self._post("/begin", fields, {"wait_ms": str(wait_ms)})
         except ProblemError as error:
+            if error.code == "budget_exhausted":
+                self.overdraft.allow_saving()
             raise for_function(error) from error
 
     async def forget(self, checkpoint: bytes, notes: TaskNotes) -> None:
@@ -405,6 +409,9 @@ class Journal:
         history = self.history
         rows = 0
         self.is_tenant_full = response.get("held_back") == "tenant_bytes"
+        if (is_overdrawn := response.get("held_back") == "budget") != self.overdraft.stops_steps and not batch.are_children:
+            has_paid = any(any(write.wire.get("cost", {}).values()) for write in batch.writes)
+            self.overdraft.on_recorded(is_overdrawn=is_overdrawn, has_paid=has_paid)
         if response["replayed"] or batch.is_graph:  # The cluster may have recorded a refusal of the graph instead.
             return None
         # `batch.reads` has the revisions of the shared-state keys that the task has read. The cluster stores them in the batch's

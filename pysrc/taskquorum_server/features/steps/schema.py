@@ -258,6 +258,8 @@ class StepsChanged(Struct):
     held_back: Literal["quota", "budget", "tenant_bytes"] | None
     """Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`.
 
+    After a record, `budget` means that a budget is overdrawn. Begin the next step even if it has no estimate.
+
     After a record, `tenant_bytes` means that the tenant has no room for further steps, so do not start any.
     """
     wait_ms: int

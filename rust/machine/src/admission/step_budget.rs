@@ -127,6 +127,21 @@ impl StateContext<'_> {
         }
     }
 
+    /// Returns whether the task must call `BeginStep` even for a step without an estimate, because a budget is overdrawn. A task
+    /// that cleans up or may resume over its budget is told only when it has paid for something again.
+    pub(crate) fn must_stop_spending(&self, row: &TaskRow, has_paid: bool) -> ApplyResult<bool> {
+        let is_excused = !has_paid && (row.cancel_requested || row.resume_over_budget);
+        if is_excused || !self.reports_overdrafts() {
+            return Ok(false);
+        }
+        for id in row.reservation.iter().flat_map(|deposit| &deposit.budgets) {
+            if self.budget(&row.tenant, id)?.is_some_and(|budget| budget.units.iter().any(|unit| unit.spent > unit.limit)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Reserves a step's estimate after [`StateContext::has_room_for_step`] succeeded. Returns `None` if the task has no budget.
     pub(crate) fn reserve_for_step(&mut self, row: &mut TaskRow, estimate: &[Amount]) -> ApplyResult<Option<Reservation>> {
         let Some(budgets) = self.draw_on_deposit(row, estimate, &[], &[])? else { return Ok(None) };

@@ -63,12 +63,16 @@ const FLEET_VERSION: u32 = 14;
 ///
 /// A rollback keeps only the answers that name what they approve, and a retry discards a checkpoint that no longer applies. The
 /// doubts about a dropped child last until it is claimed, those about a failed graph keep their keys, and a step's notes can hold
-/// the changes to its inputs.
+/// the changes to its inputs. Claims are protected by default, and the outcome of a record reports an overdrawn budget.
 const SAFE_DEFAULTS_VERSION: u32 = codec::SAFE_DEFAULTS_VERSION;
 
 impl Machine {
     pub(crate) fn knows_protected_claims(&self) -> bool {
         self.meta.machine_version >= FLEET_VERSION
+    }
+
+    pub(crate) fn protects_by_default(&self) -> bool {
+        self.meta.machine_version >= SAFE_DEFAULTS_VERSION
     }
 
     pub(crate) fn tracks_conversation_changes(&self) -> bool {
@@ -160,6 +164,10 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn keeps_exact_doubts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn reports_overdrafts(&self) -> bool {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 

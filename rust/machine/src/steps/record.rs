@@ -226,7 +226,14 @@ impl ApplyContext<'_> {
             }
         }
         let (row, state) = self.task_and_state(id)?;
-        let held_back = if state.check_tenant_steps(&row.tenant, 0).is_ok() { HeldBack::Not } else { HeldBack::TenantBytes };
+        let has_paid = command.steps.iter().flat_map(|record| &record.cost).any(|unit| unit.amount > 0);
+        let held_back = if state.check_tenant_steps(&row.tenant, 0).is_err() {
+            HeldBack::TenantBytes
+        } else if state.must_stop_spending(row, has_paid)? {
+            HeldBack::Budget
+        } else {
+            HeldBack::Not
+        };
         self.answer_steps(id, replayed, StepOutcome { held_back: held_back.into(), ..StepOutcome::default() })
     }
 
