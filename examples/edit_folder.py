@@ -2,7 +2,7 @@
 
 An edit reads a file, pauses and writes the file back, so two concurrent edits would overwrite each other. Each task therefore
 declares the files that it writes, and the cluster never runs two tasks that write the same file together. The task that writes
-`notes:*` claims all files, so it runs alone. With `protect_claims`, a task also keeps its files while it waits for a retry.
+`notes:*` claims all files, so it runs alone. A task also keeps its files while it waits for a retry.
 
 Start a cluster with `taskquorum dev`, then run `python examples/edit_folder.py http://127.0.0.1:8080 /tmp/notes`.
 """
@@ -41,12 +41,12 @@ async def main(server: str, folder: Path) -> None:
     for file in FILES:
         (folder / file).write_text("")
     edits = [
-        Task("edit", {"files": [file], "line": f"edit {number}"}, writes=[f"notes:{file}"], protect_claims=True)
+        Task("edit", {"files": [file], "line": f"edit {number}"}, writes=[f"notes:{file}"])
         for number in range(EDITS)
         for file in FILES
     ]
     edits.insert(
-        EDITS, Task("edit", {"files": list(FILES), "line": "a heading for all"}, writes=["notes:*"], protect_claims=True)
+        EDITS, Task("edit", {"files": list(FILES), "line": "a heading for all"}, writes=["notes:*"])
     )
     stop = asyncio.Event()
     async with AsyncClient(server) as client, asyncio.TaskGroup() as agents:

@@ -1233,7 +1233,7 @@ class Versions(TypedDict):
     is_complete: bool
 
 class Warned(TypedDict):
-    code: Literal["deadline_missed", "no_agent", "shell_pattern"]
+    code: Literal["deadline_missed", "no_agent"]
     field: str
     detail: str
 

@@ -236,7 +236,7 @@ MEANINGS: Final = {
         "The attempt no longer holds the task, because the task has finished or has another attempt. Stop working on it. If "
         "you were answering a question, read the task again."
     ),
-    "shell_pattern": "A claim has `**/` or braces, which do not work as in a shell. This is only a warning, even with `strict`.",
+
     "stale_read": "The state changed while the request was being processed. Read it again, then retry.",
     "stale_token": "The lock has expired or has another holder. Stop using the protected resource, and acquire the lock again.",
     "starting": "The node or its scheduler is still starting. Retry in a few seconds.",
@@ -548,8 +548,8 @@ WARNINGS: Final = {
         "and [update the key](../guides/conflicts.md#updating-a-key) under the claim `state/KEY`."
     ),
     "claim_lost": (
-        "The task resumed after another task had used one of its claims, and may have overwritten that work. Submit such tasks "
-        "with [`protect_claims=True`](../guides/conflicts.md#protecting-claims)."
+        "The task resumed after another task had used one of its claims, and may have overwritten that work. It had opted out of "
+        "[protection](../guides/conflicts.md#protecting-claims), or was retried or forked from a step."
     ),
     "key_busy": "The task keeps running again, because a key that it reads changes often. Read it later, or accept old values.",
     "answer_too_late": "An answer arrived after the time limit, and was not used. `deadline=` rejects such answers.",

@@ -1300,7 +1300,7 @@ export interface components {
         StepsChanged: {
             /** @description True if a step in the request had already been recorded. Read the stored step to get its outcome. */
             replayed: boolean;
-            /** @description Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`. After a record, `tenant_bytes` means that the tenant has no room for further steps, so do not start any. */
+            /** @description Why the step cannot start yet. For `quota`, retry after `wait_ms`. For `budget`, suspend the task with `needs`. After a record, `budget` means that a budget is overdrawn. Begin the next step even if it has no estimate. After a record, `tenant_bytes` means that the tenant has no room for further steps, so do not start any. */
             held_back: ("budget" | "quota" | "tenant_bytes") | null;
             wait_ms: number;
             calls_ended: number;
@@ -1711,7 +1711,7 @@ export interface components {
          */
         Warned: {
             /** @enum {string} */
-            code: "deadline_missed" | "no_agent" | "shell_pattern";
+            code: "deadline_missed" | "no_agent";
             field: string;
             detail: string;
         };

@@ -263,8 +263,8 @@ class Task:
     resume_over_budget: bool = False
     """Whether a task that has steps resumes if its budget is exhausted by then. Its function can then catch the next refusal."""
     protect_claims: bool | None = None
-    """Whether the task keeps its `reads` and `writes` from its start to its end, also through retries. By default, the cluster's
-    settings decide (docs/guides/conflicts.md).
+    """Whether the task keeps its `reads` and `writes` from its start to its end, also through retries. By default, it does once
+    it has steps or a checkpoint, unless the cluster's settings say otherwise (docs/guides/conflicts.md).
     """
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:

@@ -41,6 +41,7 @@ pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, MACHINE_VERS
 pub use crate::dispatch::load::LoadPath;
 pub use crate::dispatch::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
 pub use admission::key_places::{KeyPlaces, KeyUser};
+pub use admission::protected_claims::WAITS_FOR_PROTECTION;
 pub use agents::agent::{AgentState, tasks_at_once};
 pub use agents::devices::devices_by_resource;
 pub use cluster::document::Documents;

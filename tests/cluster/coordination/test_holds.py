@@ -118,7 +118,7 @@ async def test_descendants_take_turns_using_their_parents_hold(shared: Cluster, 
 
 
 @pytest.mark.parametrize("kinds", [("claim", "claim"), ("key", "key"), ("claim", "key")])
-async def test_parents_whose_children_need_each_others_holds_finish_with_a_warning(
+async def test_parents_whose_children_need_each_others_holds_finish_without_a_stale_claim(
     shared: Cluster, kinds: tuple[str, str]
 ) -> None:
     both_run = asyncio.Barrier(2)
@@ -130,9 +130,9 @@ async def test_parents_whose_children_need_each_others_holds_finish_with_a_warni
     async with fleet_of(shared, parent, echo) as fleet:
         left, right = terms(kinds[0], fleet.prefix + "left"), terms(kinds[1], fleet.prefix + "right")
         states = await asyncio.gather(fleet.run("parent", right, **left), fleet.run("parent", left, **right))
-    assert [state.result for state in states] == ["done", "done"]
-    [warned] = [state for state in states if state.warnings]
-    assert warning_codes(warned) == (["hold_released", "claim_lost"] if "writes" in warned.raw else ["hold_released"])
+    other, warned = sorted(states, key=lambda state: bool(state.warnings))
+    assert (other.result, other.warnings, warning_codes(warned)) == ("done", [], ["hold_released"])
+    assert warned.error["code"] == "claim_lost" if "writes" in warned.raw else warned.result == "done"
 
 
 async def test_tasks_with_a_key_and_a_full_quota_stay_mutually_exclusive(shared: Cluster) -> None:

@@ -5,7 +5,6 @@ from collections import Counter
 
 import pytest
 
-from taskquorum import InvalidError
 from tests.support.fleet import fleet_of, sibling
 from tests.support.waiting import TIMEOUT_S
 
@@ -49,20 +48,45 @@ URGENT = {"priority": 9, "conflict_policy": "priority"}
 async def test_an_overtaken_task_completes_with_a_warning_that_names_the_writer(shared, rival):
     editor = Editor()
     async with fleet_of(shared, editor.edit, strict_replay=True) as fleet:
-        first, second = await editor.race(fleet, rival)
+        first, second = await editor.race(fleet, rival, protect_claims=False)
         newest = (await fleet.client.conflicts(task=first.id)).items[0]
     [message] = [warning["message"] for warning in first.warnings if warning["code"] == "claim_lost"]
-    assert first.succeeded and all(part in message for part in (fleet.prefix, second.id, "protect_claims=True"))
+    assert first.succeeded and all(part in message for part in (fleet.prefix, second.id, "protect_claims=False"))
     assert newest["found"] == f"task {second.id} has used it since"
 
 
-async def test_a_task_that_holds_nothing_while_it_waits_gets_no_warning(shared):
+async def test_a_task_that_holds_nothing_while_it_waits_keeps_its_claims_through_a_retry(shared):
     editor = Editor()
     async with fleet_of(shared, editor.edit) as fleet:
         first, _ = await editor.race(fleet, hold_while_waiting=False)
-        with pytest.raises(InvalidError, match="Remove one of the two"):
-            await fleet.run("edit", writes=["doc"], hold_while_waiting=False, protect_claims=True)
-    assert first.succeeded and first.warnings == []
+    assert editor.lines == ["one", "two"] and first.warnings == []
+
+
+async def test_a_concurrency_key_with_the_limit_one_loses_no_edit(shared):
+    editor = Editor()
+    async with fleet_of(shared, editor.edit) as fleet:
+        tasks = [fleet.task("edit", line, concurrency={"key": fleet.prefix, "max": 1}) for line in ("one", "two")]
+        first = await fleet.client.submit(tasks[0])
+        await asyncio.wait_for(editor.has_begun.wait(), TIMEOUT_S)
+        second = await fleet.client.submit(tasks[1])
+        editor.has_rival.set()
+        assert all([(await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).succeeded for task in (first, second)])
+    assert editor.lines == ["one", "two"]
+
+
+async def test_explain_says_that_an_urgent_rival_waits_because_of_protection(shared):
+    async def work(ctx, data):
+        await ctx.step("read", int)
+        await ctx.ask("Go on?")
+
+    async with fleet_of(shared, work) as fleet:
+        holder = await fleet.client.submit(fleet.task("work", writes=[fleet.prefix]))
+        await fleet.reaches(holder.id, "input_required")
+        rival = await fleet.client.submit(fleet.task("work", writes=[fleet.prefix], **URGENT))
+        why = (await fleet.client.explain(rival.id))["why"]
+    assert (
+        why == f"it is held back: waits for task {holder.id}, which writes {fleet.prefix} and protects its claims until it ends"
+    )
 
 
 @pytest.mark.parametrize(
@@ -71,17 +95,17 @@ async def test_a_task_that_holds_nothing_while_it_waits_gets_no_warning(shared):
 )
 async def test_protected_claims_lose_no_edit(shared, rival, idempotent, lines):
     editor = Editor()
-    async with fleet_of(shared, editor.edit, strict_replay=True) as fleet:
-        first, _ = await editor.race(fleet, rival, protect_claims=True, idempotent=idempotent)
+    async with fleet_of(shared, editor.edit) as fleet:
+        first, _ = await editor.race(fleet, rival, idempotent=idempotent)
     assert editor.lines == lines and first.warnings == []
 
 
-@pytest.mark.parametrize(("own", "lines"), [(None, ["one", "two"]), (False, ["one"])])
+@pytest.mark.parametrize(("own", "lines"), [(True, ["one", "two"]), (None, ["one"])])
 @pytest.mark.parametrize(("setting", "name"), [("protected_keys", "*"), ("protected_task_types", "edit")])
-async def test_the_settings_protect_a_task_without_its_own_option(shared, setting, name, own, lines):
+async def test_the_settings_exempt_a_task_without_its_own_option(shared, setting, name, own, lines):
     editor = Editor()
     async with fleet_of(shared, editor.edit) as fleet:
-        assert shared.leader().call("PUT", "/settings", {"conflicts": {setting: {fleet.prefix + name: True}}}).status < 300
+        assert shared.leader().call("PUT", "/settings", {"conflicts": {setting: {fleet.prefix + name: False}}}).status < 300
         await editor.race(fleet, protect_claims=own)
     assert editor.lines == lines
 
@@ -125,19 +149,27 @@ async def test_a_parent_does_not_overtake_its_own_child(shared):
     assert [(state.status, state.warnings) for state in states] == [("completed", [])] * 2
 
 
-@pytest.mark.parametrize("strict", ["true", "false"])
-@pytest.mark.parametrize("base", ["", "/tasks/0"])
-async def test_a_shell_pattern_is_accepted_with_a_warning(shared, strict, base):
+@pytest.mark.parametrize(
+    ("pattern", "name", "is_covered"),
+    [
+        ("src/**/*.py", "src/a.py", True),
+        ("src/**/a.py", "src/deep/a.py", True),
+        ("a.{c,h}", "a.h", True),
+        ("a.{c,h}", "a.o", False),
+        ("{src,doc{s,}}/*", "docs/a", True),
+        ("part{1..9}", "part7", True),
+        ("x" + "{a,b}" * 40, "x" + "ab" * 20, True),
+    ],
+)
+async def test_a_shell_pattern_claims_what_a_shell_would_match(shared, pattern, name, is_covered):
     async def work(ctx, data):
         return None
 
     async with fleet_of(shared, work) as fleet:
-        await fleet.run("work")
-        task = {"task_type": f"{fleet.prefix}work", "reads": ["src/**/*.py"], "writes": ["src/*", "a.{c,h}"]}
-        body = {"tasks": [task]} if base else task
-        answer = await fleet.client.link.call("POST", "/tasks/distributed", json=body, params={"strict": strict})
-    found = [(warning["code"], warning["field"]) for warning in answer.body["warnings"]]
-    assert found == [("shell_pattern", f"{base}/reads/0"), ("shell_pattern", f"{base}/writes/1")]
+        holder = await fleet.client.submit(fleet.task("nobody runs this", writes=[fleet.prefix + pattern]))
+        rival = await fleet.run("work", writes=[fleet.prefix + name], conflict_policy="reject")
+        await fleet.client.cancel(holder.id)
+    assert rival.succeeded is not is_covered
 
 
 async def test_a_narrow_exception_does_not_unprotect_a_wide_claim(shared):

@@ -18,7 +18,7 @@ from taskquorum_server.http.problem_answers import Problem, TaskStatus
 class Warned(Struct):
     """A warning about a likely problem with a submit. `field` is a JSON pointer into the request body."""
 
-    code: Literal["no_agent", "deadline_missed", "shell_pattern"]
+    code: Literal["no_agent", "deadline_missed"]
     field: str
     detail: str
 

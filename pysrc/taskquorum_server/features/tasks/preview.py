@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import UTC, datetime
-from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 from taskquorum.common.money import MONEY
 from taskquorum_server._native import StateReader
-from taskquorum_server.features.conflicts import shell_patterns
 from taskquorum_server.features.tasks import estimates
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.graphs import Fault, Graph, refuse, single_task_graph
@@ -17,13 +14,11 @@ from taskquorum_server.features.tasks.known_types import TaskTypes
 from taskquorum_server.features.tasks.normalize import Submit
 from taskquorum_server.features.tasks.planning_context import NodeContext
 
-PATTERN_WARNINGS_MAX: Final = 8
-
 
 def find_warnings(history: Estimates, item: Submit, strict: bool | None) -> list[dict[str, Any]]:
     """Returns warnings about a submit, or raises them as InvalidError in strict mode, which is the default for generated graphs.
 
-    Outside strict mode, a single task's deadline is left to the scheduler. A warning about a pattern is never raised.
+    Outside strict mode, a single task's deadline is left to the scheduler.
     """
     if item.graph is not None or strict:
         return _forecast(history, item, strict)[0]
@@ -31,8 +26,6 @@ def find_warnings(history: Estimates, item: Submit, strict: bool | None) -> list
     found = []
     if history.without_agent(item.tenant, [item.task]):
         found.append(estimates.no_agent(item.task, item.base, history.task_types(item.tenant)))
-    if item.task.reads or item.task.writes:
-        found.extend(islice(shell_patterns.warnings(item.task, item.base), PATTERN_WARNINGS_MAX))
     return [fault.shown() for fault in found]
 
 
@@ -69,11 +62,4 @@ def _forecast(
     found = estimates.warnings(graph, forecasts, plan, now, item.deadline, types)
     if item.generated if strict is None else strict:
         refuse(found)
-    found.extend(islice(_pattern_warnings(graph), PATTERN_WARNINGS_MAX))
     return [fault.shown() for fault in found], graph, forecasts, plan
-
-
-def _pattern_warnings(graph: Graph) -> Iterator[Fault]:
-    for position, task in enumerate(graph.tasks):
-        if task.reads or task.writes:
-            yield from shell_patterns.warnings(task, graph.pointer(position))

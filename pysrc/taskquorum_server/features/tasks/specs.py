@@ -13,6 +13,7 @@ from taskquorum.common.money import MONEY
 from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.features.conflicts.schema import check_patterns
+from taskquorum_server.features.conflicts.shell_patterns import widened
 from taskquorum_server.features.tasks.schema import CapabilityNeed, Requirements, RetryPolicy, TaskSubmit
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.units import basis_points, wall_us
@@ -114,20 +115,18 @@ def cost_limits(max_cost: int | Mapping[str, int] | UnsetType) -> Mapping[str, i
     return {MONEY: max_cost} if isinstance(max_cost, int) else max_cost
 
 
+def _claims(patterns: Sequence[str], at: str) -> Sequence[str]:
+    return patterns and check_patterns(widened(check_patterns(patterns, at)), at)
+
+
 def _sharing(task: TaskSubmit, base: str) -> cmd.Sharing | None:
     is_plain = task.conflict_policy is task.budget is task.max_cost is task.quotas is task.negotiate is UNSET
     if is_plain and task.protect_claims is UNSET and not (task.reads or task.writes):
         return None
-    reads, writes = (check_patterns(getattr(task, name), f"{base}/{name}") for name in ("reads", "writes"))
+    reads, writes = (_claims(getattr(task, name), f"{base}/{name}") for name in ("reads", "writes"))
     shared = cmd.Sharing(reads=reads, writes=writes, max_cost=cost_limits(task.max_cost))
     if task.conflict_policy is not UNSET:
         shared.rule = task.conflict_policy
-    if task.protect_claims is True and not task.hold_while_waiting:
-        raise InvalidError(
-            "protect_claims keeps a task's claims until it ends, but hold_while_waiting=false releases them at each wait. Remove "
-            "one of the two fields",
-            field=f"{base}/protect_claims",
-        )
     if task.protect_claims is not UNSET:
         shared.protects_claims = task.protect_claims
     if task.budget is not UNSET:

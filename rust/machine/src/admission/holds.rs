@@ -2,7 +2,7 @@
 //!
 //! From machine version 7 on, a task that is suspended keeps its resource claims and the locks that it asked to keep, and still
 //! counts toward its concurrency limit. A task can opt out of this. The claims and the concurrency key are released when the task
-//! ends, is parked, backs off after a failure, or loses a conflict. A task that protects its claims also keeps them
+//! ends, is parked, backs off after a failure, or loses a conflict. A task that protects its claims or its key also keeps them
 //! while it backs off. A task's holds never block its descendants or ancestors.
 //! [`super::hold_deadlocks`] releases holds that would block other tasks forever.
 
@@ -13,7 +13,7 @@ use codec::row::{Holding, Status, TaskRow};
 
 use crate::Signal;
 use crate::admission::hold_index::TasksByName;
-use crate::admission::protected_claims::holds_protected_claims;
+use crate::admission::protected_claims::{holds_protected_claims, protects_key, releases_at_any_time};
 use crate::admission::queue::in_play;
 use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
@@ -24,6 +24,8 @@ use crate::state::kept_lock::AttemptEnd;
 pub(crate) struct HoldEdits {
     /// The task that is about to be suspended.
     suspending: Option<TaskId>,
+    /// The tasks that this command has suspended, and that have opted out of keeping their claims meanwhile.
+    pub(super) releasing: BTreeSet<TaskId>,
     /// The task that is about to pause before it runs again, and keeps its claims meanwhile.
     pub(super) pausing: Option<TaskId>,
     /// For each concurrency key, the tasks that may have started to count toward its limit during this command. A key is tracked
@@ -104,16 +106,26 @@ impl ApplyContext<'_> {
             self.note_writer(id)?;
         }
         let pauses = self.admission.holds.pausing.take_if(|task| *task == id).is_some();
-        let runs_later = !stops && !has_returned && !to.held();
+        let releases = suspends && self.task(id)?.releases_while_waiting;
+        if releases {
+            self.admission.holds.releasing.insert(id);
+        }
+        let runs_later = !stops && !has_returned && !releases && !to.held();
         let retains_claims = runs_later && (pauses || holds_protected_claims(self.machine, self.task(id)?));
         if retains_claims {
             self.keep_claims(id)?;
+        }
+        let retains_key = runs_later && protects_key(self.machine, self.task(id)?);
+        if retains_key && attempt_ends {
+            self.keep_key(id)?;
         }
         if stops || (in_play(from) && !in_play(to) && !suspends) {
             if !retains_claims {
                 self.release_claims(id)?;
             }
-            self.release_key(id)?;
+            if !retains_key {
+                self.release_key(id)?;
+            }
         }
         let row = self.task(id)?;
         if row.holding.is_some() && (stops || to == Status::Assigned) {
@@ -127,11 +139,21 @@ impl ApplyContext<'_> {
 
     /// Makes an admitted task keep its resource claims when it leaves the queue or its agent.
     pub(super) fn keep_claims(&mut self, id: TaskId) -> ApplyResult {
-        let row = self.task(id)?;
-        if row.admitted && row.has_claims() && !row.releases_while_waiting {
+        let (row, state) = self.task_and_state(id)?;
+        if row.admitted && row.has_claims() && !releases_at_any_time(state.machine, row) {
             change_holding(row, |holding| holding.claims = true);
             self.admission.holds.has_new_wait = true;
         }
+        Ok(())
+    }
+
+    /// Makes a task whose attempt ends keep counting toward its concurrency limit.
+    fn keep_key(&mut self, id: TaskId) -> ApplyResult {
+        let row = self.task(id)?;
+        let Some((key, _)) = concurrency_of(row) else { return Ok(()) };
+        change_holding(row, |holding| holding.key = true);
+        self.admission.holds.has_new_wait = true;
+        self.admission.holds.key_users.entry(key).or_default().insert(id);
         Ok(())
     }
 

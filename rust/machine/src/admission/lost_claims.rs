@@ -16,7 +16,7 @@ use crate::admission::claims;
 use crate::admission::conflict_record::party;
 use crate::admission::hold_index::Tenures;
 use crate::admission::holds::keeps_claims;
-use crate::admission::protected_claims::protects_claims;
+use crate::admission::protected_claims::{has_recorded_work, protects_claims, releases_at_any_time};
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::LOST_CLAIMS_MAX;
 use crate::core::machine::Machine;
@@ -30,9 +30,8 @@ const CLAIM_LOST: &str = "claim_lost";
 impl Entity for LostClaimsRow {}
 
 /// Returns whether the task has recorded work that is valid only while nobody else writes its claims.
-fn rests_on_claims(row: &TaskRow) -> bool {
-    let has_steps = row.steps.as_ref().is_some_and(|steps| steps.count > 0 && steps.last_number > steps.restarted_after);
-    (has_steps || row.has_checkpoint) && row.has_claims() && !row.releases_while_waiting
+fn rests_on_claims(machine: &Machine, row: &TaskRow) -> bool {
+    has_recorded_work(row) && row.has_claims() && !releases_at_any_time(machine, row)
 }
 
 fn patterns_of(row: &TaskRow) -> impl Iterator<Item = &String> {
@@ -62,10 +61,11 @@ impl Overtaking {
 impl ApplyContext<'_> {
     /// Starts to watch the claims of a task that held them until now, unless it still does.
     pub(super) fn note_lost_claims(&mut self, id: TaskId) -> ApplyResult {
+        let has_opted_out = self.admission.holds.releasing.contains(&id);
         let (row, state) = self.task_and_state(id)?;
         let has_returned = row.result_bytes > 0;
         let still_holds = row.admitted || keeps_claims(row);
-        if has_returned || still_holds || !rests_on_claims(row) || !state.tracks_lost_claims() {
+        if has_opted_out || has_returned || still_holds || !rests_on_claims(state.machine, row) || !state.tracks_lost_claims() {
             return Ok(());
         }
         let lost = LostClaimsRow {
@@ -150,6 +150,8 @@ impl ApplyContext<'_> {
             self.record_overtaking(id, &overtaking, "the task resumes with a warning", None)?;
             let remedy = if overtaking.is_accepted {
                 "Retry or fork it from the step that reads the resource, because protect_claims does not cover the steps before."
+            } else if self.machine.protects_by_default() {
+                "To prevent this, remove protect_claims=False, or the exception in the cluster's settings."
             } else {
                 "Submit such tasks with protect_claims=True."
             };
@@ -163,11 +165,13 @@ impl ApplyContext<'_> {
     /// For a task that is not admitted, returns the write that may have made its recorded work stale.
     fn overtaking_of(&mut self, id: TaskId) -> ApplyResult<Option<Overtaking>> {
         let (row, state) = self.task_and_state(id)?;
-        if !rests_on_claims(row) || keeps_claims(row) || !state.tracks_lost_claims() {
+        if !rests_on_claims(state.machine, row) || keeps_claims(row) || !state.tracks_lost_claims() {
             return Ok(None);
         }
-        let lost = state.entity::<LostClaimsRow>(&id.0).unwrap_or_default();
-        if !lost.untouched.is_empty() {
+        let lost = state.entity::<LostClaimsRow>(&id.0);
+        let may_have_released_at_wait = lost.is_none() && row.releases_while_waiting;
+        let lost = lost.unwrap_or_default();
+        if may_have_released_at_wait || !lost.untouched.is_empty() {
             return Ok(None);
         }
         let writer = TaskId::from_slice(&lost.writer_id).ok();

@@ -18,7 +18,7 @@ mod holds;
 pub(crate) mod key_places;
 mod lock_yield;
 mod lost_claims;
-mod protected_claims;
+pub(crate) mod protected_claims;
 pub(crate) mod queue;
 mod quota;
 pub(crate) mod read_conflicts;

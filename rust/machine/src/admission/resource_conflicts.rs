@@ -153,6 +153,10 @@ impl ApplyContext<'_> {
             }
         }
         if let Some(rival) = awaited.filter(|_| wins) {
+            let is_protected = self.machine.protects_by_default() && self.resists_displacement(rival.task())?;
+            if is_protected && row.conflict_revision == 0 {
+                self.open_record(id, rival, rule, super::protected_claims::WAITS_FOR_PROTECTION)?;
+            }
             return self.block_on(id, rival, rule);
         }
         match (wins, loser) {

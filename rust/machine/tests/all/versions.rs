@@ -417,3 +417,20 @@ fn an_old_log_keeps_a_checkpoint_that_a_retry_has_outdated() {
         assert_eq!(last_output(15, &lines), "> none\n");
     }
 }
+
+#[test]
+fn an_old_log_protects_neither_claims_nor_a_key_by_default() {
+    let backoff = "assign t a | record t ; read completed result=1 | fail t | assign u a";
+    for options in ["writes=doc", "writes=doc releases", "limit=k:1"] {
+        let lines = format!("agent a | submit t {options} | submit u {options} | {backoff}");
+        assert!(last_output(14, &lines).contains("u assigned"), "{options}");
+        assert!(!last_output(15, &lines).contains("u assigned"), "{options}");
+    }
+}
+
+#[test]
+fn a_task_that_releases_its_claims_at_a_wait_resumes_after_another_writer() {
+    let lines = "agent a | submit t writes=doc releases | submit u writes=doc | assign t a | record t ; go asked | await t \
+                 | assign u a | complete u | answer t 1 true | assign t a";
+    assert!(last_output(15, lines).contains("t assigned"));
+}

@@ -29,7 +29,9 @@ pub fn check(cluster: &Cluster) {
     for (id, row) in cluster.rows.tasks() {
         let Some(holding) = &row.holding else { continue };
         assert!(will_run_again(&row), "{id} is {} and has {holding:?}", row.status().name());
-        assert!(!(row.releases_while_waiting && (holding.claims || holding.key)), "{id} has opted out of holding");
+        let is_suspended = matches!(row.status(), Status::Waiting | Status::InputRequired);
+        let has_opted_out = row.releases_while_waiting && is_suspended;
+        assert!(!(has_opted_out && (holding.claims || holding.key)), "{id} has opted out of holding");
     }
 }
 

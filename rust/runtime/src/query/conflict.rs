@@ -177,7 +177,16 @@ pub(super) fn waits_for(rows: &dyn StateRead, task: &row::TaskRow) -> Result<Opt
     let waits = if other.held_back().name().is_empty() { "" } else { ", and is itself waiting" };
     let is_suspended = !other.admitted && other.holding.as_ref().is_some_and(|holding| holding.claims);
     let detail = format!("waits for task {}, which {does} {resource}", task.held_back_by);
-    let keeps = if is_suspended { " and keeps its claims while it is suspended" } else { "" };
+    let has_awaited = other.steps.as_ref().is_none_or(|steps| other.epoch == steps.awaited_epoch + 1);
+    let backs_off = is_suspended && other.status() == row::Status::Delayed && !has_awaited;
+    let record = record(rows, &task.tenant, task.conflict_revision, task.conflict_position)?;
+    let keeps = if backs_off || record.is_some_and(|record| record.why == machine::WAITS_FOR_PROTECTION) {
+        " and protects its claims until it ends"
+    } else if is_suspended {
+        " and keeps its claims while it is suspended"
+    } else {
+        ""
+    };
     object.text("detail", &format!("{}{keeps}", detail.trim_end()));
     object.text("task_id", &task.held_back_by);
     object.text("status", &format!("{}{waits}", other.status().name()));
