@@ -45,9 +45,7 @@ async def main(server: str, folder: Path) -> None:
         for number in range(EDITS)
         for file in FILES
     ]
-    edits.insert(
-        EDITS, Task("edit", {"files": list(FILES), "line": "a heading for all"}, writes=["notes:*"])
-    )
+    edits.insert(EDITS, Task("edit", {"files": list(FILES), "line": "a heading for all"}, writes=["notes:*"]))
     stop = asyncio.Event()
     async with AsyncClient(server) as client, asyncio.TaskGroup() as agents:
         for name in ("editor-1", "editor-2"):

@@ -236,7 +236,6 @@ MEANINGS: Final = {
         "The attempt no longer holds the task, because the task has finished or has another attempt. Stop working on it. If "
         "you were answering a question, read the task again."
     ),
-
     "stale_read": "The state changed while the request was being processed. Read it again, then retry.",
     "stale_token": "The lock has expired or has another holder. Stop using the protected resource, and acquire the lock again.",
     "starting": "The node or its scheduler is still starting. Retry in a few seconds.",
