@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from taskquorum import Retry
+from taskquorum import Retry, TaskFailed
 from tests.support.replaying import HOUR, assert_failed, assert_warned, flaky, result_of
 
 pytestmark = pytest.mark.cluster
@@ -81,6 +81,24 @@ def test_a_step_in_finally_after_a_transient_error(site, remedy):
         site.client.retry(task.id)
         task = site.finish(task.id)
     assert result_of(task) == "ok"
+
+
+@pytest.mark.parametrize("from_step", [None, 1])
+def test_an_effect_that_has_refused_its_arguments_runs_with_corrected_data(site, from_step):
+    paid = []
+
+    def charge(amount):
+        if amount < 0:
+            raise TaskFailed("negative", retryable=False)
+        paid.append(amount)
+
+    async def work(ctx, data):
+        await ctx.effect("charge", charge, await ctx.step("price", int, data))
+        await ctx.sleep(HOUR)
+
+    task = site.run(work, -5)
+    site.client.retry(task.id, data=5, from_step=from_step)
+    assert result_of(site.finish(task.id)) is None and paid == [5]
 
 
 def test_taking_the_time_in_finally_does_not_make_an_error_final(site):

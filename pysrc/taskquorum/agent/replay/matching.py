@@ -389,6 +389,10 @@ class Matcher:
                 return None
         if call.kind != "effect" and (call.has_match or self._has_other_data(entry)):
             return None
+        # An effect has refused its arguments, and an operator has since changed what they came from.
+        is_corrected = entry.notes.get("failure") == "known" and (entry.is_rewound or self._has_other_data(entry))
+        if is_corrected and not entry.has_outcome and entry.id not in self.enclosing:
+            return None
         if "gist" in entry.notes and entry.notes["gist"] == call.extra_notes.get("gist"):
             return Match(entry, is_by_gist=True)
         if call.kind == "question":

@@ -104,9 +104,10 @@ class Snapshot:
         return len(self._seen)
 
     def _content(self, value: Any) -> dict[Any, Any] | list[Any] | str | None:
-        if type(value) in (list, dict):
+        kind: Any = type(value)
+        if kind is list or kind is dict:
             return cast("dict[Any, Any] | list[Any]", value.copy())
-        if self._only_data and not is_data(type(value)):
+        if self._only_data and not is_data(kind):
             return None
         if (parts := parts_of(value)) is None:
             return str(value.is_set()) if type(value) in (asyncio.Event, threading.Event) else self._digests.with_state(value)
