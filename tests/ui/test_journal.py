@@ -29,7 +29,8 @@ def test_a_task_shows_its_kinds_marks_questions_and_warnings(node: Node, client:
     with serving(node, review):
         task = client.wait(client.submit(Task("review")).id, until="input_required", timeout_s=30)
     client.give_input(task.id, True, by="Dana")
-    with serving(node, review, strict_replay=False):  # A new agent must replay the task, and finds that the first step's argument has changed.
+    # A new agent must replay the task, and finds that the first step's argument has changed.
+    with serving(node, review, strict_replay=False):
         until(lambda: len(client.get(task.id).questions) == 2, "both questions are open")
         task = client.wait(task.id, until="input_required", timeout_s=30)
 
