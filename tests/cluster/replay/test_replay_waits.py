@@ -173,28 +173,33 @@ def test_a_child_that_ends_after_its_task_group_has_failed_does_not_run_again(si
     assert len(children) == 1
 
 
-def test_a_child_that_a_transient_error_has_cancelled_continues_in_the_next_attempt(site):
-    has_booked, booked, sibling = threading.Event(), [], flaky(1)
+@pytest.mark.parametrize("is_handled", [False, True])
+def test_a_siblings_error_cancels_a_child_only_if_the_function_goes_on(site, is_handled):
+    child_ids, sibling = [], flaky(1)
 
     async def child(ctx, data):
-        await ctx.effect("book", booked.append, "seat")
-        has_booked.set()
-        if ctx.attempt == 1:
-            await asyncio.Event().wait()
-        return "booked"
+        child_ids.append(ctx.task_id)
+        return await ctx.wait_for_signal("booked")
 
-    def after_the_booking():
-        assert has_booked.wait(TIMEOUT_S)
+    def after_the_start():
+        until(lambda: child_ids, "the child has started")
         return sibling()
 
     async def work(ctx, data):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(ctx.step("sibling", after_the_booking))
-            called = group.create_task(ctx.call(site.task(child)))
-        return called.result()
+        with contextlib.suppress(ExceptionGroup) if is_handled else contextlib.nullcontext():
+            async with asyncio.TaskGroup() as group:
+                group.create_task(ctx.step("sibling", after_the_start))
+                called = group.create_task(ctx.call(site.task(child)))
+        return await ctx.wait_for_signal("booked") if is_handled else called.result()
 
     site.serve(work, child)
-    assert (result_of(site.run(work)), booked) == ("booked", ["seat"])
+    task_id = site.submit(work)
+    until(lambda: sibling.calls == 2 - is_handled, "the sibling has run")
+    if is_handled:
+        site.reach(child_ids[0], "cancelled")
+    site.client.signal("booked", "seat", task_id=task_id if is_handled else child_ids[0])
+    assert result_of(site.finish(task_id)) == "seat"
+    assert site.client.get(child_ids[0]).succeeded is not is_handled
 
 
 def test_a_child_that_has_timed_out_does_not_book_beside_its_replacement(site):

@@ -26,6 +26,8 @@ from taskquorum.agent.runtime.callers import EngineFuture
 class _Engine(Protocol):
     """The methods of `Replay` that this part may call."""
 
+    follows_error: bool
+
     def create(self, call: DurableCall) -> None: ...
     def match_loosely(
         self, calls: Iterable[DurableCall], allowed: Callable[[Entry], bool], *, only_one: bool = False
@@ -49,6 +51,16 @@ class Cancellations:
         self._warnings = warnings
         self.unwinding: dict[DurableCall, None] = {}
         """The cancelled steps whose functions are still cleaning up."""
+        self.after_error: list[dict[str, object]] = []
+        """The records that would cancel children because of an error, and that wait for `confirm`."""
+
+    def confirm(self) -> None:
+        """Cancels those children, because the function has gone on.
+
+        If the error fails the attempt instead, as in a `TaskGroup`, they keep running and the next attempt gets their results.
+        """
+        while self.after_error:
+            self._engine.write_first(self.after_error.pop(0))
 
     def is_ignored(self, waiter: Waiter) -> bool:
         """Returns whether a replay must ignore a cancellation, because the original attempt did not cancel the call."""
@@ -137,4 +149,8 @@ class Cancellations:
                 wire["notes"] = {**entry.notes, **timing} if timing["woken"] or has_timed_out else entry.notes
             if cost := call.cost_before_start():
                 wire["cost"] = cost
-            self._engine.write_first(wire | ({"cancel_child": True} if call.cancels_child else {}))
+            wire |= {"cancel_child": True} if call.cancels_child else {}
+            if call.cancels_child and entry is not None and self._engine.follows_error:
+                self.after_error.append(wire)
+            else:
+                self._engine.write_first(wire)

@@ -113,7 +113,7 @@ class Replay:
         self.wake = self.pace.wake
         self._loading: asyncio.Future[None] | None = None
         self._holds = self._barriers = 0
-        self._follows_error = False
+        self.follows_error = False
         self._lossy_errors: list[tuple[Report, str]] = []
         self.begin()
         state.branches.on_run = self.pace.on_branch_run
@@ -227,13 +227,15 @@ class Replay:
         """Registers calls that the function has started to wait for, and matches them with their records."""
         ledger = self.ledger
         self._check_may_call(calls)
+        if self.cancellations.after_error:
+            self.cancellations.confirm()
         waiter = Waiter(calls, EngineFuture(loop=self.loop))
         now_ms = self.wall_ms()
         ledger.moved_at = self.loop.time()
         for call in calls:
             call.waiter = waiter
             call.called_after = ledger.delivered
-            call.follows_error = self._follows_error
+            call.follows_error = self.follows_error
             call.sequence = ledger.sequence = ledger.sequence + 1
             if call.is_resumed:
                 call.called_after = max(call.called_after, ledger.matcher.checkpoint_order)
@@ -497,7 +499,7 @@ class Replay:
         if entry.error is not None:
             ledger.outcomes.append(outcome)
             self._complete_error(outcome, entry)
-        self._follows_error = entry.error is not None
+        self.follows_error = entry.error is not None
         self.pace.is_woken = self.pace.has_expired = self.state.has_done_io = False
         return self._complete(call, outcome)
 
@@ -600,6 +602,8 @@ class Replay:
 
         Returns 0 if the task function was woken, the seconds until this should be called again, or None if no timer is needed.
         """
+        if self.cancellations.after_error and self.ledger.life is Life.ACTIVE and not self.cancellations.unwinding:
+            self.cancellations.confirm()
         pause_s = self._advance_function()
         is_idle = pause_s is None and not self._holds and not self.journal.is_busy and self.ledger.ending is None
         return self.mode.on_idle() if is_idle else pause_s

@@ -111,6 +111,8 @@ async def _finish(state: AttemptState, replay: Replay, error: BaseException | No
     """Waits for running steps and journal writes. If the SDK stopped the attempt, raises that cause instead of `error`."""
     is_interrupted = bool(state.hold.lost_reason) or isinstance(error, LeaseLost | KeyboardInterrupt)
     is_interrupted |= isinstance(error, asyncio.CancelledError) and bool((task := asyncio.current_task()) and task.cancelling())
+    if error is None and replay.cancellations.after_error and replay.ledger.ending is None:
+        replay.cancellations.confirm()
     replay.ledger.close()
     if error is None and replay.ledger.ending is None:
         await _check_result(state, replay)
