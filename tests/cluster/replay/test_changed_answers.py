@@ -67,6 +67,32 @@ def test_a_price_that_the_replay_does_not_read_again_is_asked_again(site, kept_i
     assert (site.asked, paid) == (["Pay 10?", "Pay 9000?"], [])
 
 
+def test_a_price_that_changes_between_the_answer_and_the_replay_is_asked_again(site):
+    paid, key = [], site.prefix
+    site.client.kv_put(key, 10)
+    task_id = site.submit(pay := payment(paid), key)
+    site.reach(task_id, "input_required")
+    site.stop_agents()
+    answer(site, task_id, next_question(site, task_id))
+    site.client.kv_put(key, 9000)
+    site.serve(pay)
+    assert site.finish(task_id, {"Pay?": False}).succeeded
+    assert (site.asked, paid) == (["Pay?"], [])
+
+
+def test_the_tasks_own_writes_do_not_outdate_an_answer(site):
+    key = site.prefix
+
+    def count(ctx, data):
+        for _ in range(3):
+            ctx.step("write", lambda value: site.client.kv_put(key, value) and None, ctx.read(key).value + 1)
+            ctx.ask("Go on?")
+        return ctx.read(key).value
+
+    site.client.kv_put(key, 0)
+    assert (result_of(site.run(count, answers={"Go on?": True})), len(site.asked)) == (3, 3)
+
+
 def test_the_third_change_fails_the_task_and_match_rescues_it(site):
     paid, key, options = [], site.prefix, {}
     site.client.kv_put(key, 0)

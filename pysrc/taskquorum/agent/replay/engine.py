@@ -387,7 +387,8 @@ class Replay:
         is_certain = not match.doubt and not match.is_by_gist
         if has_begun and is_certain and not entry.is_legacy:
             call.fingerprint = entry.notes.get("fingerprint")
-        self._check_question(call)
+        if entry.has_outcome:
+            self._check_question(call)
         self.divergence.check_match(call, match, has_same_kind=self.waits.fits(call, entry))
         if call.work is not None and (entry.has_outcome or entry.cancelled_after is not None):
             self.delivery.preview(entry, self._previews(call, entry), in_order=call.is_ordered and self.history.is_ordered(entry))
@@ -395,7 +396,7 @@ class Replay:
         self.mode.on_claimed()
 
     def _check_question(self, call: DurableCall) -> None:
-        """Ends the attempt if a question follows a key that has changed. The cluster then resolves that conflict, and the task
+        """Ends the attempt if an answer follows a key that has changed. The cluster then resolves that conflict, and the task
         asks again (invariants.md: answer-fits-its-data).
         """
         key = self.state.changed_key
@@ -697,8 +698,6 @@ class Replay:
             self.create(call)
             if call.kind == "effect":
                 self.doubts.on_created(call)
-            elif call.kind == "question":
-                self._check_question(call)
             elif call.kind == "child" and (self.doubts.hidden.repeated_by(call) or call.may_repeat_effect):
                 # The child then needs a decision before it repeats an effect of an earlier child.
                 call.request = {**call.request, "may_repeat": True}

@@ -63,8 +63,6 @@ def depend_on(state: AttemptState, key: str, revision: int | None) -> None:
             state.key_reads.settled_replays += 1
         else:
             state.hold.reads.setdefault(key, revision)
-            if state.replay is not None and not state.replay.mode.is_local and _has_changed(state.replay.history, key, revision):
-                state.changed_key = key
 
 
 def _has_changed(history: History, key: str, revision: int) -> bool:
@@ -162,6 +160,8 @@ async def _read_at(state: AttemptState, key: str, revision: int) -> tuple[Any, i
 
 def _keep(state: AttemptState, key: str, place: str, row: dict[str, Any], found: tuple[Any, int]) -> None:
     (value, revision), places = found, state.key_reads.unsaved.setdefault(key, {})
+    if state.replay is not None and not state.replay.mode.is_local and _has_changed(state.replay.history, key, revision):
+        state.changed_key = key
     if place not in places or places[place][0]["notes"]["revision"] != revision:
         places[place] = row, encode(value, "key")
     places[place][0]["notes"] |= {"revision": revision, "until": row["n"]}
