@@ -77,6 +77,9 @@ def compare_seed(seed: int, earlier: Path) -> Tally:
                 break  # After a crash in such effects, release 0.7.0 could ask the same questions without end.
             if "effect_repeated" in "".join(before.shop.story):
                 continue  # That effect now needs a decision.
+            if before.shop.refusals > now.shop.refusals:
+                tally.count(now.shop, now.plan)  # The earlier SDK stopped needlessly, so this run only has to be right.
+                continue
             now.shop.faults.clear()
             if (before.shop.decisions, before.shop.paid) != (now.shop.decisions, now.shop.paid):
                 now.shop.faults += ["On the earlier SDK, this happened instead:", *before.shop.story]
