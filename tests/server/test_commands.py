@@ -18,12 +18,13 @@ from taskquorum_server.node import commands as cmd
 
 GOLDEN = Path(__file__).parents[2] / "rust" / "codec" / "testdata" / "commands.json"
 TASK = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
-IDS = {"id": TASK, "task_id": TASK, "parent_id": TASK, "winner": TASK, "fork_id": TASK, "writer": TASK, "dependencies": [TASK]}
+IDS = dict.fromkeys(("id", "task_id", "parent_id", "winner", "fork_id", "writer", "sender"), TASK) | {"dependencies": [TASK]}
 NAMED = {
     "on_dependency_failure": "skip", "comparison": "gt", "kind": "schedule", "overlap": "queue", "role": "observer",
     "loser": "rollback", "matter": "writes", "unwanted": "fail", "order": "priority", "body_hash": "0f" * 16,
     "process": "1f" * 16, "request": "2f" * 16, "condition": cmd.KeyCondition(revision=7), "value": msgspec.Raw(b'{"a": 1}'),
     "rule": {"prefer": "newest", "loser": "cancel"}, "state": "failed", "copy": "in_bucket", "when_busy": "interrupt",
+    "decision": "suspend",
 }  # fmt: skip
 """Sample values for fields that accept only certain values or need a specific format."""
 POLICIES = {cmd.Join: "quorum", cmd.AcquireLock: "wound"}

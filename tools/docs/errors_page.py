@@ -236,7 +236,10 @@ MEANINGS: Final = {
         "The attempt no longer holds the task, because the task has finished or has another attempt. Stop working on it. If "
         "you were answering a question, read the task again."
     ),
-    "stale_read": "The state changed while the request was being processed. Read it again, then retry.",
+    "stale_read": (
+        "The state changed while the request was being processed. Read it again, then retry. If a task's "
+        "[write to a key](../guides/conflicts.md#updating-a-key) was refused, end its attempt."
+    ),
     "stale_token": "The lock has expired or has another holder. Stop using the protected resource, and acquire the lock again.",
     "starting": "The node or its scheduler is still starting. Retry in a few seconds.",
     "stopped": "The node has stopped. Check its log for the cause, and restart it.",
@@ -461,7 +464,8 @@ TASK_ERRORS: Final = {
     ),
     "stale_read": (
         "depends on the conflict policy",
-        "A key that the result depends on changed while the task was running. Run the task again with the new value. If changed "
+        "A key that the result depends on changed while the task was running. Run the task again with the new value. If it has "
+        "[updated a key](../guides/conflicts.md#updating-a-key), a retry repeats that update. If changed "
         "keys have [discarded an answer](../guides/approvals.md#when-the-data-changes) three times, pass `match` to the question "
         "first.",
     ),
@@ -543,8 +547,8 @@ WARNINGS: Final = {
         "need to be undone."
     ),
     "write_kept": (
-        "The task ran again after a stale read, but had already written a key. Check whether an update was lost or repeated, "
-        "and [update the key](../guides/conflicts.md#updating-a-key) under the claim `state/KEY`."
+        "On nodes of release 0.8.0, the task ran again after a stale read, but had already written a key. Check whether an "
+        "update was lost or repeated."
     ),
     "claim_lost": (
         "The task resumed after another task had used one of its claims, and may have overwritten that work. It had opted out of "

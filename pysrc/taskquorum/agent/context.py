@@ -36,7 +36,7 @@ from taskquorum.agent.runtime.interpreter import callers_collections, discards_r
 from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
-from taskquorum.agent.steps import children, entries, key_reads, task_types
+from taskquorum.agent.steps import children, entries, key_reads, key_writes, task_types
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
@@ -824,6 +824,7 @@ class Context:
                 )
         converters = [entries.converter_for(kind, of_step=False) for kind in kinds]
         texts = [encode(task.to_wire(), "task") for task in tasks]
+        key_reads.record_before_children(self._state)
         calls = []
         for task, text in zip(tasks, texts, strict=True):
             if isinstance(task, Task):
@@ -1218,8 +1219,8 @@ class Context:
         """Reads a key from the cluster and makes the task's result depend on it.
 
         If someone else changes the key between the first read and the task's completion, the task has a conflict. By
-        default it then runs again. A read is no longer checked once the task has overwritten it, under the claim
-        `writes=["state/KEY"]` or inside `ctx.lock` (see docs/guides/conflicts.md).
+        default it then runs again. If the task writes the key, that write succeeds only while the read is current, and later
+        changes are no conflict (see docs/guides/conflicts.md).
 
         Args:
             key: The key to read.
@@ -1307,9 +1308,9 @@ class Context:
             self._state.emitter.ui_watcher(text)
 
 
-def _around_write(keys: set[str]) -> contextlib.AbstractAsyncContextManager[str | None]:
+def _around_write(keys: set[str]) -> contextlib.AbstractAsyncContextManager[Mapping[str, str]]:
     context = current.get()
-    return contextlib.nullcontext() if context is None else key_reads.writing(context._state, keys)
+    return contextlib.nullcontext({}) if context is None or not keys else key_writes.writing(context._state, keys)
 
 
 client_state.WRITE_HOOKS.append(_around_write)

@@ -24,14 +24,14 @@ from taskquorum.client.transport import Answer
 from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import encode
 from taskquorum.common.offloading import offload_member, offload_tasks
-from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, SETTLE_HEADER, WRITER_HEADER
+from taskquorum.common.protocol import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.common.urls import segment, state_path
 from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
 T = TypeVar("T")
 
-WRITE_HOOKS: Final[list[Callable[[set[str]], AbstractAsyncContextManager[str | None]]]] = []
-"""Each gets the keys of a write, encloses that write, and may give the id of the task that makes it. The agent adds one."""
+WRITE_HOOKS: Final[list[Callable[[set[str]], AbstractAsyncContextManager[Mapping[str, str]]]]] = []
+"""Each gets the keys of a write, encloses that write, and gives the headers that name its task. The agent adds one."""
 
 
 class StateCalls(BlobCalls):
@@ -171,9 +171,7 @@ class StateCalls(BlobCalls):
 
         async with AsyncExitStack() as hooks:
             for hook in WRITE_HOOKS:
-                if (writer := await hooks.enter_async_context(hook(_written_keys(wire)))) is not None:
-                    headers[WRITER_HEADER] = writer
-                    headers[SETTLE_HEADER] = "true"
+                headers |= await hooks.enter_async_context(hook(_written_keys(wire)))
             answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
         shown: responses.TransactionDone = await self._loaded(answer, answer.body)
         return shown

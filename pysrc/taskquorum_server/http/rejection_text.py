@@ -15,6 +15,14 @@ REASONS: dict[str, str] = {
         "the signal was not queued, because the tenant's checkpoints and queued signals would exceed its max_bytes of {0}. "
         "Raise that limit, or send the signal when the task waits for it."
     ),
+    "write_of_ended_attempt": (
+        "the key was not written, because this attempt of the task {0} has ended. Let the function wait for its writes. Start a "
+        "thread or asyncio task that must outlive it in a new contextvars.Context."
+    ),
+    "stale_write": (
+        "the key {0!r} was not written, because the key {1!r} has changed since the task or its ancestor read it. End the "
+        "attempt with any failure, and the cluster resolves the conflict."
+    ),
     "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
     "no_graph_to_continue": "the step has no earlier graph that could continue.",
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",

@@ -293,8 +293,15 @@ impl Body {
     }
 
     /// Removes the optional fields that the given machine version does not support, so that newer agents and schedulers keep
-    /// working during a rolling upgrade. No field that is newer than the floor is optional.
-    pub fn adapt_to(&mut self, _machine_version: u32) {}
+    /// working during a rolling upgrade.
+    pub fn adapt_to(&mut self, machine_version: u32) {
+        if let Self::Txn(txn) = self
+            && machine_version < crate::SAFE_DEFAULTS_VERSION
+        {
+            txn.sender.clear();
+            txn.sender_epoch = 0;
+        }
+    }
 
     /// Returns the command's name as used in logs, metrics and `/cluster/raft-log`.
     pub fn name(&self) -> &'static str {

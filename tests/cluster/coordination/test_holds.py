@@ -132,7 +132,7 @@ async def test_parents_whose_children_need_each_others_holds_finish_without_a_st
         states = await asyncio.gather(fleet.run("parent", right, **left), fleet.run("parent", left, **right))
     other, warned = sorted(states, key=lambda state: bool(state.warnings))
     assert (other.result, other.warnings, warning_codes(warned)) == ("done", [], ["hold_released"])
-    assert warned.error["code"] == "claim_lost" if "writes" in warned.raw else warned.result == "done"
+    assert warned.error["code"] == "claim_lost"
 
 
 async def test_tasks_with_a_key_and_a_full_quota_stay_mutually_exclusive(shared: Cluster) -> None:

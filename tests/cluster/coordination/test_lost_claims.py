@@ -198,3 +198,43 @@ async def test_a_task_that_starts_again_asks_before_it_pays_under_a_new_key(shar
         await fleet.client.give_input(task.id, True)
         [question] = (await fleet.reaches(task.id, "input_required")).questions
     assert "'pay'" in question["prompt"] and payments == [1]
+
+
+@pytest.mark.parametrize(
+    ("has_rival", "options", "error", "lines"),
+    [
+        (False, {}, None, ["one"]),
+        (True, {}, "claim_lost", ["two"]),
+        (True, {"writes": ["unrelated"]}, "claim_lost", ["two"]),
+        (True, {"idempotent": True}, None, ["two", "one"]),
+        (True, {"protect_claims": False}, None, ["one"]),
+    ],
+)
+async def test_a_manual_retry_notices_that_another_task_has_had_its_concurrency_key(shared, has_rival, options, error, lines):
+    editor = Editor()
+    editor.has_rival.set()
+    async with fleet_of(shared, editor.edit) as fleet:
+        concurrency = {"key": fleet.prefix, "max": 1}
+        first = await fleet.run("edit", "one", concurrency=concurrency, retry={"max_attempts": 1}, **options)
+        if has_rival:
+            assert (await fleet.run("edit", "two", concurrency=concurrency)).succeeded
+        await fleet.client.retry(first.id)
+        first = await fleet.client.wait(first.id, timeout_s=TIMEOUT_S)
+    assert (first.error and first.error["code"], editor.lines) == (error, lines)
+
+
+async def test_a_task_that_holds_nothing_while_it_waits_keeps_its_lock_through_a_retry(shared):
+    editor = Editor()
+
+    async def edit(ctx, line):
+        async with ctx.lock(fleet.prefix):
+            await editor.edit(ctx, line)
+
+    async with fleet_of(shared, edit) as fleet:
+        first = await fleet.client.submit(fleet.task("edit", "one", hold_while_waiting=False, retry={"backoff_ms": 1000}))
+        await asyncio.wait_for(editor.has_begun.wait(), TIMEOUT_S)
+        second = await fleet.client.submit(fleet.task("edit", "two"))
+        await fleet.reaches(second.id, "running")
+        editor.has_rival.set()
+        states = [await fleet.client.wait(task.id, timeout_s=TIMEOUT_S) for task in (first, second)]
+    assert (editor.lines, [state.warnings for state in states]) == (["one", "two"], [[], []])

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from taskquorum import Client
-from tests.support.fleet import fleet_of, sibling
+from tests.support.fleet import fleet_of
 from tests.support.waiting import TIMEOUT_S
 
 pytestmark = pytest.mark.cluster
@@ -64,9 +64,9 @@ async def test_changed_code_still_fails_beside_a_changed_key(shared):
     assert state.error["code"] == "step_changed"
 
 
-@pytest.mark.parametrize("guard", ["claim", "lock"])
+@pytest.mark.parametrize("guard", ["claim", "lock", None])
 @pytest.mark.parametrize("later_read", [None, "stock", "price"])
-async def test_a_guarded_update_happens_once_and_later_reads_are_checked(shared, guard, later_read):
+async def test_an_update_happens_once_and_later_reads_are_checked(shared, guard, later_read):
     written = []
 
     async def put(left):
@@ -103,12 +103,10 @@ async def test_reruns_on_a_busy_key_slow_down_and_have_no_limit(shared):
     assert starts[5] - starts[4] > 0.7
 
 
-@pytest.mark.parametrize("shape", ["older SDK", "second write", "checkpoint", "read in the block"])
-async def test_a_rerun_after_a_guarded_update_keeps_a_rivals_change(shared, monkeypatch, shape):
+@pytest.mark.parametrize("shape", ["second write", "checkpoint", "read in the block"])
+async def test_a_rerun_after_an_idempotent_update_keeps_a_rivals_change(shared, shape):
     """Each task adds itself to a set. Before it completes, a rival does so too, and changes another key."""
     runs = []
-    if shape == "older SDK":
-        monkeypatch.setattr("taskquorum.client.state.SETTLE_HEADER", "Unknown")
 
     async def add(members):
         await fleet.client.kv_put(fleet.prefix, sorted({*members, "task"}))
@@ -132,7 +130,7 @@ async def test_a_rerun_after_a_guarded_update_keeps_a_rivals_change(shared, monk
 
     async with fleet_of(shared, work, strict_replay=True) as fleet:
         await fleet.client.kv_put(fleet.prefix, ["first"])
-        state = await fleet.run("work", fleet.prefix)
+        state = await fleet.run("work", fleet.prefix, idempotent=True)
         assert (state.error, len(runs)) == (None, 2)
         assert (await fleet.client.kv_get(fleet.prefix)).value == ["first", "rival", "task"]
 
@@ -162,16 +160,3 @@ async def test_a_thread_that_outlives_its_attempt_does_not_update_the_key(shared
             await fleet.client.reschedule(task.id)
         assert (await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).succeeded
         assert (await fleet.client.kv_get(key)).value == 9
-
-
-async def test_a_parent_learns_that_its_own_child_makes_its_read_stale(shared):
-    async def child(ctx, key):
-        await ctx.step("put", fleet.client.kv_put, key, [await ctx.read(key)])
-
-    async def parent(ctx, key):
-        await ctx.read(key)
-        await ctx.call(sibling(ctx, "child", key))
-
-    async with fleet_of(shared, parent, child) as fleet:
-        state = await fleet.run("parent", fleet.prefix, retry={"max_attempts": 1})
-    assert state.error["code"] == "stale_read" and "A descendant has written" in state.warnings[0]["message"]

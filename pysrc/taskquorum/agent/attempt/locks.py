@@ -236,8 +236,10 @@ class _AttemptHold(Hold):
         self._block.close()
         self._visit.is_over = True
         keep = self.grant.get("keep", "attempt")
-        may_be_retried = keep == "retries" and self.is_left_by_error
-        if keep == "attempt" or self.lost or not (state.is_replaying or may_be_retried):
+        outlasts_retries = keep == "retries" or bool(self.grant.get("outlasts_retries"))
+        may_be_retried = outlasts_retries and self.is_left_by_error
+        can_be_kept = keep == "waits" or outlasts_retries
+        if not can_be_kept or self.lost or not (state.is_replaying or may_be_retried):
             await super().release()
             return
         self._end_locally()

@@ -18,6 +18,7 @@ from taskquorum.agent.replay.call import ElasticEstimate
 from taskquorum.agent.replay.history import HistoryCache
 from taskquorum.agent.replay.reservations import POLL_S
 from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.steps import key_reads
 from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.locks import Lock
@@ -115,6 +116,8 @@ class AgentRequests:
     async def _expand(self, state: AttemptState, key: Key, body: dict[str, Any]) -> Submitted:
         """Adds the child tasks. An idempotency key prevents duplicates if a server dies before it responds."""
         headers = {"Idempotency-Key": uuid7()}
+        if state.hold.reads:
+            await key_reads.record(state, state.hold.reads.copy(), None)
 
         async def send(wire: Mapping[str, Any]) -> Answer:
             if len(raw := encode(wire, "the request")) > PAYLOAD_BYTES_MAX:

@@ -85,7 +85,7 @@ class KeyReads:
         self.unsaved: dict[str, dict[str, tuple[dict[str, Any], bytes]]] = {}
         """For each key, the record and the value of its latest read in each place."""
         self.settled: set[str] = set()
-        """The keys that the run has read and then overwritten under a claim or lock."""
+        """The keys that the run has read, and that it or a descendant has then overwritten."""
         self.settled_replays = 0
         """Number of settled reads that the run has replayed."""
 

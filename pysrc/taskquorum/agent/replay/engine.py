@@ -26,7 +26,7 @@ import contextlib
 import functools
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -577,6 +577,11 @@ class Replay:
         """Writes a record that must be durable before any new work starts."""
         self._barriers += 1
         self.journal.write(wire, result).add_done_callback(self._on_written_first)
+
+    def do_first(self, recording: Coroutine[Any, Any, None]) -> None:
+        """Starts no new work until this coroutine has written its records."""
+        self._barriers += 1
+        self.execution.spawn(recording).add_done_callback(self._on_written_first)
 
     def write_before_outcomes(self, wire: dict[str, object]) -> None:
         """Writes a record that must be durable before the next outcome is delivered."""

@@ -1,17 +1,16 @@
-"""Gives a replay the values that `ctx.read` returned before the task itself overwrote them.
+"""Gives a replay the values that `ctx.read` returned before the task or its descendants overwrote them.
 
-A value is recorded only when the task is about to write its key. A replay ignores the record if the write is about to run
-again and someone else has changed the key, because the write would then overwrite that change.
+A value is recorded only when the task is about to write its key or to add children. A replay ignores the record if that write has
+not happened and someone else has changed the key.
 
-The cluster settles a read when the task overwrites it under a claim or lock. The task's result then no longer depends on that
-read, and the next read of the key is checked afresh.
+The cluster settles a read when the task or a descendant overwrites it. The task's result then no longer depends on that read, and
+the next read of the key is checked afresh.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import Awaitable, Collection
 from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -19,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 from taskquorum.agent.replay.history import Entry, History, StepId
 from taskquorum.agent.replay.ledger import Life
 from taskquorum.agent.replay.records import Notes
-from taskquorum.agent.runtime.callers import await_from
+from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.offloading import load
-from taskquorum.common.protocol import READS_MAX
+from taskquorum.common.protocol import READS_MAX, SAFE_DEFAULTS_VERSION
 from taskquorum.common.urls import state_path
 from taskquorum.errors import GoneError, NotFoundError
 
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
 
 _NAME: Final = "ctx.read"
+_FORGOTTEN_PLACE: Final = "forgotten"
 _IN_LOG_BYTES_MAX: Final = 64 << 10
 
 
@@ -73,25 +73,38 @@ def _has_changed(history: History, key: str, revision: int) -> bool:
     )
 
 
-@contextlib.asynccontextmanager
-async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[str | None]:
-    """Encloses a task's write to these keys, on any event loop. Yields the task's id if it has read one of them."""
-    if not any(key in state.hold.reads or key in state.key_reads.settled for key in keys):
-        yield None
+def record_before_children(state: AttemptState) -> None:
+    """Records all reads before the task's next children start, because those may overwrite the keys. Thread-safe."""
+    if not state.hold.reads or not state.key_reads.unsaved:
         return
-    if state.step is not None:
-        # A step's thread can outlive its attempt. The next attempt would read the result of this write, and update it again.
-        state.hold.check_held()
-    await await_from(state.requests.loop, _record(state, keys, state.step.id if state.step else None))
-    yield state.key[0]
-    if state.replay is not None and not keys.isdisjoint(state.replay.history.tracked_reads):
-        await await_from(state.requests.loop, _drop_settled(state, keys))
+    replay = state.ensure_replay()
+    if not replay.mode.is_local:
+        call_on(replay.loop, replay.do_first, record(state, list(state.key_reads.unsaved), None))
 
 
-async def _drop_settled(state: AttemptState, keys: set[str]) -> None:
+async def record(state: AttemptState, keys: Collection[str], writer: StepId | None) -> None:
+    """Records the values that the task has read from these keys, which the step `writer` or a child may be about to write."""
+    replay = state.ensure_replay()
+    unsaved = [one for key in sorted(keys) for one in state.key_reads.unsaved.pop(key, {}).values()]
+    if replay.ledger.life is Life.CLOSED:
+        return
+    is_unreported = any(key in state.hold.reads and key not in replay.history.tracked_reads for key in keys)
+    if is_unreported and not unsaved:
+        # The read precedes `forget_steps`. The cluster learns of it again with any row.
+        unsaved = [(_row(_latest(replay.history, _FORGOTTEN_PLACE, 0)[1], replay.ledger.delivered, until=-1), b"null")]
+    writes: list[Awaitable[None]] = []
+    for wire, value in unsaved:
+        wire["notes"]["writer"] = writer and writer.to_wire()
+        write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.recording.record_offloaded
+        writes.append(write(wire, value))
+    for written in writes:
+        await written
+
+
+async def drop_settled(state: AttemptState, keys: Collection[str]) -> None:
     """Asks the cluster which reads a write has settled, and stops depending on them."""
     replay = state.ensure_replay()
-    if replay.ledger.life is Life.CLOSED:
+    if replay.ledger.life is Life.CLOSED or replay.history.tracked_reads.keys().isdisjoint(keys):
         return
     replay.journal.refresh()
     await replay.journal.flush()
@@ -126,12 +139,22 @@ def _read_anew(state: AttemptState, key: str, place: str, row: dict[str, Any]) -
         if not done.cancelled() and done.exception() is None:
             _keep(state, key, place, row, done.result())
 
-    if (accepted := _accepted_revision(state, key)) is None:
-        reading = state.requests.read(state, key)
-    else:
+    if (accepted := _accepted_revision(state, key)) is not None:
         reading = state.requests.start(_read_at(state, key, accepted))
+    elif key in state.hold.reads and state.replay is not None and not state.replay.mode.is_local:
+        reading = state.requests.start(_read_again(state, key))
+    else:
+        reading = state.requests.read(state, key)
     reading.add_done_callback(keep)
     return reading
+
+
+async def _read_again(state: AttemptState, key: str) -> tuple[Any, int]:
+    """Reads a key on which the task depends already. If it has changed, a descendant may have settled the earlier read."""
+    value, revision = await asyncio.wrap_future(state.requests.read(state, key))
+    if revision != state.hold.reads.get(key):
+        await drop_settled(state, [key])
+    return value, revision
 
 
 def _accepted_revision(state: AttemptState, key: str) -> int | None:
@@ -167,23 +190,15 @@ def _keep(state: AttemptState, key: str, place: str, row: dict[str, Any], found:
     places[place][0]["notes"] |= {"revision": revision, "until": row["n"]}
 
 
-async def _record(state: AttemptState, keys: set[str], writer: StepId | None) -> None:
-    """Records the values that the task has read from these keys, which the step `writer` is about to write."""
-    replay = state.ensure_replay()
-    reads = state.key_reads
-    unsaved = [one for key in sorted(keys) for one in reads.unsaved.pop(key, {}).values()]
-    for wire, value in () if replay.ledger.life is Life.CLOSED else unsaved:
-        wire["notes"]["writer"] = writer and writer.to_wire()
-        write = replay.journal.write if len(value) <= _IN_LOG_BYTES_MAX else replay.recording.record_offloaded
-        await write(wire, value)
-
-
 async def _replay(state: AttemptState, key: str, place: str, n: int, entry: Entry) -> tuple[Any, int | None]:
     replay = state.ensure_replay()
     history = replay.history
     writer = entry.notes.get("writer")
     written = history.entries.get(StepId.from_wire(writer)) if writer else None
-    if entry.id.n == n and not replay.mode.is_local and (written is None or not written.has_outcome):
+    may_write_again = entry.id.n == n and not replay.mode.is_local and (written is None or not written.has_outcome)
+    # The cluster skips or refuses a repeated write over someone else's change.
+    is_guarded = _is_settled(history, key, entry) and state.requests.machine_version >= SAFE_DEFAULTS_VERSION
+    if may_write_again and not is_guarded:
         found = await asyncio.wrap_future(state.requests.read(state, key))
         if found[1] not in (entry.notes["revision"], history.written_revisions.get(key)):
             await _discard(state, key, place, entry, found[1])
@@ -203,15 +218,16 @@ async def _discard(state: AttemptState, key: str, place: str, entry: Entry, revi
     replay = state.ensure_replay()
     history = replay.history
     first = replay.history.read_numbers.get(key, 0)
-    is_used = any(one.status == "completed" and one.number >= first and one.id.name != _NAME for one in history.entries.values())
+    later = (one for one in history.entries.values() if one.number >= first and one.id.name != _NAME)
+    is_used = any(one.status in ("completed", "called") for one in later)
     reread = {} if is_used else {key: revision}
     state.key_reads.replayed.pop(place, None)
     if _is_settled(history, key, entry):
         state.hold.reads[key] = entry.notes["revision"]
         state.warnings.warn(
             "write_kept",
-            f"The task repeats its write to the key {key!r}, which someone else has changed since. Check the key's value. Make "
-            f'the write in a step, and submit such tasks with writes=["state/{key}"] and protect_claims=True.',
+            f"The task repeats its write to the key {key!r}, which someone else has changed since. Check the key's value, and "
+            "upgrade the nodes.",
         )
     state.hold.reads.update(reread)
     if key in history.tracked_reads:

@@ -110,7 +110,7 @@ class _PendingAcquire:
         own = (token, self._command.owner.task_id.lower())
         for holder in msgspec.json.decode(text)["holders"]:
             if (holder["token"], holder.get("task_id")) == own and "keep" in holder:
-                return {"keep": holder["keep"], "kept": holder["kept"]}
+                return {name: holder[name] for name in ("keep", "kept", "outlasts_retries") if name in holder}
         return {}
 
     def _end(self) -> None:

@@ -78,7 +78,8 @@ class LockGranted(Struct):
 
     `token` is larger than the token of every earlier grant. `expires_in_ms` is null if the lock lasts as long as the attempt. If
     the request asked to keep the lock and the cluster supports that, `keep` is the mode in effect, which is `attempt` for a task
-    that has opted out. `kept` is true if the task has held the lock continuously since an earlier attempt.
+    that has opted out. Such a task still keeps the lock after a failed or lost attempt if `outlasts_retries` is true. `kept`
+    is true if the task has held the lock continuously since an earlier attempt.
     """
 
     token: int
@@ -86,6 +87,7 @@ class LockGranted(Struct):
     revision: int
     keep: Keep | UnsetType = UNSET
     kept: bool | UnsetType = UNSET
+    outlasts_retries: bool | UnsetType = UNSET
 
 
 class LockReleased(Struct):
@@ -102,7 +104,7 @@ class _Owner(Struct):
 class LockHolder(_Owner, kw_only=True):
     """A holder of a lock.
 
-    `keep` and `kept` are as in the grant. `suspended` is true if the task holds the lock between attempts.
+    `keep`, `kept` and `outlasts_retries` are as in the grant. `suspended` is true if the task holds the lock between attempts.
     """
 
     token: int
@@ -111,6 +113,7 @@ class LockHolder(_Owner, kw_only=True):
     expires_in_ms: int | None
     keep: Keep | UnsetType = UNSET
     kept: bool | UnsetType = UNSET
+    outlasts_retries: bool | UnsetType = UNSET
     suspended: bool | UnsetType = UNSET
 
 

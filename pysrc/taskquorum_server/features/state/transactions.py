@@ -6,6 +6,7 @@ Each operation is validated and encoded like the equivalent single request, and 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
@@ -13,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import SETTLE_HEADER, STATUSES, WRITER_HEADER
+from taskquorum.common.protocol import ATTEMPT_HEADER, SETTLE_HEADER, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.backlog.room import Room
@@ -47,6 +48,7 @@ from taskquorum_server.node.node import Outcome
 from taskquorum_server.process.turns import paced
 
 _transaction: Final = msgspec.json.Decoder(Transaction)
+_ATTEMPT: Final = re.compile(r"([0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}):([0-9]{1,9})")
 
 
 class Step(NamedTuple):
@@ -247,6 +249,8 @@ def _transact(
     if writer := call.request.headers.get(WRITER_HEADER.lower()):
         command.writer = checked_task_id(writer)
         command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true"
+    if attempt := call.request.headers.get(ATTEMPT_HEADER.lower()):
+        command.sender, command.sender_epoch = _attempt(attempt)
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key = key
@@ -263,6 +267,15 @@ def _transact(
         call.object({"succeeded": succeeded, "results": answers, "revision": outcome.revision}, outcome.revision)
 
     with_both_hashes(call.propose_all, lambda _: hashed)((command,), applied, call.fail)
+
+
+def _attempt(header: str) -> tuple[str, int]:
+    """Returns the task's id and the epoch in the header `Taskquorum-Attempt`."""
+    found = _ATTEMPT.fullmatch(header)
+    if found is None:
+        message = f"{ATTEMPT_HEADER} must be a task's id, a colon and an epoch, got {header[:100]!r}"
+        raise InvalidError(message, field=ATTEMPT_HEADER)
+    return found[1], int(found[2])
 
 
 def _refused(outcome: Outcome, sides: dict[str, list[Step]]) -> ProblemError:

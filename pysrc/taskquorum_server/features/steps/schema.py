@@ -323,7 +323,9 @@ class TrackedRead(Struct):
     from_number: int
     """The number of the first step that rests on the read."""
     settled_number: int
-    """The reads of the key that were recorded up to this step are settled, because the task has overwritten them. 0 for none."""
+    """The reads of the key that were recorded up to this step are settled, because the task or a descendant has
+    overwritten them. 0 for none.
+    """
     is_open: bool
     """Whether a change of the key is still a conflict."""
     is_accepted: bool

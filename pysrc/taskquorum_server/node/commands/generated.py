@@ -588,6 +588,8 @@ class Txn(Command):
     otherwise: Sequence[TxnStep] = []
     writer: str = ""
     settles_reads: bool = False
+    sender: str = ""
+    sender_epoch: int = 0
 
 
 class StepId(Part):

@@ -55,6 +55,9 @@ pub enum LockKeep {
     /// The attempt asked to keep the lock, but its task is configured to release everything while it waits. The lock is therefore
     /// released when the attempt ends.
     Declined = 3,
+    /// The attempt asked for `Retries`, but its task releases everything while it waits. The lock is kept only after a failed or
+    /// lost attempt. Added in machine version 15.
+    RetriesOnly = 4,
 }
 
 /// Requests a lock. If the same owner asks again, it gets its existing grant or keeps its position in the queue.

@@ -32,6 +32,13 @@ pub struct Txn {
     /// True if the writer's SDK stops reporting the reads that these writes settle. Added in machine version 14.
     #[prost(bool, tag = "8")]
     pub settles_reads: bool,
+    /// The task whose attempt `sender_epoch` sends the transaction. Its writes to keys are refused once that attempt has ended.
+    /// Added in machine version 15.
+    #[prost(bytes = "vec", tag = "9")]
+    #[serde(deserialize_with = "json::id")]
+    pub sender: Vec<u8>,
+    #[prost(uint32, tag = "10")]
+    pub sender_epoch: u32,
 }
 
 /// A condition that compares a field of a key, task, lock or budget with a value.

@@ -60,8 +60,8 @@ pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
 pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
 pub use step::{
-    AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, ReadState, STEPS_LABEL, StepIndexRow, StepRow, Steps, TrackedRead,
-    VERSION_LABEL,
+    AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, ReadState, RefusedWrite, STEPS_LABEL, StepIndexRow, StepRow, Steps,
+    TrackedRead, VERSION_LABEL,
 };
 pub use stopping::{STOP_LABEL, StoppingRow};
 pub use task::{HeldBack, OrderedRun, PlanRefusals, Positions, Status, TaskError, TaskRow, WarningsRow, task_value};

@@ -235,6 +235,18 @@ pub struct Steps {
     /// Number of effects that the current attempt has begun and that have no outcome yet. Added in machine version 14.
     #[prost(uint32, tag = "30")]
     pub open_effects: u32,
+    /// The latest write that was refused because of a stale read. Added in machine version 15.
+    #[prost(message, optional, boxed, tag = "31")]
+    pub refused_write: Option<Box<RefusedWrite>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RefusedWrite {
+    #[prost(string, tag = "1")]
+    pub key: String,
+    /// The attempt that sent the write.
+    #[prost(uint32, tag = "2")]
+    pub epoch: u32,
 }
 
 /// A task's latest read of one key.
@@ -255,9 +267,12 @@ pub struct TrackedRead {
     /// True if the task's checkpoint rests on a settled read of this key.
     #[prost(bool, tag = "6")]
     pub is_in_checkpoint: bool,
-    /// The next step number when the task last wrote the key again after a settled read, or 0.
+    /// A rollback from this step number or an earlier one would repeat an update by the task or a descendant. 0 if none would.
     #[prost(uint32, tag = "7")]
     pub written_number: u32,
+    /// True if a descendant has written the key since this read. Added in machine version 15.
+    #[prost(bool, tag = "8")]
+    pub is_written_below: bool,
 }
 
 impl TrackedRead {
@@ -361,4 +376,7 @@ pub struct OwnWrites {
     /// The key's revision after these writes, or 0 if they have deleted it.
     #[prost(uint64, tag = "4")]
     pub after: u64,
+    /// The idempotency key of the last of these writes. Added in machine version 15.
+    #[prost(string, tag = "5")]
+    pub idempotency_key: String,
 }

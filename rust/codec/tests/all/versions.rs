@@ -1,5 +1,6 @@
 //! Tests the machine version that each command requires, and the fields that may be dropped for the previous release.
 
+use codec::command::{Body, Txn};
 use codec::{MACHINE_VERSION_FLOOR, SAFE_DEFAULTS_VERSION};
 
 use crate::common;
@@ -22,4 +23,14 @@ fn an_expansion_with_effects_in_doubt_waits_for_the_upgrade() {
     let mut body = common::safe_defaults::expansion_with_doubts();
     body.adapt_to(MACHINE_VERSION_FLOOR);
     assert_eq!(body.machine_version(), SAFE_DEFAULTS_VERSION);
+}
+
+/// A node of the previous release cannot check the attempt, so no node may.
+#[test]
+fn a_write_names_its_attempt_only_after_the_upgrade() {
+    let mut body = common::safe_defaults::write_of_attempt();
+    body.adapt_to(SAFE_DEFAULTS_VERSION);
+    assert_eq!(body, common::safe_defaults::write_of_attempt());
+    body.adapt_to(MACHINE_VERSION_FLOOR);
+    assert_eq!(body, Body::Txn(Txn::default()));
 }

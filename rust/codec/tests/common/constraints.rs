@@ -44,7 +44,7 @@ pub fn samples() -> Vec<Sample> {
     let renewal = || Some(Renewal { period: text("day"), timezone: text("UTC"), due_wall_us: 1 });
     let steps = Some(Steps { ceiling: tokens(1), ..Steps::default() }.into());
     let hand_back = || HandBack { code: text("c"), message: text("m"), wait_ms: 1 };
-    let own_writes = vec![OwnWrites { key: text("k"), before: 1, first: 2, after: 3 }];
+    let own_writes = vec![OwnWrites { key: text("k"), before: 1, first: 2, after: 3, ..OwnWrites::default() }];
     let versioned = Steps { version: text("1"), handed_back: Some(hand_back().into()), own_writes, ..Steps::default() };
     let open = vec![OpenQuestion { has_prompt: true, ..OpenQuestion::default() }];
     let dialogue = Dialogue { questions_asked: 1, closed_signals: vec![text("s")], open, ..Dialogue::default() };

@@ -59,6 +59,7 @@ fn task_with_reads() -> TaskRow {
         settled_number: 4,
         is_in_checkpoint: true,
         written_number: 5,
+        ..TrackedRead::default()
     };
     let steps = Steps { restarted_after: 1, reads: vec![read], ..Steps::default() };
     let wanted = WantedLock { place: 5, priority: -1, gave_way: true, ..WantedLock::default() };

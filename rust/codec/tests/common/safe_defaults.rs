@@ -12,6 +12,20 @@ pub fn expansion_with_doubts() -> Body {
     Body::Expand(Expand { effects_in_doubt, ..Expand::default() })
 }
 
+pub fn write_of_attempt() -> Body {
+    Body::Txn(Txn { sender: id(1), sender_epoch: 2, ..Txn::default() })
+}
+
+fn task_with_checked_writes() -> TaskRow {
+    let steps = Steps {
+        reads: vec![TrackedRead { is_written_below: true, ..TrackedRead::default() }],
+        own_writes: vec![OwnWrites { idempotency_key: text("once"), ..OwnWrites::default() }],
+        refused_write: Some(RefusedWrite { key: text("k"), epoch: 2 }.into()),
+        ..Steps::default()
+    };
+    TaskRow { steps: Some(steps.into()), ..TaskRow::default() }
+}
+
 pub fn samples() -> Vec<Sample> {
     let names = vec![EffectName { name: text("pay"), key_marks: vec![1, 2], ..EffectName::default() }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
@@ -19,6 +33,8 @@ pub fn samples() -> Vec<Sample> {
     let question = AskedQuestion { change: text("changed"), ..AskedQuestion::default() };
     vec![
         frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
+        frame_sample("command_txn_of_attempt", FrameKind::EntryPayload, entry(write_of_attempt())),
+        row_sample("task_checked_writes", task_with_checked_writes()),
         row_sample("task_effect_key_marks", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),
         row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),
         row_sample("step_question_with_change", StepRow { question: Some(question.into()), ..StepRow::default() }),

@@ -105,6 +105,18 @@ pub(crate) fn writer(id: TaskId, row: &TaskRow) -> Option<Claimant> {
     Some(writer_of(id, row, &wanted(id, row, false)?))
 }
 
+/// Works like [`writer`], but adds a pattern to the task's `writes`.
+pub(super) fn writer_with(id: TaskId, row: &TaskRow, extra: Option<&str>) -> Option<Claimant> {
+    let Some(extra) = extra else { return writer(id, row) };
+    let mut claims = wanted(id, row, false).unwrap_or(Claimant {
+        place: (false, queue_position(id, row)),
+        reads: Vec::new(),
+        writes: Vec::new(),
+    });
+    claims.writes.push(Pattern::new(&key::tenant_scoped(&row.tenant, ""), extra));
+    Some(writer_of(id, row, &claims))
+}
+
 /// Works like [`writer`] for a task whose claims are already parsed. The result shares their text.
 pub(crate) fn writer_of(id: TaskId, row: &TaskRow, claims: &Claimant) -> Claimant {
     let place = (false, (Reverse(0), row.submit_revision, row.submit_position, id));

@@ -15,7 +15,7 @@ use codec::row::{AdmissionBacklogRow, EventKind, LockRow, Status, key};
 
 use crate::Signal;
 use crate::admission::lock_yield::Yield;
-use crate::admission::protected_claims::protects_claims;
+use crate::admission::protected_claims::{protects_claims, protects_key};
 use crate::admission::wait_graph::{Cause, Node, WaitGraph};
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::{CLAIMS_UNDONE_MAX, HOLD_SEARCH_NODES_MAX, HOLD_SEARCH_PAUSE_PER_TASK_US, HOLD_SEARCH_PAUSE_US};
@@ -49,8 +49,10 @@ fn possible_breaks<'g>(machine: &Machine, graph: &'g WaitGraph) -> Vec<Break<'g>
             breaks.extend(graph.task(*holder).map(|task| Break { waiter, holder: *holder, task, cause }));
         }
     }
-    let takes_protected_claims = |one: &Break<'_>| {
-        *one.cause == Cause::KeptClaims && machine.row(one.task).is_some_and(|row| protects_claims(machine, &row))
+    let takes_protected_claims = |one: &Break<'_>| match one.cause {
+        Cause::KeptClaims => machine.row(one.task).is_some_and(|row| protects_claims(machine, &row)),
+        Cause::KeptKey => machine.row(one.task).is_some_and(|row| protects_key(machine, &row)),
+        _ => false,
     };
     breaks.sort_by_cached_key(|one| (*one.cause != Cause::InUse, takes_protected_claims(one), std::cmp::Reverse(one.task)));
     breaks

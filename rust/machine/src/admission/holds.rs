@@ -46,6 +46,10 @@ pub(super) fn keeps_claims(row: &TaskRow) -> bool {
     row.holding.as_ref().is_some_and(|holding| holding.claims)
 }
 
+pub(super) fn keeps_key(row: &TaskRow) -> bool {
+    row.holding.as_ref().is_some_and(|holding| holding.key)
+}
+
 /// Applies `change` to the record of resources that the task keeps while suspended. The [`Holding`] is removed from the row if it
 /// ends up empty.
 pub(super) fn change_holding<T>(row: &mut TaskRow, change: impl FnOnce(&mut Holding) -> T) -> T {
@@ -123,6 +127,9 @@ impl ApplyContext<'_> {
             if !retains_claims {
                 self.release_claims(id)?;
             }
+            if stops && from.held() {
+                self.note_lost_key(id)?;
+            }
             if !retains_key {
                 self.release_key(id)?;
             }
@@ -147,8 +154,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Makes a task whose attempt ends keep counting toward its concurrency limit.
-    fn keep_key(&mut self, id: TaskId) -> ApplyResult {
+    /// Makes a task count toward its concurrency limit until its next attempt.
+    pub(super) fn keep_key(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
         let Some((key, _)) = concurrency_of(row) else { return Ok(()) };
         change_holding(row, |holding| holding.key = true);
@@ -176,11 +183,12 @@ impl ApplyContext<'_> {
     pub(super) fn release_key(&mut self, id: TaskId) -> ApplyResult {
         let revision = self.state.revision;
         let row = self.task(id)?;
-        if row.holding.as_ref().is_none_or(|holding| !holding.key) {
+        if !keeps_key(row) {
             return Ok(());
         }
         change_holding(row, |holding| holding.key = false);
         row.revision = revision;
+        self.note_lost_key(id)?;
         self.signal_key_places(id)
     }
 

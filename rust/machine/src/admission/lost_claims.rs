@@ -5,6 +5,8 @@
 //! the task returns, it gets a warning. If it protects its claims, it starts again or fails instead.
 //!
 //! A task that returns with recorded work but without a row, such as a fork, is treated as if an unknown task had written.
+//!
+//! A protected concurrency key is watched like the claim `concurrency/KEY`, which every task with that key writes.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +17,8 @@ use codec::row::{ConflictKind, ConflictParty, ConflictRow, LostClaimsRow, Status
 use crate::admission::claims;
 use crate::admission::conflict_record::party;
 use crate::admission::hold_index::Tenures;
-use crate::admission::holds::keeps_claims;
-use crate::admission::protected_claims::{has_recorded_work, protects_claims, releases_at_any_time};
+use crate::admission::holds::{keeps_claims, keeps_key};
+use crate::admission::protected_claims::{has_recorded_work, protects_claims, protects_key, releases_at_any_time};
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::LOST_CLAIMS_MAX;
 use crate::core::machine::Machine;
@@ -36,6 +38,11 @@ fn rests_on_claims(machine: &Machine, row: &TaskRow) -> bool {
 
 fn patterns_of(row: &TaskRow) -> impl Iterator<Item = &String> {
     row.sharing.iter().flat_map(|sharing| sharing.writes.iter().chain(&sharing.reads))
+}
+
+/// Returns the name under which the task's concurrency key is watched.
+fn key_claim(row: &TaskRow) -> Option<String> {
+    Some(format!("concurrency/{}", row.start.as_ref()?.concurrency.as_ref()?.key))
 }
 
 /// A write that may have made a task's recorded work stale.
@@ -68,12 +75,31 @@ impl ApplyContext<'_> {
         if has_opted_out || has_returned || still_holds || !rests_on_claims(state.machine, row) || !state.tracks_lost_claims() {
             return Ok(());
         }
-        let lost = LostClaimsRow {
-            tenant: row.tenant.clone(),
-            parent_id: row.parent_id.clone(),
-            untouched: patterns_of(row).cloned().collect(),
-            ..LostClaimsRow::default()
-        };
+        let patterns = patterns_of(row).cloned().collect();
+        self.watch(id, patterns)
+    }
+
+    /// Starts to watch the concurrency key that a task has just lost, if it protects that key.
+    pub(super) fn note_lost_key(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        match key_claim(row).filter(|_| protects_key(state.machine, row) && row.result_bytes == 0) {
+            Some(pattern) => self.watch(id, vec![pattern]),
+            None => Ok(()),
+        }
+    }
+
+    fn watch(&mut self, id: TaskId, mut untouched: Vec<String>) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        // A task can lose its claims and its key at different times.
+        if let Some(earlier) = state.entity::<LostClaimsRow>(&id.0).filter(|_| protects_key(state.machine, row)) {
+            if earlier.untouched.is_empty() {
+                return Ok(());
+            }
+            untouched.retain(|pattern| !earlier.untouched.contains(pattern));
+            untouched.extend_from_slice(&earlier.untouched);
+        }
+        let lost =
+            LostClaimsRow { tenant: row.tenant.clone(), parent_id: row.parent_id.clone(), untouched, ..LostClaimsRow::default() };
         self.admission.lost_claims.add(&claims::of_lost(id, &lost));
         self.state.upsert(id.to_vec(), lost);
         Ok(())
@@ -91,7 +117,9 @@ impl ApplyContext<'_> {
         if !self.state.has_entities::<LostClaimsRow>() {
             return Ok(());
         }
-        let Some(writer) = claims::writer(id, self.task(id)?) else { return Ok(()) };
+        let (row, state) = self.task_and_state(id)?;
+        let key = key_claim(row).filter(|_| state.machine.protects_by_default());
+        let Some(writer) = claims::writer_with(id, row, key.as_deref()) else { return Ok(()) };
         let mut overtaken = BTreeMap::new();
         for index in [&self.machine.lost_claims, &self.admission.lost_claims] {
             index.clashing(&writer, &self.admission.claims.effort, &mut |clash| {
@@ -126,7 +154,9 @@ impl ApplyContext<'_> {
     pub(super) fn enforce_protection(&mut self, id: TaskId) -> ApplyResult<Option<TaskError>> {
         let Some(overtaking) = self.overtaking_of(id)? else { return Ok(None) };
         let (row, state) = self.task_and_state(id)?;
-        if overtaking.is_accepted || row.cancel_requested || !protects_claims(state.machine, row) {
+        let has_lost_key = protects_key(state.machine, row) && key_claim(row).as_ref() == Some(&overtaking.resource);
+        let is_protected = has_lost_key || protects_claims(state.machine, row);
+        if overtaking.is_accepted || row.cancel_requested || !is_protected {
             return Ok(None);
         }
         if row.idempotent {
@@ -157,15 +187,25 @@ impl ApplyContext<'_> {
             };
             let risk = "It resumes from its earlier steps or checkpoint, so it may overwrite that task's work or use old data.";
             self.warn(id, CLAIM_LOST, &format!("{} {risk} {remedy}", overtaking.summary()))?;
+        } else if self.has_lost_key(id)? {
+            self.keep_key(id)?;
         }
         self.state.forget_lost_claims(id);
         Ok(())
     }
 
+    /// Returns whether the task lacks the concurrency key that it protects, and is watched for that reason or another.
+    pub(super) fn has_lost_key(&mut self, id: TaskId) -> ApplyResult<bool> {
+        let (row, state) = self.task_and_state(id)?;
+        Ok(protects_key(state.machine, row) && !keeps_key(row) && state.entity::<LostClaimsRow>(&id.0).is_some())
+    }
+
     /// For a task that is not admitted, returns the write that may have made its recorded work stale.
     fn overtaking_of(&mut self, id: TaskId) -> ApplyResult<Option<Overtaking>> {
+        let has_lost_key = self.has_lost_key(id)?;
         let (row, state) = self.task_and_state(id)?;
-        if !rests_on_claims(state.machine, row) || keeps_claims(row) || !state.tracks_lost_claims() {
+        let has_lost_claims = rests_on_claims(state.machine, row) && !keeps_claims(row) && state.tracks_lost_claims();
+        if !has_lost_claims && !has_lost_key {
             return Ok(None);
         }
         let lost = state.entity::<LostClaimsRow>(&id.0);

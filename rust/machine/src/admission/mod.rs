@@ -16,6 +16,7 @@ mod hold_deadlocks;
 pub(crate) mod hold_index;
 mod holds;
 pub(crate) mod key_places;
+mod key_writes;
 mod lock_yield;
 mod lost_claims;
 pub(crate) mod protected_claims;

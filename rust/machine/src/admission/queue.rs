@@ -180,6 +180,11 @@ impl ApplyContext<'_> {
                 self.check_effort()?;
             }
             self.update_claims(id)?;
+        } else if self.has_lost_key(id)? {
+            if let Some(error) = self.enforce_protection(id)? {
+                return self.fail_permanently(id, error, Status::Failed, EventKind::TaskFailed);
+            }
+            self.regain_claims(id)?;
         }
         self.isolate(id)
     }

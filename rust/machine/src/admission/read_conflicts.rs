@@ -1,23 +1,20 @@
 //! State conflicts, which occur when a task's work rests on keys that have since changed.
 //!
-//! They are detected when the task completes, gets an answer, or fails in a replay. The other party has already acted
+//! They are detected when the task writes a key, completes, gets an answer, or fails in a replay. The other party has already acted
 //! by then, so the only decision is whether the task continues or starts again.
 
-use codec::command::{
-    Complete, ConflictPolicy, ConflictRule, Fail, KeyRead, Loser, Prefer, RetryPolicy, Txn, TxnOperation, TxnStep,
-};
+use codec::command::{Complete, ConflictPolicy, ConflictRule, Fail, KeyRead, Loser, Prefer, RetryPolicy};
 use codec::row::{
     self, Cf, ConflictKind, ConflictRow, KeyRow, OwnWrites, ReadError, ReadState, Status, StoppingRow, TaskError, TaskRow, key,
 };
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::conflict_record::{conflict_name, party};
-use crate::admission::hold_index::Tenures;
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::limits::{KEY_BYTES_MAX, READS_MAX, STALE_PAUSE_MS_MAX, STALE_RERUNS_AT_ONCE};
 use crate::core::state_context::StateContext;
-use crate::steps::key_reads::open_reads;
+use crate::steps::key_reads::{is_written_below, open_reads, repeats_update};
 use crate::steps::rewind::Answers;
 use crate::tasks::task::{backoff_ms, default_retry, status_of};
 
@@ -28,18 +25,37 @@ pub(crate) const RECORDS_VERSION: u32 = 2;
 const REPLAY_ERRORS: [&str; 3] = ["step_changed", "replay_diverged", "input_changed"];
 
 /// The reads of a task whose keys have changed. The first one selects the rule and is named in the record.
-struct StaleReads {
-    first: KeyRead,
+pub(super) struct StaleReads {
+    pub(super) first: KeyRead,
     current_revision: u64,
     /// The reads that a rollback undoes.
     undone: Vec<KeyRead>,
     is_checkpoint_stale: bool,
+    /// True if the task has already updated the key, and was about to write it again without a new read.
+    is_settled: bool,
+}
+
+/// The event that has revealed a stale read before the task's end.
+enum Restart {
+    AfterAnswer,
+    /// A write was refused. With an error, a rerun would not help.
+    AfterWrite(Option<TaskError>),
 }
 
 impl StaleReads {
+    pub(super) fn after_update(first: KeyRead, current_revision: u64) -> Self {
+        Self { first, current_revision, undone: Vec::new(), is_checkpoint_stale: false, is_settled: true }
+    }
+
     fn subject(&self) -> String {
         format!("state/{}", self.first.key)
     }
+}
+
+/// Returns the key of a write that was refused in the task's current attempt, unless the task is being cancelled anyway.
+pub(crate) fn refused_key(row: &TaskRow) -> Option<&str> {
+    let refused = row.steps.as_ref()?.refused_write.as_ref()?;
+    (refused.epoch == row.epoch && status_of(row) != Status::Cancelling).then_some(&refused.key)
 }
 
 /// Returns what happens to an attempt that used stale data, or `None` if the attempt remains valid.
@@ -57,6 +73,9 @@ impl ApplyContext<'_> {
     pub(crate) fn check_read_revisions(&mut self, id: TaskId, command: &Complete) -> ApplyResult<Option<Outcome>> {
         if command.reads.len() > READS_MAX {
             return refuse(Refusal::Invalid, "/read_revisions", format!("at most {READS_MAX} keys"));
+        }
+        if let Some(outcome) = self.discard_result_without_write(id, command)? {
+            return Ok(Some(outcome));
         }
         let (row, state) = self.task_and_state(id)?;
         if (command.reads.is_empty() && row.checkpoint_reads.is_empty()) || state.machine.meta().machine_version < RECORDS_VERSION
@@ -83,6 +102,18 @@ impl ApplyContext<'_> {
         Ok(Some(Outcome { conflict, ..self.answer(id)? }))
     }
 
+    /// Discards a completion if the function has ignored the refusal of a write.
+    fn discard_result_without_write(&mut self, id: TaskId, command: &Complete) -> ApplyResult<Option<Outcome>> {
+        if refused_key(self.task(id)?).is_none() {
+            return Ok(None);
+        }
+        self.task(id)?.cost.clone_from(&command.cost);
+        self.measure_cost(id, &command.cost)?;
+        let conflict = self.resolve_refused_write(id, &command.agent_id)?;
+        self.cascade()?;
+        Ok(Some(Outcome { conflict, ..self.answer(id)? }))
+    }
+
     /// Treats a failed replay as a state conflict if a key that the task read has changed. Returns false for any other failure.
     pub(crate) fn resolve_stale_replay(&mut self, id: TaskId, command: &Fail) -> ApplyResult<bool> {
         let (row, state) = self.task_and_state(id)?;
@@ -100,6 +131,27 @@ impl ApplyContext<'_> {
         Ok(true)
     }
 
+    /// Ends an attempt of which a write was refused, whatever its agent reports. Returns the conflict's id, which is empty if the
+    /// conflict has disappeared since.
+    pub(crate) fn resolve_refused_write(&mut self, id: TaskId, agent_id: &str) -> ApplyResult<String> {
+        let row = self.task(id)?;
+        let epoch = row.epoch;
+        let key = refused_key(row).unwrap_or_default().to_owned();
+        self.steps_of(id)?.refused_write = None;
+        let mut name = String::new();
+        if let Some(conflict) = self.conflict_of_write(id, &key, false)? {
+            let error = conflict.is_with_descendant.then(|| overwrites_descendant(&key));
+            name = self.restart_stale_task(conflict.reader, &conflict.stale, Restart::AfterWrite(error))?;
+        }
+        // The rollback of an ancestor spares a writer that it had called before its read.
+        let row = self.task(id)?;
+        if row.epoch == epoch && status_of(row).held() {
+            self.requeue_with_claims(id, 0)?;
+        }
+        self.end_stopping(&StoppingRow::name(agent_id, &id.0, epoch))?;
+        Ok(name)
+    }
+
     /// Rolls a task back if a person has just answered it although a key that it read has changed. A replay may not read that key
     /// again, and would act on the answer (invariants.md: answer-fits-its-data).
     pub(crate) fn resolve_stale_answer(&mut self, id: TaskId) -> ApplyResult {
@@ -108,19 +160,34 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let Some(stale) = state.stale_reads(row, &open_reads(row))? else { return Ok(()) };
-        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
-        let Some(loser) = verdict(rule) else { return Ok(()) };
-        let (why, undone) = ("the newer value stands".to_owned(), vec!["the steps since the read".to_owned()]);
-        self.record_stale_read(id, &stale, ConflictRow { rule: Some(rule), why, undone, ..ConflictRow::default() })?;
-        self.roll_back_stale_work(id, &stale, Answers::AskAgain)?;
-        let key = &stale.first.key;
-        match self.error_of_endless_question(id, key)? {
-            _ if rule.policy() == ConflictPolicy::Reject => self.fail_in_any_status(id, stale_read(key, false)),
-            _ if loser == Loser::Cancel => self.cancel_now(id, "stale_read"),
-            Some(error) => self.fail_in_any_status(id, error),
-            None if status_of(self.task(id)?).held() => self.requeue_with_claims(id, 0),
-            None => Ok(()),
+        if self.rejects_stale(id, &stale)? {
+            self.restart_stale_task(id, &stale, Restart::AfterAnswer)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn rejects_stale(&mut self, id: TaskId, stale: &StaleReads) -> ApplyResult<bool> {
+        Ok(verdict(self.rule_for(id, ConflictKind::State, &stale.subject())?).is_some())
+    }
+
+    /// Rolls back the stale work of a task in any status, without counting a failure. Returns the conflict's id.
+    fn restart_stale_task(&mut self, id: TaskId, stale: &StaleReads, cause: Restart) -> ApplyResult<String> {
+        let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
+        let (why, undone) = ("the newer value stands".to_owned(), vec!["the steps since the read".to_owned()]);
+        let name = self.record_stale_read(id, stale, ConflictRow { rule: Some(rule), why, undone, ..ConflictRow::default() })?;
+        let answers = if matches!(cause, Restart::AfterAnswer) { Answers::AskAgain } else { Answers::Keep };
+        let error = self.roll_back_stale_work(id, stale, answers)?;
+        let key = &stale.first.key;
+        let status = status_of(self.task(id)?);
+        match (cause, error) {
+            _ if rule.policy() == ConflictPolicy::Reject => self.fail_in_any_status(id, stale_read(key, false))?,
+            _ if verdict(rule) == Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
+            (Restart::AfterWrite(Some(error)), _) | (_, Some(error)) => self.fail_in_any_status(id, error)?,
+            (Restart::AfterWrite(None), None) => self.rerun_after_stale_read(id, key)?,
+            (Restart::AfterAnswer, None) if status.held() => self.requeue_with_claims(id, 0)?,
+            (Restart::AfterAnswer, None) => {}
+        }
+        Ok(name)
     }
 
     /// Makes the next replay read the old revisions. Returns false if a replay has already failed with those.
@@ -149,14 +216,13 @@ impl ApplyContext<'_> {
         let undone = vec!["the attempt".to_owned()];
         let decision = ConflictRow { rule: Some(rule), why: why.to_owned(), undone, ..ConflictRow::default() };
         let conflict = self.record_stale_read(id, stale, decision)?;
-        self.roll_back_stale_work(id, stale, answers)?;
+        let error = self.roll_back_stale_work(id, stale, answers)?;
         let key = &stale.first.key;
         let loser = if is_cancelling { Some(Loser::Cancel) } else { verdict(rule) };
-        let endless = self.error_of_endless_question(id, key)?;
         match loser {
             _ if is_refused => self.fail_attempt(id, stale_read(key, false), None, false)?,
             Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
-            _ if let Some(error) = endless => self.fail_attempt(id, error, None, false)?,
+            _ if let Some(error) = error => self.fail_attempt(id, error, None, false)?,
             // Count the rollback as a failed attempt. Otherwise a task that reads a frequently changing key could be retried
             // forever.
             Some(Loser::Rollback) => self.fail_attempt(id, stale_read(key, true), None, false)?,
@@ -185,8 +251,9 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         row.stale_reruns = row.stale_reruns.saturating_add(state.tracks_reads().into());
         let pauses = row.stale_reruns.saturating_sub(STALE_RERUNS_AT_ONCE);
+        let is_held = status_of(row).held();
         if pauses == 0 {
-            return self.revoke_attempt(id, "stale_read");
+            return if is_held { self.revoke_attempt(id, "stale_read") } else { self.wake_after(id, 0) };
         }
         let message = format!(
             "The task keeps running again, because the key \"{key:.100}\" changes before it completes, and each run is paid for. \
@@ -195,7 +262,19 @@ impl ApplyContext<'_> {
         self.warn(id, "key_busy", &message)?;
         let policy = RetryPolicy { max_backoff_ms: STALE_PAUSE_MS_MAX, ..default_retry() };
         let pause_us = self.state.jittered_us(id, backoff_ms(&policy, pauses));
-        self.requeue_with_claims(id, pause_us)
+        if is_held { self.requeue_with_claims(id, pause_us) } else { self.wake_after(id, pause_us) }
+    }
+
+    /// Queues a suspended task whose steps were rolled back, because what it waits for may be gone.
+    fn wake_after(&mut self, id: TaskId, pause_us: u64) -> ApplyResult {
+        if matches!(status_of(self.task(id)?), Status::Waiting | Status::InputRequired | Status::Delayed) {
+            self.make_ready(id, "stale_read")?;
+        }
+        if pause_us == 0 || status_of(self.task(id)?) != Status::Ready {
+            return Ok(());
+        }
+        self.admission.holds.pausing = Some(id);
+        self.delay(id, pause_us, "stale_read")
     }
 
     fn requeue_with_claims(&mut self, id: TaskId, pause_us: u64) -> ApplyResult {
@@ -203,57 +282,23 @@ impl ApplyContext<'_> {
         if pause_us == 0 { self.revoke_attempt(id, "stale_read") } else { self.delay_attempt(id, pause_us, "stale_read") }
     }
 
-    /// Remembers the writes of a transaction that a task has sent, so that the task does not conflict with itself.
-    pub(crate) fn note_own_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult {
-        let Some(id) = TaskId::from_slice(&command.writer).ok().filter(|id| self.machine.tasks.contains_key(id)) else {
-            return Ok(());
-        };
-        let (revision, tenant) = (self.state.revision, self.task(id)?.tenant.clone());
-        let written = operations.iter().filter_map(|operation| match &operation.step {
-            Some(TxnStep::Put(put)) if put.tenant == tenant => Some((&put.key, revision)),
-            Some(TxnStep::Delete(delete)) if delete.tenant == tenant => Some((&delete.key, 0)),
-            _ => None,
-        });
-        for (key, after) in written.collect::<std::collections::BTreeMap<_, _>>() {
-            let before = self.state.key_revision_before(&tenant, key)?;
-            self.note_overwrite(id, &KeyRead { key: key.clone(), revision: before }, command.settles_reads)?;
-            self.warn_reading_ancestors(id, key)?;
-            let all = &mut self.steps_of(id)?.own_writes;
-            let earlier = all.iter().position(|own| own.key == *key).map(|at| all.remove(at)).filter(|own| own.after == before);
-            let (before, first) = earlier.map_or((before, revision), |own| (own.before, own.first));
-            all.insert(0, OwnWrites { key: key.clone(), before, first, after });
-            all.truncate(READS_MAX);
-        }
-        Ok(())
-    }
-
-    /// Warns each ancestor that has read the key that this task writes. That ancestor will run again and repeat the write.
-    fn warn_reading_ancestors(&mut self, id: TaskId, key: &str) -> ApplyResult {
-        let has_read =
-            |above: &TaskId| self.machine.row(*above).is_some_and(|row| open_reads(&row).iter().any(|read| read.key == key));
-        for above in self.ancestors(id).filter(has_read).collect::<Vec<_>>() {
-            if verdict(self.rule_for(above, ConflictKind::State, &format!("state/{key}"))?).is_some() {
-                let message = format!(
-                    "A descendant has written the key \"{key:.100}\", which makes this task's ctx.read stale. Each rerun can repeat \
-                     that write, so check the key's value. In the parent, read such a key with a client inside a step."
-                );
-                self.warn(above, "write_kept", &message)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Discards the checkpoint of a retried task if its result would be rejected for a stale read in the end.
     pub(crate) fn discard_stale_checkpoint(&mut self, id: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         let Some(stale) = state.stale_reads(row, &[])? else { return Ok(()) };
         let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
-        if verdict(rule).is_some() { self.roll_back_stale_work(id, &stale, Answers::Keep) } else { Ok(()) }
+        if verdict(rule).is_some() {
+            // A person has asked for this retry, so no error prevents it.
+            self.roll_back_stale_work(id, &stale, Answers::Keep)?;
+        }
+        Ok(())
     }
 
-    fn roll_back_stale_work(&mut self, id: TaskId, stale: &StaleReads, answers: Answers) -> ApplyResult {
-        let from_number = self.number_after_settled(id, &stale.undone, stale.is_checkpoint_stale)?;
+    /// Returns the error with which the task must fail, if it must not run again by itself.
+    fn roll_back_stale_work(&mut self, id: TaskId, stale: &StaleReads, answers: Answers) -> ApplyResult<Option<TaskError>> {
+        let from_number = self.number_after_settled(id, &stale.undone, stale.is_checkpoint_stale)?.filter(|_| !stale.is_settled);
         let (row, state) = self.task_and_state(id)?;
+        let must_fail = state.checks_writes() && !row.idempotent && repeats_update(row, from_number);
         if from_number.is_none() && state.has_outdated_update_in_checkpoint(row)? {
             self.discard_checkpoint(id)?;
         } else if stale.is_checkpoint_stale {
@@ -264,12 +309,16 @@ impl ApplyContext<'_> {
                            the task again if that checkpoint depends on the key.";
             self.warn(id, "checkpoint_kept", message)?;
         }
-        self.warn_about_kept_write(id, from_number.is_some())?;
+        if !self.state.checks_writes() {
+            self.warn_about_kept_write_v14(id, from_number.is_some())?;
+        }
         let has_lost_answer = self.roll_back_stale_steps(id, from_number, answers)?;
-        self.note_changed_key(id, &stale.first, has_lost_answer)
+        self.note_changed_key(id, &stale.first, has_lost_answer)?;
+        let key = &stale.first.key;
+        if must_fail { Ok(Some(repeated_update(key))) } else { self.error_of_endless_question(id, key) }
     }
 
-    fn warn_about_kept_write(&mut self, id: TaskId, spares_settled: bool) -> ApplyResult {
+    fn warn_about_kept_write_v14(&mut self, id: TaskId, spares_settled: bool) -> ApplyResult {
         let (row, state) = self.task_and_state(id)?;
         let Some(steps) = &row.steps else { return Ok(()) };
         let repeated = if spares_settled {
@@ -309,6 +358,10 @@ impl ApplyContext<'_> {
     fn delay_attempt(&mut self, id: TaskId, pause_us: u64, reason: &str) -> ApplyResult {
         self.end_attempt(id, None, None, true)?;
         self.task(id)?.epoch += 1;
+        self.delay(id, pause_us, reason)
+    }
+
+    fn delay(&mut self, id: TaskId, pause_us: u64, reason: &str) -> ApplyResult {
         let until = self.state.cluster_us.saturating_add(pause_us).max(1);
         self.task(id)?.delayed_until_cluster_us = until;
         self.transition(id, Status::Delayed, codec::row::EventKind::TaskDelayed, reason)
@@ -317,13 +370,13 @@ impl ApplyContext<'_> {
 
 impl StateContext<'_> {
     /// Reads the state before this command, so that a transaction's own writes do not count as conflicting changes.
-    fn key_revision_before(&self, tenant: &str, name: &str) -> ApplyResult<u64> {
+    pub(super) fn key_revision_before(&self, tenant: &str, name: &str) -> ApplyResult<u64> {
         let found = self.view.get_before(Cf::Key, &key::tenant_scoped(tenant, name))?;
         Ok(found.map(|value| row::decode::<KeyRow>(&value)).transpose().map_err(unreadable)?.map_or(0, |row| row.revision))
     }
 
     /// Checks `reads` and the reads on which the task's checkpoint rests. Returns `None` if all are current.
-    fn stale_reads(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Option<StaleReads>> {
+    pub(super) fn stale_reads(&self, task: &TaskRow, reads: &[KeyRead]) -> ApplyResult<Option<StaleReads>> {
         let in_checkpoint = self.changed(task, &task.checkpoint_reads)?;
         let changed = self.changed(task, reads)?;
         let Some((first, current_revision)) = changed.first().or(in_checkpoint.first()).cloned() else { return Ok(None) };
@@ -332,7 +385,7 @@ impl StateContext<'_> {
         if is_checkpoint_stale {
             undone.extend_from_slice(&task.checkpoint_reads);
         }
-        Ok(Some(StaleReads { first, current_revision, undone, is_checkpoint_stale }))
+        Ok(Some(StaleReads { first, current_revision, undone, is_checkpoint_stale, is_settled: false }))
     }
 
     /// Returns whether the checkpoint rests on a settled read of a key that someone else has written since. Repeating the task's
@@ -354,7 +407,9 @@ impl StateContext<'_> {
             let is_own = |own: &OwnWrites| {
                 own.key == read.key && own.after == now && (read.revision == own.before || read.revision >= own.first)
             };
-            if now != read.revision && !task.steps.as_ref().is_some_and(|steps| steps.own_writes.iter().any(is_own)) {
+            let is_by_own_line =
+                || task.steps.iter().flat_map(|steps| &steps.own_writes).any(is_own) || is_written_below(task, read);
+            if now != read.revision && !is_by_own_line() {
                 changed.push((read.clone(), now));
                 if !self.tracks_reads() {
                     break;
@@ -371,4 +426,21 @@ fn unreadable(error: codec::frame::DecodeError) -> ReadError {
 
 fn stale_read(key: &str, retryable: bool) -> TaskError {
     TaskError { code: "stale_read".into(), message: format!("{key:?} changed after it was read"), retryable }
+}
+
+fn repeated_update(key: &str) -> TaskError {
+    let message = format!(
+        "The key \"{key:.100}\" has changed, but the task cannot run again from its read, because it would repeat an update of a \
+         key. Check the keys before you retry it. To prevent this, claim the keys that it reads, read a key again before each \
+         write, or set idempotent=True if its updates can be repeated."
+    );
+    TaskError { code: "stale_read".into(), message, retryable: false }
+}
+
+fn overwrites_descendant(key: &str) -> TaskError {
+    let message = format!(
+        "The task's write to the key \"{key:.100}\" was refused, because one of its descendants has written that key since the \
+         task read it. Read the key again before the write."
+    );
+    TaskError { code: "stale_read".into(), message, retryable: false }
 }

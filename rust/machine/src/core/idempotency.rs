@@ -29,6 +29,17 @@ impl StateContext<'_> {
         Ok(Some(Outcome { replayed: true, ..row.outcome.unwrap_or_default() }))
     }
 
+    /// Returns the outcome of an earlier request, if it is still stored and that request had the same body.
+    pub(crate) fn outcome_of_request(
+        &self,
+        tenant: &str,
+        idempotency_key: &str,
+        body_hash: &[u8],
+    ) -> ApplyResult<Option<Outcome>> {
+        let row = self.view.decode::<IdempotencyRow>(Cf::Idempotency, &key::tenant_scoped(tenant, idempotency_key))?;
+        Ok(row.filter(|row| row.body_hash == body_hash).map(|row| Outcome { replayed: true, ..row.outcome.unwrap_or_default() }))
+    }
+
     pub(crate) fn save_key(&mut self, tenant: &str, idempotency_key: &str, body_hash: &[u8], outcome: &Outcome) {
         if idempotency_key.is_empty() {
             return;

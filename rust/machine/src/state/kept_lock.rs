@@ -64,17 +64,21 @@ pub(crate) fn blocking<'a>(row: &'a LockRow, wait: &'a LockWait) -> impl Iterato
 
 /// Returns whether the lock's holder is allowed to keep the lock after its current attempt ends.
 pub(super) fn may_outlast_attempt(hold: &LockHold) -> bool {
-    matches!(hold.keep(), LockKeep::Waits | LockKeep::Retries)
+    hold.keep() == LockKeep::Waits || outlasts_retries(hold)
+}
+
+fn outlasts_retries(hold: &LockHold) -> bool {
+    matches!(hold.keep(), LockKeep::Retries | LockKeep::RetriesOnly)
 }
 
 fn outlasts(hold: &LockHold, end: AttemptEnd) -> bool {
     match end {
         // If `kept` is still set, an earlier attempt kept the lock but this attempt never asked for it again. The task has
         // therefore moved past the code that the lock protects, and the lock is released.
-        AttemptEnd::Waits => !hold.kept,
+        AttemptEnd::Waits => !hold.kept && hold.keep() != LockKeep::RetriesOnly,
         AttemptEnd::Yields => true,
-        AttemptEnd::NeverStarted => hold.kept || hold.keep() == LockKeep::Retries,
-        AttemptEnd::RunsAgain => hold.keep() == LockKeep::Retries,
+        AttemptEnd::NeverStarted => hold.kept || outlasts_retries(hold),
+        AttemptEnd::RunsAgain => outlasts_retries(hold),
     }
 }
 
@@ -100,7 +104,7 @@ impl StateContext<'_> {
             if !outlasts(hold, end) {
                 return false;
             }
-            hold.carried |= !hold.kept || hold.keep() == LockKeep::Retries;
+            hold.carried |= !hold.kept || outlasts_retries(hold);
             (hold.kept, hold.expires_cluster_us) = (true, 0);
             hold.owner.get_or_insert_default().epoch = epoch;
             true

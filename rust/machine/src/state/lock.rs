@@ -349,7 +349,11 @@ impl StateContext<'_> {
                 releases_while_waiting: false,
             },
         };
-        let is_declined = releases_while_waiting && command.keep() != LockKeep::Attempt;
+        let keep = match command.keep() {
+            LockKeep::Retries if releases_while_waiting && self.machine.protects_by_default() => LockKeep::RetriesOnly as i32,
+            asked if releases_while_waiting && asked != LockKeep::Attempt => LockKeep::Declined as i32,
+            _ => command.keep,
+        };
         Ok(LockWait {
             owner: Some(owner),
             shared: command.shared,
@@ -359,7 +363,7 @@ impl StateContext<'_> {
             asked: self.revision,
             place: self.revision,
             priority: if command.order() == LockOrder::Priority { priority } else { 0 },
-            keep: if is_declined { LockKeep::Declined as i32 } else { command.keep },
+            keep,
             yields: command.yields,
             ancestors,
             gives_way: command.gives_way,

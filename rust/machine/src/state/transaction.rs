@@ -31,6 +31,9 @@ impl ApplyContext<'_> {
             succeeded &= self.holds(&command.tenant, condition).map_err(|stop| located(stop, "/if", at, 0))?;
         }
         let (side, operations) = if succeeded { ("/then", &command.then) } else { ("/else", &command.otherwise) };
+        if let Some(outcome) = self.check_writes(command, operations)? {
+            return Ok(outcome);
+        }
         self.state.view.read_own_writes();
         let (mut results, mut read_bytes) = (Vec::with_capacity(operations.len()), 0);
         for (at, operation) in operations.iter().enumerate() {
@@ -47,7 +50,7 @@ impl ApplyContext<'_> {
         if self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)?.is_some() {
             return refuse(Refusal::Invalid, side, "an operation has the transaction's own idempotency key");
         }
-        self.note_own_writes(command, operations)?;
+        self.note_writes(command, operations)?;
         let outcome = Outcome { succeeded, results, ..Outcome::accepted(self.state.revision) };
         self.state.save_key(&command.tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)

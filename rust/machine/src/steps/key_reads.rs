@@ -1,8 +1,8 @@
 //! Tracks the latest read of each key on which a task's steps rest, from machine version 14 on.
 //!
-//! A read is *settled* once the task has overwritten exactly that revision while it excluded other writers. The agent then stops
-//! reporting it, and a conflict over a later read does not undo the steps that made the update
-//! (invariants.md: settled-read-stays).
+//! A read is *settled* once the task or a descendant has overwritten exactly that revision. The agent then stops reporting it, and
+//! a conflict over a later read does not undo the steps that made the update (invariants.md: settled-read-stays). Before machine
+//! version 15, only a task that excluded other writers could settle a read.
 
 use codec::TaskId;
 use codec::command::KeyRead;
@@ -18,6 +18,24 @@ use crate::state::lock::party_of_task;
 pub(crate) fn open_reads(row: &TaskRow) -> Vec<KeyRead> {
     let open = row.steps.iter().flat_map(|steps| &steps.reads).filter(|read| read.is_open());
     open.map(|read| KeyRead { key: read.key.clone(), revision: read.revision }).collect()
+}
+
+pub(crate) fn tracked_read<'r>(row: &'r TaskRow, key: &str) -> Option<&'r TrackedRead> {
+    row.steps.as_ref()?.reads.iter().find(|read| read.key == key)
+}
+
+/// Returns whether a descendant has overwritten this read. The agent can report it again before it learns that.
+pub(crate) fn is_written_below(row: &TaskRow, read: &KeyRead) -> bool {
+    tracked_read(row, &read.key).is_some_and(|tracked| tracked.is_written_below && tracked.revision == read.revision)
+}
+
+/// Returns whether a rollback from this step, or from the first read if there is none, would repeat an update.
+pub(crate) fn repeats_update(row: &TaskRow, from_number: Option<u32>) -> bool {
+    let is_repeated = |read: &TrackedRead| {
+        let has_update = read.settled_number > 0 || read.written_number > 0;
+        read.state() == ReadState::Overwritten || (has_update && from_number.is_none())
+    };
+    row.steps.iter().flat_map(|steps| &steps.reads).any(is_repeated)
 }
 
 /// Forgets the reads on which only the steps from `number` onwards rested.
@@ -44,6 +62,10 @@ fn track(steps: &mut Steps, read: &KeyRead) {
         }
         return;
     };
+    if known.is_written_below && known.revision == read.revision {
+        return;
+    }
+    known.is_written_below = false;
     if !known.is_open() {
         // An agent reports a settled revision again if the write must be repeated. The earlier steps then still rest on it.
         if known.revision != read.revision {
@@ -56,7 +78,7 @@ fn track(steps: &mut Steps, read: &KeyRead) {
 
 impl StateContext<'_> {
     /// Returns whether the task has a write claim on the key, or is inside the block of an exclusive lock.
-    fn excludes_writers(&self, id: TaskId, row: &TaskRow, key: &str) -> bool {
+    fn excludes_writers_v14(&self, id: TaskId, row: &TaskRow, key: &str) -> bool {
         let resource = format!("state/{key}");
         let mut writes = row.sharing.iter().flat_map(|sharing| &sharing.writes);
         if row.admitted && writes.any(|pattern| codec::pattern::meet(pattern, &resource)) {
@@ -84,7 +106,8 @@ impl ApplyContext<'_> {
         let is_in_checkpoint = row.checkpoint_reads.contains(old);
         // Settling deletes the checkpoint from before the read, and a task that has forgotten its steps cannot go back further.
         let needs_earlier_checkpoint = is_in_checkpoint && row.has_forgotten_steps;
-        let may_settle = may_settle && !needs_earlier_checkpoint && state.excludes_writers(id, row, &old.key);
+        let is_exclusive = state.checks_writes() || state.excludes_writers_v14(id, row, &old.key);
+        let may_settle = may_settle && !needs_earlier_checkpoint && is_exclusive;
         let Some(steps) = row.steps.as_deref_mut() else { return Ok(()) };
         let Some(read) = steps.reads.iter_mut().find(|read| read.key == old.key) else { return Ok(()) };
         if !read.is_open() {
@@ -100,6 +123,37 @@ impl ApplyContext<'_> {
         read.settled_number = steps.last_number;
         read.is_in_checkpoint |= is_in_checkpoint;
         self.settle_checkpoint_read(id, old)
+    }
+
+    /// Records that an update rests on all open reads of the task, so that no conflict over them repeats it.
+    pub(crate) fn note_update(&mut self, id: TaskId) -> ApplyResult {
+        let row = self.task(id)?;
+        let untracked: Vec<KeyRead> =
+            row.checkpoint_reads.iter().filter(|read| tracked_read(row, &read.key).is_none()).cloned().collect();
+        let is_new = |read: &TrackedRead| read.is_open() && read.written_number < read.from_number;
+        if untracked.is_empty() && !row.steps.iter().flat_map(|steps| &steps.reads).any(is_new) {
+            return Ok(());
+        }
+        let steps = self.steps_of(id)?;
+        untracked.iter().for_each(|read| track(steps, read));
+        for read in steps.reads.iter_mut().filter(|read| is_new(read)) {
+            read.written_number = read.from_number;
+        }
+        Ok(())
+    }
+
+    /// Records that a descendant of the task has overwritten this revision of a key.
+    pub(crate) fn note_write_below(&mut self, id: TaskId, old: &KeyRead) -> ApplyResult {
+        let Some(read) = tracked_read(self.task(id)?, &old.key) else { return Ok(()) };
+        let is_accepted_as_stale = read.state() != ReadState::Overwritten && read.is_open() && read.revision != old.revision;
+        if read.is_written_below || is_accepted_as_stale {
+            return Ok(());
+        }
+        self.note_overwrite(id, old, true)?;
+        for read in self.steps_of(id)?.reads.iter_mut().filter(|read| read.key == old.key) {
+            read.is_written_below = true;
+        }
+        Ok(())
     }
 
     /// Returns the number of the first step to roll back because of the `stale` reads, if that spares the task's settled updates.

@@ -11,6 +11,7 @@ use codec::{Outcome, TaskId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::admission::budget::waive_cost;
+use crate::admission::read_conflicts::refused_key;
 use crate::admission::start_limits::concurrency_of;
 use crate::agents::agent::free_capacity;
 use crate::agents::negotiation::AttemptResult;
@@ -40,6 +41,11 @@ impl ApplyContext<'_> {
         row.finished_by.clone_from(&command.agent_id);
         row.finished_epoch = command.epoch;
         let may_run_again = status_of(row) != Status::Cancelling;
+        if refused_key(row).is_some() {
+            self.resolve_refused_write(id, &command.agent_id)?;
+            self.cascade()?;
+            return self.answer(id);
+        }
         if may_run_again && (self.requeue_rate_limited(id, command)? || self.resolve_stale_replay(id, command)?) {
             self.cascade()?;
             return self.answer(id);

@@ -169,8 +169,11 @@ pub(super) fn hold_fields(object: &mut Object<'_>, hold: &LockHold) {
         LockKeep::Attempt => return,
         LockKeep::Waits => "waits",
         LockKeep::Retries => "retries",
-        LockKeep::Declined => "attempt",
+        LockKeep::Declined | LockKeep::RetriesOnly => "attempt",
     };
+    if hold.keep() == LockKeep::RetriesOnly {
+        object.boolean("outlasts_retries", true);
+    }
     object.text("keep", keep);
     object.boolean("kept", hold.carried);
     object.boolean("suspended", hold.kept);

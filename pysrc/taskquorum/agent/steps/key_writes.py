@@ -1,0 +1,60 @@
+"""Makes the cluster check a task's writes to keys, and stops the attempt if it refuses one.
+
+The cluster refuses a write if the attempt has ended, or if the write rests on a `ctx.read` that is stale
+(invariants.md: write-rests-on-current-read).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Mapping
+from typing import TYPE_CHECKING
+
+from taskquorum.agent.exceptions import LeaseLost, TaskFailed
+from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.runtime.callers import await_from
+from taskquorum.agent.steps import key_reads
+from taskquorum.common.protocol import ATTEMPT_HEADER, SETTLE_HEADER, WRITER_HEADER
+from taskquorum.errors import ConflictError, StaleEpochError
+
+if TYPE_CHECKING:
+    from taskquorum.agent.attempt.state import AttemptState
+
+
+@contextlib.asynccontextmanager
+async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[Mapping[str, str]]:
+    """Encloses a task's write to these keys, on any event loop. Yields the headers of the request."""
+    if state.replay is not None and state.replay.mode.is_local:
+        yield {}
+        return
+    step = state.step
+    task_id, epoch = state.key
+    headers = {ATTEMPT_HEADER: f"{task_id}:{epoch}"}
+    has_read = any(key in state.hold.reads or key in state.key_reads.settled for key in keys)
+    if has_read:
+        state.hold.check_held()
+        await await_from(state.requests.loop, key_reads.record(state, keys, step.id if step else None))
+        headers |= {WRITER_HEADER: task_id, SETTLE_HEADER: "true"}
+    try:
+        yield headers
+    except StaleEpochError as error:
+        if "index" in error.extra:  # One of the transaction's operations names an attempt itself.
+            raise
+        raise LeaseLost(str(error)) from error
+    except ConflictError as error:
+        if error.code != "stale_read":
+            raise
+        raise await await_from(state.requests.loop, _stop(state, step, error)) from None
+    if has_read:
+        await await_from(state.requests.loop, key_reads.drop_settled(state, keys))
+
+
+async def _stop(state: AttemptState, step: DurableCall | None, refusal: ConflictError) -> BaseException:
+    """Ends the attempt, whose failure the cluster then resolves as a conflict. Returns the exception that unwinds the caller."""
+    if step is not None:
+        # The step's function may catch the exception and return a result anyway. That result must not be recorded.
+        step.is_cut_off = True
+        step.cut_off_outer_steps()
+    replay = state.ensure_replay()
+    replay.end(TaskFailed("stale_read", refusal.detail, retryable=False))
+    return replay.ledger.interruption()

@@ -1,0 +1,227 @@
+//! Checks and records a task's writes to keys (invariants.md: write-rests-on-current-read).
+//!
+//! A write is refused if its attempt has ended. An *update*, which is a write to a key that the task or one of its ancestors has
+//! read, is also refused if one of their reads is stale. The refusal is noted in the task's row, and [`super::read_conflicts`]
+//! resolves it when the attempt reports its end. Until then, the attempt can record what its other steps have cost.
+
+use std::collections::BTreeMap;
+
+use codec::command::{KeyRead, Txn, TxnOperation, TxnStep, TxnSubject};
+use codec::row::{ConflictKind, OwnWrites, RefusedWrite, Status, TaskRow};
+use codec::{Outcome, Refusal, TaskId};
+
+use crate::admission::hold_index::Tenures;
+use crate::admission::read_conflicts::{StaleReads, verdict};
+use crate::core::apply_context::{ApplyContext, ApplyResult};
+use crate::core::limits::READS_MAX;
+use crate::steps::key_reads::{open_reads, tracked_read};
+use crate::tasks::task::status_of;
+
+/// The last operation of a transaction on one key.
+#[derive(Clone, Copy)]
+struct Write {
+    deletes: bool,
+    /// True if the transaction names the revision or value that it expects, so that it cannot overwrite an unseen change.
+    has_own_condition: bool,
+}
+
+/// The reason that an update is refused.
+pub(super) struct WriteConflict {
+    /// The writer, or the ancestor whose read is stale.
+    pub(super) reader: TaskId,
+    pub(super) stale: StaleReads,
+    /// True if the writer would overwrite the work of its own descendant, which a rerun would only do again.
+    pub(super) is_with_descendant: bool,
+}
+
+fn writes_of<'c>(command: &Txn, operations: &'c [TxnOperation], tenant: &str) -> BTreeMap<&'c String, Write> {
+    let is_compared = |key: &String| {
+        command.conditions.iter().any(|condition| matches!(&condition.subject, Some(TxnSubject::Key(name)) if name == key))
+    };
+    let written = operations.iter().filter_map(|operation| match &operation.step {
+        Some(TxnStep::Put(put)) if put.tenant == tenant => Some((&put.key, false, put.condition.is_some())),
+        Some(TxnStep::Delete(delete)) if delete.tenant == tenant => Some((&delete.key, true, delete.condition.is_some())),
+        _ => None,
+    });
+    written
+        .map(|(key, deletes, has_condition)| (key, Write { deletes, has_own_condition: has_condition || is_compared(key) }))
+        .collect()
+}
+
+fn has_read(row: &TaskRow, key: &str) -> bool {
+    tracked_read(row, key).is_some() || row.checkpoint_reads.iter().any(|read| read.key == key)
+}
+
+fn own_writes<'r>(row: &'r TaskRow, key: &str) -> Option<&'r OwnWrites> {
+    row.steps.as_ref()?.own_writes.iter().find(|own| own.key == key)
+}
+
+fn is_stopping(row: &TaskRow) -> bool {
+    row.cancel_requested || status_of(row) == Status::Cancelling
+}
+
+impl ApplyContext<'_> {
+    /// Checks the writes among these operations. Returns an outcome if the transaction must not be applied.
+    pub(crate) fn check_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult<Option<Outcome>> {
+        let Some(id) = self.sender_of(command).filter(|_| self.state.checks_writes()) else { return Ok(None) };
+        let writes = writes_of(command, operations, &command.tenant);
+        // The task is unknown if its function writes to another cluster.
+        let Some(row) = self.find_task(id)?.map(|edit| &edit.row) else { return Ok(None) };
+        if writes.is_empty() || row.tenant != command.tenant {
+            return Ok(None);
+        }
+        let is_held = status_of(row).held();
+        if !command.sender.is_empty() && !(is_held && row.epoch == command.sender_epoch) {
+            return Ok(Some(Outcome::refused_for(Refusal::StaleEpoch, "", "write_of_ended_attempt", &[&id])));
+        }
+        for (key, write) in writes.into_iter().filter(|_| is_held) {
+            let Some(conflict) = self.conflict_of_write(id, key, write.has_own_condition)? else { continue };
+            if let Some(outcome) = self.outcome_of_same_write(id, key, command)? {
+                return Ok(Some(outcome));
+            }
+            let epoch = self.task(id)?.epoch;
+            self.steps_of(id)?.refused_write = Some(Box::new(RefusedWrite { key: key.clone(), epoch }));
+            return Ok(Some(Outcome::refused_for(Refusal::StaleRead, "", "stale_write", &[key, &conflict.stale.first.key])));
+        }
+        Ok(None)
+    }
+
+    fn sender_of(&self, command: &Txn) -> Option<TaskId> {
+        let names_attempt = !command.sender.is_empty() && self.state.checks_writes();
+        TaskId::from_slice(if names_attempt { &command.sender } else { &command.writer }).ok()
+    }
+
+    /// Returns the task and those of its ancestors that can still run again because of a read, topmost first.
+    fn readers_in_line(&mut self, id: TaskId) -> ApplyResult<Vec<TaskId>> {
+        let may_run_again = |above: &TaskId| {
+            let has_reads = |row: &TaskRow| row.steps.as_ref().is_some_and(|steps| !steps.reads.is_empty());
+            self.machine.row(*above).is_some_and(|row| has_reads(&row) && row.result_bytes == 0 && !is_stopping(&row))
+        };
+        let mut line: Vec<TaskId> = std::iter::once(id).chain(self.ancestors(id).filter(may_run_again)).collect();
+        line.reverse();
+        Ok(line)
+    }
+
+    fn is_update(&mut self, line: &[TaskId], key: &str) -> ApplyResult<bool> {
+        for id in line {
+            if has_read(self.task(*id)?, key) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the reason that the task must not write this key now, if there is one.
+    pub(super) fn conflict_of_write(
+        &mut self,
+        id: TaskId,
+        key: &str,
+        has_own_condition: bool,
+    ) -> ApplyResult<Option<WriteConflict>> {
+        let line = self.readers_in_line(id)?;
+        if !self.is_update(&line, key)? {
+            return Ok(None);
+        }
+        for reader in line {
+            let (row, state) = self.task_and_state(reader)?;
+            let mut reads = open_reads(row);
+            // A task that cleans up will not run again, so its other reads no longer matter.
+            reads.retain(|read| read.key == key || !is_stopping(row));
+            if let Some(stale) = state.stale_reads(row, &reads)?
+                && self.rejects_stale(reader, &stale)?
+            {
+                return Ok(Some(WriteConflict { reader, stale, is_with_descendant: false }));
+            }
+        }
+        if has_own_condition { Ok(None) } else { self.conflict_after_update(id, key) }
+    }
+
+    /// Returns a conflict if the key has changed since the task or its descendant last wrote it, and the task has not read it again.
+    fn conflict_after_update(&mut self, id: TaskId, key: &str) -> ApplyResult<Option<WriteConflict>> {
+        let (row, state) = self.task_and_state(id)?;
+        let Some(read) = tracked_read(row, key).filter(|read| !read.is_open() || read.is_written_below) else { return Ok(None) };
+        let current_revision = state.key_revision_before(&row.tenant, key)?;
+        let written_revision = own_writes(row, key).map(|own| own.after);
+        let is_unchanged =
+            written_revision == Some(current_revision) || (read.is_written_below && read.revision == current_revision);
+        if is_unchanged {
+            return Ok(None);
+        }
+        let is_with_descendant = read.is_written_below;
+        let first = KeyRead { key: key.to_owned(), revision: written_revision.unwrap_or(read.revision) };
+        let stale = StaleReads::after_update(first, current_revision);
+        Ok(self.rejects_stale(id, &stale)?.then_some(WriteConflict { reader: id, stale, is_with_descendant }))
+    }
+
+    /// Returns the outcome of the task's latest write to the key, if this transaction only repeats it. That happens in a replay
+    /// whose step was interrupted after its write.
+    fn outcome_of_same_write(&mut self, id: TaskId, key: &str, command: &Txn) -> ApplyResult<Option<Outcome>> {
+        let (row, state) = self.task_and_state(id)?;
+        let has_read_since = tracked_read(row, key).is_none_or(|read| read.is_open());
+        match own_writes(row, key).filter(|_| !has_read_since) {
+            Some(own) => state.outcome_of_request(&row.tenant, &own.idempotency_key, &command.body_hash),
+            None => Ok(None),
+        }
+    }
+
+    /// Remembers the writes of a transaction that a task has sent, so that they make no read of its own or of an ancestor stale.
+    pub(crate) fn note_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult {
+        let Some(id) = self.sender_of(command).filter(|id| self.machine.tasks.contains_key(id)) else { return Ok(()) };
+        let tenant = self.task(id)?.tenant.clone();
+        let checks_writes = self.state.checks_writes();
+        // Any other agent may report a read only when the task completes.
+        let knows_reads = checks_writes && !command.sender.is_empty() && (command.settles_reads || command.writer.is_empty());
+        let line = if checks_writes { self.readers_in_line(id)? } else { Vec::new() };
+        for (key, write) in writes_of(command, operations, &tenant) {
+            let is_own = !knows_reads || has_read(self.task(id)?, key);
+            let is_update = self.is_update(&line, key)?;
+            if !is_own && !is_update {
+                continue;
+            }
+            let old = KeyRead { key: key.clone(), revision: self.state.key_revision_before(&tenant, key)? };
+            if is_update {
+                line.iter().try_for_each(|reader| self.note_update(*reader))?;
+            }
+            if is_own {
+                self.note_overwrite(id, &old, command.settles_reads || knows_reads)?;
+            }
+            if checks_writes {
+                line.iter().filter(|above| **above != id).try_for_each(|above| self.note_write_below(*above, &old))?;
+            } else {
+                self.warn_reading_ancestors_v14(id, key)?;
+            }
+            if is_own {
+                self.extend_own_writes(id, &old, write, if checks_writes { &command.idempotency_key } else { "" })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn extend_own_writes(&mut self, id: TaskId, old: &KeyRead, write: Write, idempotency_key: &str) -> ApplyResult {
+        let revision = self.state.revision;
+        let after = if write.deletes { 0 } else { revision };
+        let all = &mut self.steps_of(id)?.own_writes;
+        let position = all.iter().position(|own| own.key == old.key);
+        let earlier = position.map(|at| all.remove(at)).filter(|own| own.after == old.revision);
+        let (before, first) = earlier.map_or((old.revision, revision), |own| (own.before, own.first));
+        all.insert(0, OwnWrites { key: old.key.clone(), before, first, after, idempotency_key: idempotency_key.to_owned() });
+        all.truncate(READS_MAX);
+        Ok(())
+    }
+
+    /// Warns each ancestor that has read the key that this task writes. That ancestor will run again and repeat the write.
+    fn warn_reading_ancestors_v14(&mut self, id: TaskId, key: &str) -> ApplyResult {
+        let has_read =
+            |above: &TaskId| self.machine.row(*above).is_some_and(|row| open_reads(&row).iter().any(|read| read.key == key));
+        for above in self.ancestors(id).filter(has_read).collect::<Vec<_>>() {
+            if verdict(self.rule_for(above, ConflictKind::State, &format!("state/{key}"))?).is_some() {
+                let message = format!(
+                    "A descendant has written the key \"{key:.100}\", which makes this task's ctx.read stale. Each rerun can repeat \
+                     that write, so check the key's value. In the parent, read such a key with a client inside a step."
+                );
+                self.warn(above, "write_kept", &message)?;
+            }
+        }
+        Ok(())
+    }
+}
