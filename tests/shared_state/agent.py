@@ -30,12 +30,7 @@ async def model(value, line, is_idempotent):
 
 
 async def put(key, value, fails):
-    """Writes only while this attempt holds the task."""
-    ctx = current()
-    is_current = {"task": ctx.task_id, "field": "epoch", "op": "eq", "value": ctx.fence}
-    done = await client.txn({"if": [is_current], "then": [{"put": {"key": key, "value": value}}]})
-    if not done["succeeded"]:
-        raise ConnectionError("the attempt was revoked")
+    await client.kv_put(key, value)
     if fails:
         fail_once("write")
 
@@ -100,7 +95,7 @@ async def edit(ctx, data):
     return {"has_seen_half": has_seen_half}
 
 
-agent = Agent(SERVERS, id=AGENT_ID, slots=4, drain_grace_s=0.2, strict_replay=TASK_TYPE == "edit-strictly")
+agent = Agent(SERVERS, id=AGENT_ID, slots=4, drain_grace_s=0.2, strict_replay=False if TASK_TYPE == "edit-leniently" else None)
 agent.add(TASK_TYPE, edit)
 agent.add("child", lambda ctx, data: data)
 agent.run()

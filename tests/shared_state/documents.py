@@ -16,11 +16,14 @@ POLICIES = (
     {"prefer": "newest", "loser": "wait"},
     {"prefer": "oldest", "loser": "rollback"},
 )
-CHECKING_POLICIES = (None, "priority", "timestamp", "rollback_retry", "reject")
-"""The policies that do not accept stale data."""
+ACCEPTING_POLICIES = ("wait", {"prefer": "newest", "loser": "wait"})
+"""The policies that accept stale data."""
+CHECKING_POLICIES = tuple(policy for policy in POLICIES if policy not in ACCEPTING_POLICIES)
 PAUSES = (None, None, None, "error", "error", "sleep", "approval", "child", "slow")
-GUARDS = {"protected claim": 7, "claim": 4, "lock": 4, "transaction": 2, "none": 1}
+GUARDS = {"claim": 7, "protected claim": 1, "unprotected claim": 2, "lock": 4, "transaction": 2, "none": 4}
 """The ways in which the tasks of a document exclude each other, with their weights."""
+PROTECT_CLAIMS = {"protected claim": True, "unprotected claim": False}
+"""The guards that set `protect_claims`. The others keep its default."""
 
 
 @dataclass(frozen=True)
@@ -56,16 +59,22 @@ class Document:
         return f"document-{self.seed}"
 
     @property
+    def accepts_lost_updates(self):
+        """Whether a task may overwrite another's update without any warning."""
+        return self.guard == "none" and any(edit.policy in ACCEPTING_POLICIES for edit in self.edits)
+
+    @property
     def is_always_right(self):
         """Whether the manual promises the completed tasks' updates, whatever their warnings."""
-        return self.guard in ("protected claim", "transaction") or (self.guard == "lock" and self.is_strict)
+        has_lenient_lock = self.guard == "lock" and not self.is_strict
+        return not (self.guard == "unprotected claim" or has_lenient_lock or self.accepts_lost_updates)
 
     def task(self, edit):
         return Task(
-            "edit-strictly" if self.is_strict else "edit",
+            "edit" if self.is_strict else "edit-leniently",
             {**asdict(edit), "key": self.key, "guard": self.guard, "is_counter": self.is_counter, "lines": edit.lines},
             writes=[f"state/{self.key}"] if "claim" in self.guard else [],
-            protect_claims=self.guard == "protected claim" or None,
+            protect_claims=PROTECT_CLAIMS.get(self.guard),
             conflict_policy=edit.policy,
             priority=edit.priority,
             idempotent=edit.is_idempotent,
@@ -78,11 +87,13 @@ def generate(seed):
     dice = random.Random(seed)
     [guard] = dice.choices(list(GUARDS), list(GUARDS.values()))
     is_counter = guard != "transaction" and dice.random() < 0.4
-    edits = tuple(_edit(dice, name, guard, is_counter) for name in "abcd"[: dice.randint(2, 4)])
+    # Most documents without a guard avoid the policies that would excuse a lost update.
+    policies = CHECKING_POLICIES if guard == "none" and dice.random() < 0.8 else POLICIES
+    edits = tuple(_edit(dice, name, guard, is_counter, policies) for name in "abcd"[: dice.randint(2, 4)])
     return Document(seed, guard, is_counter, dice.random() < 0.7, edits)
 
 
-def _edit(dice, name, guard, is_counter):
+def _edit(dice, name, guard, is_counter, policies):
     readers = {"none": ["ctx.read"], "lock": ["ctx.read", "step"], "transaction": ["transaction"]}
     reads_with = dice.choice(readers.get(guard, ["ctx.read", "ctx.read", "step", "step", "checkpoint"]))
     return Edit(
@@ -93,7 +104,7 @@ def _edit(dice, name, guard, is_counter):
         fails_in_write=dice.random() < 0.1,
         after_write=dice.choice(PAUSES),
         priority=dice.choice([0, 0, 5, 10]),
-        policy=dice.choice(CHECKING_POLICIES if guard == "none" else POLICIES),
+        policy=dice.choice(policies),
         # A task cannot recognise its own edit in a counter.
         is_idempotent=guard == "transaction" or (not is_counter and dice.random() < 0.5),
         delay_s=round(dice.uniform(0, 0.4), 2),

@@ -27,7 +27,8 @@ class Outcome:
                 yield f"task {edit.name} has failed with {task.error['code']}"
             elif task.succeeded and task.result["has_seen_half"]:
                 yield f"task {edit.name} has seen half of a transaction"
-        if (self.is_clean or self.document.is_always_right) and not self._has_each_update_once():
+        must_be_right = self.document.is_always_right or (self.is_clean and not self.document.accepts_lost_updates)
+        if must_be_right and not self._has_each_update_once():
             yield "an update is lost or repeated"
 
     def _has_each_update_once(self):

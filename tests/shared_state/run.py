@@ -17,7 +17,7 @@ from tests.support.waiting import PATIENCE
 
 DOCUMENTS_AT_ONCE = 24
 TASK_S_MAX = 100 * PATIENCE
-TASK_TYPES = ("edit-strictly", "edit-strictly", "edit")
+TASK_TYPES = ("edit", "edit", "edit-leniently")
 TOO_LATE = (ConflictError, NotFoundError, ServerUnreachableError, UnavailableError)
 """The errors of an intervention whose task has moved on, or whose node was killed."""
 
