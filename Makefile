@@ -372,6 +372,11 @@ test-replay-earlier: build earlier-sdks
 	$(REPLAY) --compare --earlier build/earlier/5f008ac --mix full --runs $(or $(REPLAY_RUNS),13000)
 	$(RETRIES) --compare --earlier build/earlier/5f008ac --seeds $$(( $(or $(REPLAY_RUNS),13000) / 5 ))
 
+##: test-mixed	Run mixed jobs on three nodes under random faults (about a minute for each seed; needs FUSE) [SEEDS=10 FIRST=1]
+.PHONY: test-mixed
+test-mixed: build lossyfs
+	$(BIN)/python -m tests.mixed --first $(or $(FIRST),1) --seeds $(or $(SEEDS),10)
+
 ##: test-kills	Kill an agent 20 times in a long tool loop, for each model client and framework (needs Linux namespaces)
 .PHONY: test-kills
 test-kills: build

@@ -44,6 +44,8 @@ jobs:
       - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--full' || '' }}
         env:
           SUDO: sudo # Only the installation of packages and the fault suites run as root.
+      - if: ${{ !cancelled() && github.event_name == 'schedule' }}
+        run: make -o build test-mixed
       - if: always()
         uses: actions/upload-artifact@v7
         with:

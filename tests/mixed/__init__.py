@@ -1,0 +1,1 @@
+"""Claims, locks, keys, graphs, GPUs, budgets and full memory together under random faults (docs/internals/testing.md)."""
