@@ -557,6 +557,7 @@ class LockGranted(TypedDict):
     revision: int
     keep: NotRequired[Literal["attempt", "retries", "waits"]]
     kept: NotRequired[bool]
+    outlasts_retries: NotRequired[bool]
 
 class LockHolder(TypedDict):
     owner: NotRequired[str]
@@ -568,6 +569,7 @@ class LockHolder(TypedDict):
     expires_in_ms: int | Any
     keep: NotRequired[Literal["attempt", "retries", "waits"]]
     kept: NotRequired[bool]
+    outlasts_retries: NotRequired[bool]
     suspended: NotRequired[bool]
 
 class LockReleased(TypedDict):

@@ -270,6 +270,9 @@ class Blobs:
         raises NativeError.
         """
 
+def free_memory_at_once(at_once: bool) -> None:
+    """Sets whether the allocators give freed memory back to the operating system at once, which is slower."""
+
 def log_as_node(level: str, json_of: str | None = None) -> None:
     """Sets the log level and format of the Rust code. It logs JSON if `json_of` is a node id, and plain text if it is None."""
 
@@ -420,6 +423,18 @@ class StateReader:
     def has_idempotency_key(self, tenant: str, key: str) -> bool: ...
     def includes_revision(self, revision: int) -> bool:
         """Returns whether this node has applied the revision."""
+    def memory_admissions(self) -> bytes:
+        """Returns the parents that have added children beyond the reserve, in the order of their first admission.
+
+        The JSON is `[{task_id, children_bytes, last_cluster_us, is_holder}, …]`.
+        """
+    def memory_waits(self, from_revision: int) -> bytes:
+        """Returns the first waits for memory from that revision on.
+
+        The JSON is `[{task_id, revision, epoch, children_bytes, is_holder}, …]`.
+        """
+    def memory_standing(self, task_id: bytes) -> tuple[bool, bool]:
+        """Returns whether a task waits for memory, and whether it or an ancestor was found to have a claim, lock or key."""
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         """Returns (revision, status or −1 for an unknown task, epoch)."""
     def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...

@@ -18,6 +18,7 @@ from taskquorum_server.auth.authenticator import FRESH_S, AccessControl
 from taskquorum_server.auth.tenancy import Tenancy
 from taskquorum_server.backlog import capacity as backlog_capacity
 from taskquorum_server.backlog.room import Room
+from taskquorum_server.backlog.waiting_parents import LOOK_S
 from taskquorum_server.features.agents.heartbeats import CONNECTED_S, Heartbeats
 from taskquorum_server.features.agents.polls import Polls
 from taskquorum_server.features.agents.registration import RegistrationRate
@@ -91,7 +92,7 @@ class Assembly:
         room = Room(node, disk, capacity, loop)
 
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))
-        planning = NodeContext(state, estimates)
+        planning = NodeContext(state, estimates, room)
         schedules = ScheduleRunner(node, loop, context=planning)
         schedules.has_room = room.has_reserve
         quota_waits = QuotaWaits(node)
@@ -149,6 +150,7 @@ class Assembly:
             (current_streams.CHECK_S, lambda: lifetime.current_streams.check(node.leader, node.has_current_data)),
             (CHECK_S, alerts.check),
             (backlog_capacity.CHECK_S, capacity.check),
+            (LOOK_S, room.waiting.check),
             (RENEWAL_CHECK_S, Renewals(node, loop).check),
             (CONNECTED_S, heartbeats.report_connected),
         ]

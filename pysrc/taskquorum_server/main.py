@@ -35,13 +35,14 @@ from taskquorum_server._http import Limits, Server
 from taskquorum_server.alerts.monitor import AlertMonitor
 from taskquorum_server.assembly import Assembly
 from taskquorum_server.auth.authenticator import configure_access
+from taskquorum_server.backlog.capacity import TIGHT_BYTES
 from taskquorum_server.features.blobs.service import BlobService
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.problems import refuse
 from taskquorum_server.http.tracing import Tracing, provider
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import Node
-from taskquorum_server.process import client_limits, file_limits
+from taskquorum_server.process import client_limits, file_limits, memory
 from taskquorum_server.process.client_limits import REQUEST_CONNECTIONS, StreamLimits
 from taskquorum_server.process.timers import RepeatingTimer
 from taskquorum_server.scheduling.policy_thread import PolicyThread
@@ -82,6 +83,10 @@ def serve(config: Config) -> int:
     if config.tls_cert is not None and config.tls_key is not None:
         certificate = Certificate(config.tls_cert, config.tls_key)
     config, limits, streams = _fit_file_limit(config, file_limits.raise_limit())
+    limit_bytes = config.memory_bytes or memory.default_limit_bytes()
+    config = replace(config, node={**memory.store_buffers(limit_bytes), **config.node})
+    if limit_bytes < TIGHT_BYTES:
+        _native.free_memory_at_once(True)
     tracing = Tracing()
     if config.otlp_endpoint:
         tracing.start(provider(config.otlp_endpoint, config.node_id))

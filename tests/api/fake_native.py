@@ -296,6 +296,15 @@ class FakeNative:
     def includes_revision(self, revision: int) -> bool:
         return revision <= 9
 
+    def memory_admissions(self) -> bytes:
+        return b"[]"
+
+    def memory_waits(self, from_revision: int) -> bytes:
+        return b"[]"
+
+    def memory_standing(self, task_id: bytes) -> tuple[bool, bool]:
+        return False, False
+
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         return (9, *self.statuses.get(task_id, (-1, 0)))
 

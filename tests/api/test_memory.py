@@ -1,22 +1,22 @@
 """Tests how a node finds its memory limit, and when the memory that it measures makes it refuse submits."""
 
-import asyncio
 import json
 import os
-from types import SimpleNamespace
 
 import pytest
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConfigError, UnavailableError
+from taskquorum_server.backlog.account import Admission, Request, may_go_on
 from taskquorum_server.backlog.capacity import Capacity
-from taskquorum_server.backlog.waiting_parents import CHECK_S, WaitingParents
+from taskquorum_server.backlog.reading import Reading
 from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.process import memory
 from taskquorum_server.settings.config import load_config
 
 MIB = 1 << 20
+NOW_US = 60_000_000
 MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -41,7 +41,7 @@ def test_the_default_limit_is_that_of_the_container_or_the_machine(tmp_path, fil
 
 @pytest.mark.parametrize("value", ["512", "2Gi", "-1"])
 def test_a_limit_that_is_no_number_of_bytes_is_refused(value):
-    with pytest.raises(ConfigError, match="--memory-bytes: must be a whole number from 134217728"):
+    with pytest.raises(ConfigError, match="--memory-bytes: must be a whole number from 167772160"):
         load_config({}, {"TASKQUORUM_MEMORY_BYTES": value})
 
 
@@ -99,20 +99,34 @@ async def test_a_request_that_adds_tasks_is_refused_before_it_is_proposed(api, p
     assert api.native.proposed == []
 
 
-@pytest.mark.parametrize("applied", [("running", 3), ("ready", 2), ("delayed", 2), ("waiting", 0)])
-async def test_a_parent_is_woken_also_if_the_refusing_node_had_not_applied_its_assignment(applied):
-    task_id = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"
-    states = [applied]
-    proposed = asyncio.Queue()
-    native = SimpleNamespace(task_status=lambda _: (9, STATUSES.index(states[-1][0]), states[-1][1]))
-    node = SimpleNamespace(native=native, propose=lambda commands, *_: proposed.put_nowait(commands))
-    waiting = WaitingParents(node, asyncio.get_running_loop(), has_room=lambda: True, is_next=lambda _: False)
-    waiting.add((("", task_id),), 3, b"", until_wall_us=1)
-    await asyncio.sleep(3 * CHECK_S)
-    assert proposed.empty()
-    states.append(("delayed", 4))
-    [command] = await asyncio.wait_for(proposed.get(), 10)
-    assert (command.task_id, command.not_before_wall_us) == (task_id, 0)
+def lineage(name):
+    """The task "a1x" is a child of "a1", which is a child of "a"."""
+    return tuple((name[:depth], name[:depth]) for depth in range(1, len(name) + 1))
+
+
+def admitted(name, mib=1, is_slow=True, is_holder=False):
+    return Admission(Request(lineage(name), mib * MIB, is_holder), 0 if is_slow else NOW_US)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_holder", "admissions", "over_mib", "expected"),
+    [
+        ("a", False, [], 500, True),
+        ("a", False, [admitted("b", is_slow=False)], 20, False),
+        ("b1", False, [admitted("b", is_slow=False), admitted("a", is_slow=False)], 20, True),
+        ("b1", False, [admitted("b"), admitted("b2", is_slow=False)], 20, False),
+        ("a", False, [admitted("c", 9), admitted("c1", 9)], 20, True),
+        ("a", False, [admitted("c", 4), admitted("b", 4)], 20, True),
+        ("a", False, [admitted("c", 9), admitted("b", 9)], 20, False),
+        ("c1", False, [admitted("c", 40)], 40, False),
+        ("a", True, [admitted("c", 20, is_slow=False), admitted("b", 20)], 30, True),
+        ("a", True, [admitted("c", is_slow=False, is_holder=True)], 20, False),
+        ("a", True, [admitted("c", 60)], 60, False),
+    ],
+)
+def test_jobs_exceed_the_reserve_in_the_order_of_their_admission(name, is_holder, admissions, over_mib, expected):
+    reading = Reading(limit=512 * MIB, own_capacity=200 * MIB, backlog=(100 + over_mib) * MIB, capacity=100 * MIB)
+    assert may_go_on(Request(lineage(name), MIB, is_holder), admissions, reading, NOW_US) == expected
 
 
 def test_the_wait_for_another_voter_is_bounded_and_happens_only_once():
@@ -135,7 +149,7 @@ def test_the_wait_for_another_voter_is_bounded_and_happens_only_once():
     ],
 )
 async def test_a_lagging_node_does_not_suspend_a_parent_that_has_just_expanded(api, monkeypatch, path, children):
-    """The suspension would cancel the first children. An older job is active, so a parent without children has to wait."""
+    """The suspension would cancel the first children. Another job has been admitted, so the parent has to wait."""
     older = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f501"
     parent = "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f502"
     running = STATUSES.index("running")
@@ -160,12 +174,12 @@ async def test_a_lagging_node_does_not_suspend_a_parent_that_has_just_expanded(a
     monkeypatch.setattr(api.native, "task_status", lambda _: (9, running, 1))
     show(older, join=None)
     show(parent, join=None)
+    admission = {"task_id": older, "children_bytes": 1, "last_cluster_us": api.native.cluster_us(), "is_holder": False}
+    monkeypatch.setattr(api.native, "memory_admissions", lambda: json.dumps([admission]).encode())
     assert (await add_children(older)).status == 200
-    api.native.proposed.clear()
-    assert (await add_children(parent)).status == 507
-    assert api.native.proposed == []
+    assert "resume_at_cluster_us" in (await add_children(parent)).json
 
     read_index = api.native.read_index
     monkeypatch.setattr(api.native, "read_index", apply_the_expansion)
-    assert (await add_children(parent)).status == 200
-    assert len(api.native.proposed) == 1
+    refused = (await add_children(parent)).json
+    assert refused["waits_in_slot"] and "resume_at_cluster_us" not in refused

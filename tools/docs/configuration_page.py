@@ -82,7 +82,7 @@ MEANINGS: Final = {
         "Maximum number of open output streams of one tenant. A tenant never gets more than 90 % of a node's streams.",
     ),
     "memory_bytes": (
-        "at least 134,217,728 (128 MiB)",
+        "at least 167,772,160 (160 MiB)",
         "Memory that the node may use. It [refuses new tasks](../operations/capacity.md#memory) before it reaches this. The "
         "default is the container's limit, or else the machine's memory.",
     ),

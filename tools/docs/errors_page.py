@@ -429,6 +429,11 @@ TASK_ERRORS: Final = {
         "The function called a step, sleep, child task or question without `await`. Add `await` to the call that the message "
         "names.",
     ),
+    "memory_full": (
+        "yes",
+        "The attempt waited for [memory](../operations/capacity.md#memory) for more children, and the backlog did not change for "
+        "five minutes. Raise `memory_bytes`, or add fewer children at a time.",
+    ),
     "process_died": (
         "yes",
         "The process that ran the function exited or was killed. Check the agent's standard error and the system log.",
@@ -691,6 +696,7 @@ def _codes_of_tasks() -> set[str]:
         constants = dict(re.findall(r'const (\w+): &str = "(\w+)"', source))
         for literal, constant in re.findall(r'(?:TaskError \{ code: |[ (]error\()(?:"(\w+)"|([A-Z_]+)\b)', source):
             found.add(literal or constants[constant])
+    found.add("memory_full")  # The server reports this failure for an attempt (backlog/room.py).
     for folder in ("agent", "integrations/chat"):
         for path in (ROOT / "pysrc" / "taskquorum" / folder).rglob("*.py"):
             found.update(_FAILS_TASK.findall(path.read_text(encoding="utf-8")))

@@ -677,7 +677,8 @@ export interface components {
          *     `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
          *     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
          *     token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
-         *     until which a parent should be suspended, because there is no memory for its children.
+         *     until which a parent should be suspended, because there is no memory for its children. With `waits_in_slot`, the
+         *     parent has already added children, so its agent should repeat the request instead.
          */
         Problem: {
             type: string;
@@ -703,6 +704,7 @@ export interface components {
             scopes?: string[];
             current_turn?: string;
             resume_at_cluster_us?: number;
+            waits_in_slot?: boolean;
         };
         /**
          * Question
@@ -1679,7 +1681,7 @@ export interface components {
             revision: number;
             /** @description The number of the first step that rests on the read. */
             from_number: number;
-            /** @description The reads of the key that were recorded up to this step are settled, because the task has overwritten them. 0 for none. */
+            /** @description The reads of the key that were recorded up to this step are settled, because the task or a descendant has overwritten them. 0 for none. */
             settled_number: number;
             /** @description Whether a change of the key is still a conflict. */
             is_open: boolean;

@@ -1178,7 +1178,8 @@ class Context:
         state = self._state
         if state.replay is not None and state.assignment.get("has_steps") and (in_doubt := state.replay.doubts.for_child()):
             body["effects_in_doubt"] = in_doubt
-        expansion = Expansion(state.requests.expand(state, body), _same, on_error=self._wait_for_memory)
+        added_children = key_reads.after_recording(state, lambda: state.requests.expand(state, body))
+        expansion = Expansion(added_children, _same, on_error=self._wait_for_memory)
         state.unawaited_expansions = tuple(one for one in (*state.unawaited_expansions, expansion) if not one._is_observed)
         return expansion
 

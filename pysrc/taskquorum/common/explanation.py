@@ -62,6 +62,8 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
     awaited = [f"the signal {name!r}" for name in dict.fromkeys(known.get("awaited_signals", ()))]
     if awaited := ["an answer"] * known.get("awaits_answer", False) + awaited:
         shown["why"] = f"it waits for {' or '.join(awaited)}"
+    if known.get("awaits_memory"):
+        shown["why"] = "it waits until the nodes have memory for its child tasks. Let other tasks finish, or raise memory_bytes"
     if gang := known.get("incomplete_gang"):
         shown["why"] += f"; the gang {gang['name']!r} cannot start with only {gang['has']} of its {gang['needs']} tasks ready"
     if stuck := known.get("without_agent"):

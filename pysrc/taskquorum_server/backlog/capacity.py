@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
+from taskquorum_server import _native
 from taskquorum_server.backlog.reading import CRITICAL_SHARE, Reading
 from taskquorum_server.node.node import Node
 from taskquorum_server.process import memory
@@ -20,6 +21,8 @@ MEASURED_S: Final = 0.05
 """How long a measurement is used, to avoid system calls for each request."""
 RELEASE_S: Final = 5.0
 """Minimum time between two requests to the allocators to give back their free memory."""
+TIGHT_BYTES: Final = 384 << 20
+"""While less than this is left of the limit, the allocators keep no free memory."""
 HEADROOM_SHARE: Final = 0.25
 HEADROOM_BYTES: Final = 64 << 20
 """The backlog leaves this much of the limit and `HEADROOM_SHARE` free, for the reserve, caches, large requests and elections."""
@@ -43,6 +46,8 @@ class Capacity:
         self._reading = Reading(limit=limit_bytes, own_capacity=limit_bytes, capacity=limit_bytes)
         self._measured_at = float("-inf")
         self._released_at = float("-inf")
+        self._changed_at = clock()
+        self._is_tight = False
         self._largest_backlog = 0
         self._largest_that_fitted = 0
 
@@ -56,10 +61,19 @@ class Capacity:
                 self._reading = self._measure()
         return self._reading
 
+    @property
+    def unchanged_s(self) -> float:
+        """For how long the size of the backlog has stayed the same."""
+        return self._clock() - self._changed_at
+
     def check(self) -> None:
         """Reports the capacity to the other nodes, and frees memory if it is scarce. Call it every `CHECK_S`."""
         reading = self.read()
         self._node.native.report_capacity(reading.own_capacity)
+        is_tight = self._limit - reading.used < TIGHT_BYTES
+        if is_tight != self._is_tight:
+            self._is_tight = is_tight
+            _native.free_memory_at_once(is_tight)
         is_scarce = reading.used > self._limit // 2
         if is_scarce and self._clock() - self._released_at >= RELEASE_S:
             self._released_at = self._clock()
@@ -67,6 +81,8 @@ class Capacity:
 
     def _measure(self) -> Reading:
         tasks, backlog, others_capacity = self._node.native.backlog()
+        if backlog != self._reading.backlog:
+            self._changed_at = self._clock()
         used = self.used_bytes()
         needed = used if self._node.is_leader else used + SCHEDULER_TASK_BYTES * tasks
         allowed = round(self._limit * (1 - HEADROOM_SHARE)) - HEADROOM_BYTES

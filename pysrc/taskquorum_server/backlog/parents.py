@@ -33,9 +33,9 @@ def read_parent(state: StateReader, task_id: str) -> Parent | None:
     return None if text is None else _decode(text)
 
 
-def lineage_of(state: StateReader, parent: Parent) -> Lineage:
+def lineage_of(state: StateReader, task_id: str) -> Lineage:
     lineage: list[tuple[str, str]] = []
-    task: Parent | None = parent
+    task = read_parent(state, task_id)
     while task is not None:
         lineage.append((task.created_at, task.id))
         task = read_parent(state, task.parent_task_id) if task.parent_task_id else None

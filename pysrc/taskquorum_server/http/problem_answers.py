@@ -58,7 +58,8 @@ class Problem(Struct):
     `max` was exceeded. `index` is the failed operation of a transaction. `current` is the key's current version. `circle`
     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
     token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
-    until which a parent should be suspended, because there is no memory for its children.
+    until which a parent should be suspended, because there is no memory for its children. With `waits_in_slot`, the
+    parent has already added children, so its agent should repeat the request instead.
     """
 
     type: str
@@ -83,3 +84,4 @@ class Problem(Struct):
     scopes: list[str] | UnsetType = UNSET
     current_turn: str | UnsetType = UNSET
     resume_at_cluster_us: int | UnsetType = UNSET
+    waits_in_slot: bool | UnsetType = UNSET

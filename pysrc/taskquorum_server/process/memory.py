@@ -10,6 +10,20 @@ from taskquorum.common.cgroups import CGROUPS, OWN_CGROUPS, Cgroup
 
 _STATM: Final = Path("/proc/self/statm")
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+_BUFFER_MIB: Final = {
+    "log_write_buffer_bytes": 16,
+    "state_write_buffers_bytes": 64,
+    "cache_bytes": 32,
+    "apply_batch_bytes_max": 4,
+}
+_FULL_BUFFERS_MIB: Final = 1024
+"""A node with at least this much memory has the store's default buffers, which `_BUFFER_MIB` repeats."""
+
+
+def store_buffers(limit_bytes: int) -> dict[str, int]:
+    """Returns the sizes of the store's buffers, as settings of the table `[node]`. They shrink with a small limit."""
+    limit_mib = min(limit_bytes >> 20, _FULL_BUFFERS_MIB)
+    return {name: max(1, mib * limit_mib // _FULL_BUFFERS_MIB) << 20 for name, mib in _BUFFER_MIB.items()}
 
 
 def default_limit_bytes(mount: Path = CGROUPS, own: Path = OWN_CGROUPS) -> int:

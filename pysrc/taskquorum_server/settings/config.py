@@ -50,7 +50,7 @@ VARIABLES: Final = tuple(name for name in SETTINGS if name not in (*_TABLES, "js
 _CONTAINERS: Final = {"cluster": dict, "oidc_roles": dict, "allowed_hosts": list, "jwt_issuer": list, "oidc_scopes": list}
 """The settings that the file may give as a table or an array instead of a string."""
 _NUMBERS: Final = ("snapshot_rate_mib", "streams_max", "tenant_streams_max", "memory_bytes")
-MEMORY_BYTES_MIN: Final = 128 << 20
+MEMORY_BYTES_MIN: Final = 160 << 20
 MEMORY_BYTES_MAX: Final = 1 << 50
 LOG_FORMATS: Final = ("text", "json")
 LOG_LEVELS: Final = ("DEBUG", "INFO", "WARNING", "WARN", "ERROR", "CRITICAL", "FATAL", "NOTSET")

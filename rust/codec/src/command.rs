@@ -25,6 +25,7 @@ mod leader;
 mod lease;
 mod lock;
 mod member;
+mod memory;
 mod need;
 mod negotiation;
 mod people;
@@ -53,6 +54,7 @@ pub use leader::{Forecast, HashCheck, LateTask, RaiseVersion, Retention, Revocat
 pub use lease::{GrantLease, RenewLease, RevokeLease};
 pub use lock::{AcquireLock, LeaveLock, LockKeep, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock};
 pub use member::{AddMember, AdmitMember, FenceMember, RemoveMember, ReplaceMember, SettleMember, SwapVoter};
+pub use memory::{AccountMemory, MemoryDecision};
 pub use need::{Amount, CapabilityNeed, Label, Requirements};
 pub use negotiation::{Bid, Matter, Negotiate, OfferDeadline, PlaceBids, Unwanted};
 pub use people::{GiveInput, SendSignal, Suspend};
@@ -98,7 +100,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117"
     )]
     pub body: Option<Body>,
 }
@@ -271,6 +273,8 @@ pub enum Body {
     DeleteConversation(DeleteConversation),
     #[prost(message, tag = "116")]
     UpdateConversation(UpdateConversation),
+    #[prost(message, tag = "117")]
+    AccountMemory(AccountMemory),
 }
 
 impl Body {
@@ -288,6 +292,7 @@ impl Body {
     pub fn machine_version(&self) -> u32 {
         match self {
             Self::Expand(expand) if !expand.effects_in_doubt.is_empty() => crate::SAFE_DEFAULTS_VERSION,
+            Self::AccountMemory(_) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
         }
     }
@@ -368,6 +373,7 @@ impl Body {
             Self::CallTasks(_) => "call_tasks",
             Self::AwaitSteps(_) => "await_steps",
             Self::ForgetSteps(_) => "forget_steps",
+            Self::AccountMemory(_) => "account_memory",
             Self::AnswerBudget(_) => "answer_budget",
             Self::ResetBudget(_) => "reset_budget",
             Self::DeleteTask(_) => "delete_task",

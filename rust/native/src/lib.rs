@@ -42,6 +42,29 @@ fn release_free_memory() {
     malloc_trim(0);
 }
 
+/// Sets whether the allocators give freed memory back at once. That is slower, but a burst of requests otherwise adds about 60 MB.
+#[pyfunction]
+fn free_memory_at_once(at_once: bool) {
+    use std::ffi::{c_int, c_long};
+    const MI_OPTION_PURGE_DELAY: c_int = 15;
+    unsafe extern "C" {
+        safe fn mi_option_set(option: c_int, value: c_long);
+    }
+    mi_option_set(MI_OPTION_PURGE_DELAY, if at_once { 0 } else { 1_000 });
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        const M_TRIM_THRESHOLD: c_int = -1;
+        const M_MMAP_THRESHOLD: c_int = -3;
+        unsafe extern "C" {
+            safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        }
+        // glibc starts with the lower threshold, and raises it up to the higher one as large blocks are freed.
+        let threshold_bytes = if at_once { 128 << 10 } else { 32 << 20 };
+        mallopt(M_MMAP_THRESHOLD, threshold_bytes);
+        mallopt(M_TRIM_THRESHOLD, 2 * threshold_bytes);
+    }
+}
+
 /// Configures Rust logging for a node. `level` is the minimum level. If `json_of` holds the node id, lines are written as JSON.
 #[pyfunction]
 #[pyo3(signature = (level, json_of=None))]
@@ -68,6 +91,7 @@ fn step_commands<'a>(body: &'a [u8], task_id: Option<&'a str>) -> Option<StepCom
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     runtime::log_as_text();
+    module.add_function(wrap_pyfunction!(free_memory_at_once, module)?)?;
     module.add_function(wrap_pyfunction!(log_as_node, module)?)?;
     module.add_function(wrap_pyfunction!(check_config, module)?)?;
     module.add_function(wrap_pyfunction!(step_commands, module)?)?;

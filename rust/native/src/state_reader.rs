@@ -136,6 +136,19 @@ impl StateReader {
         Ok(self.read(py, |rows| query::includes_revision(rows, revision))?.1)
     }
 
+    fn memory_admissions<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(bytes(py, &self.read(py, query::memory_admissions)?.1))
+    }
+
+    fn memory_waits<'py>(&self, py: Python<'py>, from_revision: u64) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(bytes(py, &self.read(py, |rows| query::memory_waits(rows, from_revision))?.1))
+    }
+
+    fn memory_standing(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(bool, bool)> {
+        let id = self::task_id(task_id)?;
+        Ok(self.read(py, |rows| query::memory_standing(rows, id))?.1)
+    }
+
     fn task_status(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(u64, i32, u32)> {
         let id = self::task_id(task_id)?;
         let (revision, found) = self.read(py, |rows| query::task_status(rows, id))?;

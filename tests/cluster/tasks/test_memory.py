@@ -4,6 +4,7 @@ With the lowest `memory_bytes`, a node has room for a few thousand small tasks, 
 """
 
 import asyncio
+import contextlib
 import time
 from collections import Counter
 
@@ -13,12 +14,12 @@ from bench.backlog import gauge
 from bench.observers import observer_node
 from taskquorum import Agent, StorageFullError, Task
 from tests.support.cluster import Cluster
-from tests.support.fleet import agent_in_thread, fleet_of
+from tests.support.fleet import agent_in_thread, fleet_of, sibling
 from tests.support.waiting import TIMEOUT_S, until
 
 pytestmark = pytest.mark.cluster
 
-SMALL = f"memory_bytes = {128 << 20}\n"
+SMALL = f"memory_bytes = {160 << 20}\n"
 NOTES = {f"note-{number}": "n" * 250 for number in range(16)}
 """Labels that make a task take about 5 kB. Children inherit them."""
 
@@ -58,6 +59,10 @@ def severity(node):
     return next((alert["severity"] for alert in alerts if alert["name"] == "memory_full"), None)
 
 
+def awaits_memory(node, task_id):
+    return "memory" in node.call("GET", f"/tasks/{task_id}/explain").body["why"]
+
+
 def overfill(node):
     """Uses up the reserve too."""
     children = [{"name": f"part-{number}", "task_type": "untaken"} for number in range(1_000)]
@@ -88,7 +93,7 @@ def test_a_full_node_refuses_submits_until_the_backlog_has_shrunk(small):
 def test_every_node_refuses_what_the_smallest_voter_has_no_room_for():
     cluster = Cluster(3)
     smallest = cluster.nodes["node-2"]
-    smallest.command += ["--memory-bytes", str(128 << 20)]
+    smallest.command += ["--memory-bytes", str(160 << 20)]
     with cluster:
         observer = observer_node(cluster, "observer-1")
         observer.start()
@@ -214,30 +219,98 @@ async def test_a_job_that_waits_for_a_person_does_not_stall_the_others(small):
         assert [(await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result for task in tasks[1:]] == [20] * 3
 
 
-@pytest.mark.slow
-def test_an_agent_that_keeps_asking_loses_its_slot_until_there_is_room(small):
-    """The SDKs of earlier releases repeat a refused request instead of suspending the task."""
-    node = small.leader()
-    agent = {"id": "old", "task_types": ["parent"], "resources": {"slots": 2}, "labels": {"taskquorum.steps": "true"}}
-    ids = [node.call("POST", "/tasks/distributed", {"task_type": "parent"}).body["id"] for _ in range(2)]
-    overfill(node)
-    agent_epoch = node.call("POST", "/agents", agent).body["agent_epoch"]
+async def block_memory(small, fleet):
+    """Uses up the reserve, and lets two jobs whose children nobody runs exceed it. Other parents must then wait."""
+    jobs = [await fleet.client.submit(fleet.task("hoard", labels=NOTES)) for _ in range(2)]
+    await asyncio.to_thread(overfill, small.leader())
+    for job in jobs:
+        await fleet.client.signal("go", 1, task_id=job.id)
+        await fleet.reaches(job.id, "waiting")
 
-    def status(task_id):
-        return node.call("GET", f"/tasks/distributed/{task_id}").body["status"]
 
-    def call(task_id):
-        calls = [{"name": "child", "task": {"task_type": "untaken"}}]
-        return node.call("POST", f"/tasks/{task_id}/steps/call", {"agent_id": "old", "epoch": 1, "calls": calls}).status
+async def hoard(ctx, data):
+    await ctx.wait_for_signal("go")
+    await ctx.gather([Task("untaken") for _ in range(200)])
 
-    until(lambda: [status(task_id) for task_id in ids] == ["assigned"] * 2, "the agent has both tasks")
-    held = [{"task_id": task_id, "epoch": 1} for task_id in ids]
-    node.call("POST", "/agents/old/heartbeat", {"agent_epoch": agent_epoch, "held": held})
-    assert call(ids[0]) == 200
-    until(lambda: status(ids[1]) == "delayed" or call(ids[1]) != 507, "the second parent has lost its slot")
-    assert status(ids[1]) == "delayed"
-    cancel_untaken(node)
-    until(lambda: status(ids[1]) != "delayed", "it is woken")
+
+async def echo(ctx, data):
+    return data
+
+
+async def call_later(ctx, lock):
+    async with ctx.lock(lock) if lock else contextlib.nullcontext():
+        await ctx.wait_for_signal("go")
+        return await ctx.call(sibling(ctx, "echo", "done"))
+
+
+async def test_a_waiting_parent_is_explained_and_woken_after_a_restart(small):
+    async with fleet_of(small, hoard, echo, call_later) as fleet:
+        task = await fleet.client.submit(fleet.task("call_later"))
+        await block_memory(small, fleet)
+        await fleet.client.signal("go", 1, task_id=task.id)
+        await fleet.reaches(task.id, "delayed")
+        assert "memory" in (await fleet.client.explain(task.id))["why"]
+        node = small.leader()
+        node.kill()
+        node.command += ["--memory-bytes", str(2 << 30)]
+        await asyncio.to_thread(small.restart, node)
+        assert (await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result == "done"
+
+
+async def test_a_parent_that_holds_something_does_not_wait_behind_other_jobs(small):
+    holds = [{"writes": ["repo/*"]}, {"concurrency": {"key": "repo", "max": 1}}, {"data": "lock"}]
+    async with fleet_of(small, hoard, echo, call_later) as fleet:
+        tasks = [await fleet.client.submit(fleet.task("call_later", **hold)) for hold in holds]
+        await block_memory(small, fleet)
+        for task in tasks:
+            await fleet.client.signal("go", 1, task_id=task.id)
+        assert [(await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)).result for task in tasks] == ["done"] * 3
+
+
+async def test_a_later_expansion_waits_in_its_slot(small):
+    runs = []
+    has_expanded = asyncio.Event()
+    is_full = asyncio.Event()
+
+    async def crawl(ctx, data):
+        runs.append(ctx.fence)
+        await ctx.expand([sibling(ctx, "echo", 1, name="first")])
+        has_expanded.set()
+        await is_full.wait()
+        await ctx.expand([sibling(ctx, "echo", 2, name="second")])
+
+    async with fleet_of(small, hoard, echo, crawl) as fleet:
+        task = await fleet.client.submit(fleet.task("crawl", retry={"max_attempts": 1}))
+        await asyncio.wait_for(has_expanded.wait(), TIMEOUT_S)
+        await block_memory(small, fleet)
+        is_full.set()
+        await asyncio.to_thread(until, lambda: awaits_memory(small.leader(), task.id), "the parent waits for memory")
+        await asyncio.to_thread(cancel_untaken, small.leader())
+        state = await fleet.client.wait(task.id, timeout_s=TIMEOUT_S)
+    assert (state.result, len(runs)) == ({"first": 1, "second": 2}, 1)
+
+
+async def test_a_plan_waits_for_memory_and_is_paid_for_once(small):
+    plans = []
+    is_full = asyncio.Event()
+
+    async def make_plan():
+        await is_full.wait()
+        plans.append({"tasks": [{"name": "only", "task_type": f"{fleet.prefix}echo", "task_data": 1}]})
+        return plans[-1]
+
+    async def planner(ctx, data):
+        return await ctx.step("plan", make_plan)
+
+    async with fleet_of(small, hoard, echo, planner) as fleet:
+        job = await fleet.client.submit(Task("job").planned_by(fleet.task("planner")))
+        await block_memory(small, fleet)
+        [planning] = [task async for task in fleet.client.search(task_type=f"{fleet.prefix}planner")]
+        is_full.set()
+        await asyncio.to_thread(until, lambda: awaits_memory(small.leader(), planning.id), "the planner waits for memory")
+        await asyncio.to_thread(cancel_untaken, small.leader())
+        state = await fleet.client.wait(job.id, timeout_s=TIMEOUT_S)
+    assert (state.result, len(plans)) == ({"only": 1}, 1)
 
 
 @pytest.mark.parametrize("identity", [{"idempotency_key": "once"}, {"id": "0192f3a4-b5c6-7d8e-9fa0-b1c2d3e4f506"}])

@@ -18,7 +18,6 @@ from taskquorum.agent.replay.call import ElasticEstimate
 from taskquorum.agent.replay.history import HistoryCache
 from taskquorum.agent.replay.reservations import POLL_S
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.steps import key_reads
 from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.locks import Lock
@@ -116,8 +115,6 @@ class AgentRequests:
     async def _expand(self, state: AttemptState, key: Key, body: dict[str, Any]) -> Submitted:
         """Adds the child tasks. An idempotency key prevents duplicates if a server dies before it responds."""
         headers = {"Idempotency-Key": uuid7()}
-        if state.hold.reads:
-            await key_reads.record(state, state.hold.reads.copy(), None)
 
         async def send(wire: Mapping[str, Any]) -> Answer:
             if len(raw := encode(wire, "the request")) > PAYLOAD_BYTES_MAX:
@@ -167,6 +164,12 @@ async def for_attempt[T](state: AttemptState, request: Callable[[], Awaitable[T]
     Errors for exceeded limits are raised instead of retried, because the function may want to handle them.
     """
     try:
-        return await persist(state.hold, request, gives_up_on=is_limit)
+        return await persist(state.hold, request, gives_up_on=_is_for_function)
     except StaleEpochError as error:
         raise LeaseLost(str(error)) from error
+
+
+def _is_for_function(error: Exception) -> bool:
+    """A task that has added children cannot be suspended until there is memory for more, so it keeps asking."""
+    waits_in_slot = isinstance(error, ProblemError) and error.extra.get("waits_in_slot", False)
+    return is_limit(error) and not waits_in_slot

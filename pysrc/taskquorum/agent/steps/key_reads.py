@@ -10,7 +10,7 @@ the next read of the key is checked afresh.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -80,6 +80,18 @@ def record_before_children(state: AttemptState) -> None:
     replay = state.ensure_replay()
     if not replay.mode.is_local:
         call_on(replay.loop, replay.do_first, record(state, list(state.key_reads.unsaved), None))
+
+
+def after_recording[T](state: AttemptState, add_children: Callable[[], Future[T]]) -> Future[T]:
+    """Works like `record_before_children`, for children that are added outside the journal. Thread-safe."""
+
+    async def record_and_add() -> T:
+        await record(state, state.hold.reads.copy(), None)
+        return await asyncio.wrap_future(add_children())
+
+    if not state.hold.reads or state.ensure_replay().mode.is_local:
+        return add_children()
+    return state.requests.start(record_and_add())
 
 
 async def record(state: AttemptState, keys: Collection[str], writer: StepId | None) -> None:

@@ -43,7 +43,7 @@ async def call_graph(call: Call, planning: NodeContext, room: Room) -> None:
     except ProblemError as problem:
         outcome = await request.record_refusal(plan_faults.faults_of(problem), ())
     else:
-        await room.check_children(call, task_id, body.epoch, call.request.body, len(dag.tasks), is_replayed=True)
+        await room.check_children(call, task_id, body, call.request.body, len(dag.tasks), is_replayed=True)
         outcome = await request.start(dag)
     if outcome.refusal:
         raise problems.from_outcome(outcome)

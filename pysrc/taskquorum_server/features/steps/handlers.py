@@ -199,7 +199,7 @@ def begin(call: Call, quota_waits: QuotaWaits) -> None:
 async def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     task_id = call.task_id()
     body = call.decode(_call)
-    await room.check_children(call, task_id, body.epoch, call.request.body, len(body.calls), is_replayed=True)
+    await room.check_children(call, task_id, body, call.request.body, len(body.calls), is_replayed=True)
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     tasks = estimator.with_estimates([one.task for one in body.calls])
     Allowance().charge_requirements("/calls", tasks)

@@ -90,7 +90,7 @@ async def expand(call: Call, planning: NodeContext, room: Room) -> None:
     key = idempotency_key(call)
     text = call.request.body
     body = call.decode(_expand)
-    await room.check_children(call, task_id, body.epoch, text, len(body.tasks), is_replayed=False)
+    await room.check_children(call, task_id, body, text, len(body.tasks), is_replayed=False)
     if call.query.get("strict"):
         await call.catch_up()
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)

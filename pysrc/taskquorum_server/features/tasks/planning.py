@@ -15,7 +15,7 @@ import msgspec
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import DAG_TASKS_MAX
-from taskquorum.errors import ProblemError
+from taskquorum.errors import ProblemError, StaleEpochError
 from taskquorum_server._native import Refusal, StateReader
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.tasks import normalize, plan_faults, preview
@@ -33,6 +33,8 @@ STRICT_LABEL: Final = "taskquorum.strict"
 """The label of a planning task that was submitted with `strict=true`. Its plan does not wait for agents that are away."""
 _PASSING_FAULTS: Final = ("no_agent", "deadline_missed", "unknown_budget")
 """The codes of the faults that can disappear while the plan stays the same."""
+
+_WAITS_FOR_MEMORY: Final = "the nodes have no memory for the plan's tasks. The planning task runs again when they have"
 
 Completion = tuple[cmd.Complete, str]
 """The command that completes an attempt, and the JSON pointer of its result."""
@@ -130,7 +132,7 @@ class _Plan(msgspec.Struct):
 
 
 def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
-    """Gives the plan the command that adds its graph, or refuses it."""
+    """Gives the plan the command that adds its graph or makes it wait for memory, or refuses it."""
     complete = plan.complete
     try:
         planner = _planner(call.state, complete.task_id)
@@ -148,6 +150,9 @@ def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
         plan.refuse(problem)
     else:
         plan.command = item.command
+        if (suspension := context.room.suspension_of_planner(complete, len(item.graph.tasks))) is not None:
+            plan.command = suspension
+            plan.problem = StaleEpochError(_WAITS_FOR_MEMORY)
     return plan
 
 

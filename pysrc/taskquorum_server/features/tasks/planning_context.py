@@ -11,6 +11,7 @@ from msgspec import Raw, Struct
 from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.errors import InvalidError
 from taskquorum_server._native import StateReader
+from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.documents import templates
 from taskquorum_server.features.documents.schema import TemplateShown
 from taskquorum_server.features.tasks.estimates import Estimates
@@ -27,9 +28,10 @@ class _Settings(Struct):
 class NodeContext:
     """Gives decomposition strategies access to this node's templates and task history."""
 
-    def __init__(self, native: StateReader, estimates: Estimates) -> None:
+    def __init__(self, native: StateReader, estimates: Estimates, room: Room) -> None:
         self._native = native
         self.estimates = estimates
+        self.room = room
 
     def template(self, tenant: str, name: str, args: Mapping[str, Raw], pointer: str) -> bytes:
         return templates.instantiate(stored_template(self._native, tenant, name, f"{pointer}/template"), args, f"{pointer}/args")

@@ -813,3 +813,13 @@ class UpdateConversation(Command):
     must_exist: bool = False
     idempotency_key: str = ""
     body_hash: str = ""
+
+
+class AccountMemory(Command):
+    NAME = "account_memory"
+    task_id: str
+    epoch: int
+    decision: str
+    children_bytes: int = 0
+    until_cluster_us: int = 0
+    cost: Mapping[str, int] = {}

@@ -42,6 +42,11 @@ pub const BY_FORKED_CONVERSATION: u8 = b'k';
 /// Index of all tenants' sessions by the time of their last use, or 0 if they have rows left to delete. Used by retention.
 pub const BY_USE: u8 = b'w';
 
+/// Index of all tenants' tasks that have a [`super::MemoryAdmission`], by its revision.
+pub const BY_MEMORY_ADMISSION: u8 = b'm';
+/// Index of all tenants' tasks that have a [`super::MemoryWait`], by its revision.
+pub const BY_MEMORY_WAIT: u8 = b'r';
+
 /// Marks the ranges of task ids that contain live tasks, from machine version 10 on. See [`live_range`].
 pub const BY_LIVE: u8 = b'v';
 
@@ -208,6 +213,11 @@ impl Listing<'_> {
 pub fn id_at_end(index_key: &[u8]) -> Option<TaskId> {
     let tail: [u8; 16] = index_key.get(index_key.len().checked_sub(16)?..)?.try_into().ok()?;
     Some(TaskId(tail.map(|b| !b)))
+}
+
+/// Builds a key of `BY_MEMORY_ADMISSION` or `BY_MEMORY_WAIT`.
+pub fn by_revision(name: u8, revision: u64, id: TaskId) -> Vec<u8> {
+    [&[name][..], &revision.to_be_bytes(), &id.0].concat()
 }
 
 pub fn by_time_prefix(tenant: &str) -> Vec<u8> {

@@ -406,6 +406,9 @@ pub struct TaskRow {
     /// Set once a plan of this planning task has been refused. Added in machine version 14.
     #[prost(message, optional, boxed, tag = "221")]
     pub plan_refusals: Option<Box<PlanRefusals>>,
+    /// Added in machine version 15.
+    #[prost(message, optional, boxed, tag = "222")]
+    pub memory: Option<Box<super::MemoryEntries>>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -34,3 +34,8 @@ fn a_write_names_its_attempt_only_after_the_upgrade() {
     body.adapt_to(MACHINE_VERSION_FLOOR);
     assert_eq!(body, Body::Txn(Txn::default()));
 }
+
+#[test]
+fn the_account_of_memory_waits_for_the_upgrade() {
+    assert_eq!(common::safe_defaults::memory_decision().machine_version(), SAFE_DEFAULTS_VERSION);
+}

@@ -90,6 +90,7 @@ pub fn bodies() -> Vec<Body> {
         super::journal::bodies(),
         vec![super::constraints::confirm_stop(), super::constraints::reset_budget(), super::constraints::delete_task()],
         vec![super::conversations::delete_conversation(), super::customers::update_conversation()],
+        vec![super::safe_defaults::memory_decision()],
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,

@@ -26,6 +26,18 @@ fn task_with_checked_writes() -> TaskRow {
     TaskRow { steps: Some(steps.into()), ..TaskRow::default() }
 }
 
+pub fn memory_decision() -> Body {
+    let decision = MemoryDecision::Suspend as i32;
+    let cost = vec![Amount::default()];
+    Body::AccountMemory(AccountMemory { task_id: id(1), epoch: 2, decision, children_bytes: 3, until_cluster_us: 4, cost })
+}
+
+fn task_with_memory_entries() -> TaskRow {
+    let admission = Some(MemoryAdmission { revision: 1, children_bytes: 2, last_cluster_us: 3 });
+    let wait = Some(MemoryWait { revision: 4, epoch: 5, children_bytes: 6 });
+    TaskRow { memory: Some(MemoryEntries { admission, wait, is_holder: true }.into()), ..TaskRow::default() }
+}
+
 pub fn samples() -> Vec<Sample> {
     let names = vec![EffectName { name: text("pay"), key_marks: vec![1, 2], ..EffectName::default() }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
@@ -34,6 +46,7 @@ pub fn samples() -> Vec<Sample> {
     vec![
         frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
         frame_sample("command_txn_of_attempt", FrameKind::EntryPayload, entry(write_of_attempt())),
+        row_sample("task_memory_entries", task_with_memory_entries()),
         row_sample("task_checked_writes", task_with_checked_writes()),
         row_sample("task_effect_key_marks", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),
         row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),

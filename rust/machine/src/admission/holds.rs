@@ -89,6 +89,7 @@ impl ApplyContext<'_> {
         let attempt_ends = from.held() && !to.held();
         let suspends = attempt_ends && self.admission.holds.suspending.take_if(|task| *task == id).is_some();
         let stops = to.ended() || to == Status::Parked || (to == Status::Blocked && !from.ended());
+        self.update_memory_entries(id, to, suspends)?;
         if from == Status::Ready && to != Status::Ready {
             self.stop_waiting_for_lock(id)?;
         }

@@ -19,6 +19,7 @@ pub(crate) mod key_places;
 mod key_writes;
 mod lock_yield;
 mod lost_claims;
+mod memory_account;
 pub(crate) mod protected_claims;
 pub(crate) mod queue;
 mod quota;

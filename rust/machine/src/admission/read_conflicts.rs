@@ -361,7 +361,7 @@ impl ApplyContext<'_> {
         self.delay(id, pause_us, reason)
     }
 
-    fn delay(&mut self, id: TaskId, pause_us: u64, reason: &str) -> ApplyResult {
+    pub(super) fn delay(&mut self, id: TaskId, pause_us: u64, reason: &str) -> ApplyResult {
         let until = self.state.cluster_us.saturating_add(pause_us).max(1);
         self.task(id)?.delayed_until_cluster_us = until;
         self.transition(id, Status::Delayed, codec::row::EventKind::TaskDelayed, reason)

@@ -64,7 +64,7 @@ const FLEET_VERSION: u32 = 14;
 /// A rollback keeps only the answers that name what they approve, and a retry discards a checkpoint that no longer applies. The
 /// doubts about a dropped child last until it is claimed, those about a failed graph keep their keys, and a step's notes can hold
 /// the changes to its inputs. Claims are protected by default, and the outcome of a record reports an overdrawn budget.
-/// A task's write to a key is refused if its attempt has ended or its reads are stale.
+/// A task's write to a key is refused if its attempt has ended or its reads are stale, and the waits for memory are recorded.
 const SAFE_DEFAULTS_VERSION: u32 = codec::SAFE_DEFAULTS_VERSION;
 
 impl Machine {

@@ -68,6 +68,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
         Body::CallTasks(c) => context.call_tasks(c),
         Body::AwaitSteps(c) => context.await_steps(c),
         Body::ForgetSteps(c) => context.forget_steps(c),
+        Body::AccountMemory(c) => context.account_memory(c),
         Body::AnswerBudget(c) => context.state.answer_budget(c),
         Body::ResetBudget(c) => context.state.reset_budget(c),
         Body::DeleteTask(c) => context.delete_task(c),

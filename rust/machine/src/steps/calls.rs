@@ -54,6 +54,7 @@ impl ApplyContext<'_> {
         }
         self.note_version(id)?;
         self.track_effects(id)?;
+        self.note_children_added(id)?;
         let row = self.task(id)?;
         let (tenant, calls_open) = (row.tenant.clone(), row.steps.as_ref().map_or(0, |steps| steps.calls_open));
         let inheritance = self.inheritance(id, &command.tasks, calls_open)?;

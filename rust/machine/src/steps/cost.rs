@@ -20,7 +20,7 @@ use crate::core::limits::{AMOUNT_MAX, COST_UNITS_MAX, NAME_BYTES_MAX, OPEN_STEPS
 use crate::steps::record::{HELD, check_step_id};
 use crate::tasks::attempts::AttemptRef;
 
-pub(super) fn check_amounts(amounts: &[Amount], field: &str) -> ApplyResult {
+pub(crate) fn check_amounts(amounts: &[Amount], field: &str) -> ApplyResult {
     if amounts.len() > COST_UNITS_MAX || amounts.iter().any(|one| one.name.len() > NAME_BYTES_MAX || one.amount > AMOUNT_MAX) {
         return refuse(Refusal::Invalid, field, format!("at most {COST_UNITS_MAX} units, each up to {AMOUNT_MAX}"));
     }

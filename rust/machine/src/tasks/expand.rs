@@ -31,6 +31,7 @@ impl ApplyContext<'_> {
             return Ok(outcome);
         }
         self.track_effects(parent)?;
+        self.note_children_added(parent)?;
         self.add_children(parent, &command.tasks, command.join.clone(), &command.effects_in_doubt)?;
         self.cascade()?;
         let outcome = with_children(self.answer(parent)?, &command.tasks);

@@ -30,6 +30,9 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     requirements(object.value("requirements"), task.requirements.as_ref());
     object.texts("excluded_agents", task.excluded_agents.iter().map(String::as_str));
     object.time("delayed_until", delayed_until_us(rows, &task)?);
+    if task.memory.as_ref().is_some_and(|entries| entries.wait.is_some()) {
+        object.boolean("awaits_memory", true);
+    }
     if let Some(reason) = task.steps.as_ref().and_then(|steps| steps.handed_back.as_ref()) {
         object.text("handed_back", &reason.message);
     }

@@ -247,6 +247,7 @@ mod tests {
             Body::DeleteConversation(codec::command::DeleteConversation::default()),
             Body::UpdateConversation(codec::command::UpdateConversation::default()),
             Body::ResetBudget(codec::command::ResetBudget::default()),
+            Body::AccountMemory(codec::command::AccountMemory::default()),
             Body::SkipTime(SkipTime::default()),
             Body::SignalTask(SignalTask::default()),
             Body::Fork(Fork::default()),
