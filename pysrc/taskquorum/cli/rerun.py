@@ -18,6 +18,7 @@ from taskquorum.cli.task_search import with_filters
 from taskquorum.cli.tasks import whole_id
 from taskquorum.client.sync_client import Client
 from taskquorum.common.patches import require_http_hooks
+from taskquorum.common.private_files import open_private
 from taskquorum.common.task_history import TaskHistory
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ def rerun(
         if not sources:
             say("no task matches. Check the filters")
         if html is not None:
-            html.open("a").close()  # Find a wrong path before any money is spent.
+            open_private(html, append=True).close()  # Find a wrong path before any money is spent.
         require_http_hooks("a rerun")
         progress = _Progress(len(sources), currency)
         try:
@@ -143,7 +144,8 @@ def _write(report: RerunReport, html: Path | None, json: bool) -> None:
     from taskquorum.testing.reruns.page import page_of
 
     if html is not None:
-        html.write_text(page_of(report), encoding="utf-8", errors="replace")
+        with open_private(html) as file:
+            file.write(page_of(report).encode(errors="replace"))
     if not json:
         for line in report.summary.split("\n"):
             print_line(line)

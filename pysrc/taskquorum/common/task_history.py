@@ -18,6 +18,7 @@ from taskquorum.common.blob import MEMBER_BYTES, revived
 from taskquorum.common.display_notes import REDACTED, REPLAY_SCOPES
 from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.json_values import decode, encode
+from taskquorum.common.private_files import open_private
 
 FORMAT: Final = "taskquorum-history"
 VERSION: Final = 1
@@ -85,7 +86,9 @@ class TaskHistory:
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Writes the history to a JSON file. The file contains the task's data and all its results."""
-        Path(path).write_bytes(self.to_json())
+        text = self.to_json()
+        with open_private(path) as file:
+            file.write(text)
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> TaskHistory:

@@ -23,9 +23,11 @@ from taskquorum.client.transport import (
     parse_problem,
 )
 from taskquorum.common.fsync import fsync
+from taskquorum.common.private_files import open_private
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 from taskquorum_server import _native
 from taskquorum_server.process.fsync import fsync_path
+from taskquorum_server.process.private_data import creating_privately, tighten
 
 PIECE_BYTES: Final = 1 << 20
 SILENCE_S: Final = 600.0
@@ -110,7 +112,7 @@ async def _stream(link: Link, server: str, draft: Path, rescue: bool) -> None:
     async with link.request(server, "GET", "/cluster/backup", params, {}, timeout=timeout, allow_redirects=True) as response:
         if response.status != 200:
             raise parse_problem(response.status, await response.read(), response.headers.get("Retry-After"))
-        with draft.open("wb") as file:
+        with open_private(draft) as file:
             tail = b""
             try:
                 async for piece in response.content.iter_chunked(PIECE_BYTES):
@@ -186,7 +188,10 @@ def restore_backup(path: Path, data_dir: Path, node_id: str, cluster: Sequence[s
     BackupFailedError is raised and no files are left behind.
     """
     try:
-        manifest: Mapping[str, Any] = orjson.loads(_native.restore_backup(str(path), str(data_dir), node_id, list(cluster)))
+        with creating_privately():
+            text = _native.restore_backup(str(path), str(data_dir), node_id, list(cluster))
     except _native.NativeError as error:
         raise BackupFailedError(str(error)) from error
+    tighten(data_dir)
+    manifest: Mapping[str, Any] = orjson.loads(text)
     return manifest

@@ -268,7 +268,7 @@ def _ports_from_logs(directory: Path) -> list[int]:
 def run_dev(*, nodes: int, agents: int, data_dir: Path | None, http_port: int, json: bool) -> int:
     """Runs a cluster until SIGINT or SIGTERM, and returns the exit code."""
     directory = data_dir or Path(tempfile.mkdtemp(prefix="taskquorum-dev-"))
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         return asyncio.run(_dev(directory, nodes, agents, http_port, json, is_temporary=data_dir is None))
     finally:

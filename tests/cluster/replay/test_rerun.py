@@ -312,6 +312,7 @@ def test_the_command_reports_and_writes_nothing_to_the_cluster(node, recorded, t
     assert [item["new_result"] for item in json.loads(ran.stdout)["items"]] == ["<b>größer</b>"]
     page = (tmp_path / "page.html").read_text("utf-8")
     assert "&lt;b&gt;größer" in page and "<b>größer" not in page
+    assert (tmp_path / "page.html").stat().st_mode & 0o777 == 0o600
     assert node.client.list().items == before
 
 
