@@ -7,7 +7,7 @@ from typing import Final
 
 DOCKER: Final = Path(__file__).resolve().parents[1] / "docker"
 FILES: Final = ("disruption.yaml", "network.yaml", "services.yaml", "statefulset.yaml")
-VALUES: Final = "insecure=true,tokenSecret=taskquorum-access"
+VALUES: Final = "tokenSecret=taskquorum-access,peerSecret=taskquorum-peers"
 
 
 def rendered(helm: str, name: str) -> str:

@@ -1,5 +1,4 @@
-# docs/operations/containers.md explains how to install the chart. The chart creates no secrets, because an upgrade would
-# replace them.
+# docs/operations/containers.md explains how to install the chart.
 
 # For `condition: taskquorum.enabled` in a chart that has this one as a dependency.
 enabled: true
@@ -16,9 +15,14 @@ replicas: 3
 # Number of pods that create the cluster. It can never change, even if the cluster grows or shrinks.
 clusterSize: 3
 
-# An existing secret whose key TASKQUORUM_ADMIN_TOKEN holds the first administrator's token. It enables access control.
+# An existing secret whose key TASKQUORUM_ADMIN_TOKEN holds the first administrator's token. By default, the chart
+# creates the secret NAME-access. Set this value and the next if you deploy with `helm template`, which cannot keep a secret.
 tokenSecret: ""
-# Allows nodes without that secret. Anyone who can reach such a node has full access.
+# An existing secret whose key peer-secret holds the secret with which the nodes prove that they belong to the cluster. By default,
+# the chart creates the secret NAME-peers.
+peerSecret: ""
+# Runs the nodes without access control and without those secrets. Anyone who can reach a node then has full access. If the
+# cluster already has access control, run `taskquorum cluster access-control off` first.
 insecure: false
 # An existing secret with the files that `taskquorum certs init` created for all pods, except the CA's private key.
 tlsSecret: ""

@@ -1,5 +1,7 @@
 # kubectl apply -k docker/kubernetes
 #
+# The pods start only once the secrets `taskquorum-access` and `taskquorum-peers` exist.
+#
 # The jobs in jobs/ are not included. Run them by hand, one at a time, to add or remove a node (see
 # docs/operations/containers.md).
 apiVersion: kustomize.config.k8s.io/v1beta1

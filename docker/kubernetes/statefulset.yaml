@@ -51,15 +51,15 @@ spec:
             - {name: RAFT_PORT, value: "5000"}
             # Listens on IPv6 and IPv4, or only on IPv4 if the host has no IPv6.
             - {name: TASKQUORUM_HTTP, value: "[::]:8080"}
-            # Allows a node to start without access control. Remove this variable once the secret exists.
-            - {name: TASKQUORUM_INSECURE, value: "1"}
+            # The nodes prove to each other with this secret that they belong to the cluster. They reload the file when it changes.
+            - {name: TASKQUORUM_PEER_SECRET_FILE, value: /peers/peer-secret}
             # Used by commands that you run with `kubectl exec taskquorum-0 -- taskquorum ...`.
             - name: TASKQUORUM_TOKEN
               valueFrom:
-                secretKeyRef: {name: "taskquorum-access", key: TASKQUORUM_ADMIN_TOKEN, optional: true}
+                secretKeyRef: {name: "taskquorum-access", key: TASKQUORUM_ADMIN_TOKEN}
           envFrom:
             # The secret provides TASKQUORUM_ADMIN_TOKEN, the first administrator's token, which enables access control.
-            - secretRef: {name: "taskquorum-access", optional: true}
+            - secretRef: {name: "taskquorum-access"}
           ports:
             - {name: http, containerPort: 8080}
             - {name: raft, containerPort: 5000}
@@ -98,6 +98,12 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: peers, mountPath: /peers, readOnly: true}
+      volumes:
+        - name: peers
+          secret:
+            defaultMode: 288
+            secretName: taskquorum-peers
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -7,7 +7,7 @@ scrape_configs:
   - job_name: taskquorum
     static_configs:
       - targets: ["node-1:8080", "node-2:8080", "node-3:8080"]
-    # Uncomment these lines for nodes with TLS and tokens. The token needs the scope `read` for all tenants.
+    # Uncomment these lines for nodes with TLS and tokens. The token needs the scope `metrics` for all tenants.
     # scheme: https
     # tls_config: {ca_file: /etc/prometheus/ca.pem}
     # authorization: {credentials_file: /etc/prometheus/token}

@@ -7,6 +7,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from taskquorum.errors import ConfigError
 from taskquorum_server.routes import ROUTES
 from taskquorum_server.settings import environment
 from taskquorum_server.settings.config import VARIABLES, load_config
@@ -50,11 +51,13 @@ def test_services_network_policy_and_disruption_budget_select_the_pods(manifests
 
 
 def test_each_pod_finds_the_others_by_the_headless_service(
-    manifests: Manifests, image_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    manifests: Manifests, image_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     workload = manifests["StatefulSet/taskquorum"]["spec"]
     node = workload["template"]["spec"]["containers"][0]
     environment = image_environment | {item["name"]: item["value"] for item in node["env"] if "value" in item}
+    (tmp_path / "peer-secret").write_text("p" * 32)
+    environment |= {"TASKQUORUM_ADMIN_TOKEN": "a" * 32, "TASKQUORUM_PEER_SECRET_FILE": str(tmp_path / "peer-secret")}
     founders = {f"taskquorum-{number}": f"{FQDN.format(number)}:5000" for number in range(workload["replicas"])}
     for number in range(workload["replicas"] + 1):
         monkeypatch.setattr("socket.getfqdn", lambda number=number: FQDN.format(number))
@@ -63,7 +66,21 @@ def test_each_pod_finds_the_others_by_the_headless_service(
         assert config.cluster == founders | {config.node_id: f"{FQDN.format(number)}:5000"}
     ports = {port["name"]: port["containerPort"] for port in node["ports"]}
     assert ports == {"http": config.http.port, "raft": config.raft.port}
-    assert [mount["mountPath"] for mount in node["volumeMounts"]] == [str(config.data_dir)]
+    assert [mount["mountPath"] for mount in node["volumeMounts"]] == [str(config.data_dir), "/peers"]
+
+
+def test_a_pod_without_its_secrets_does_not_start(manifests: Manifests, image_environment: dict[str, str]) -> None:
+    pod = manifests["StatefulSet/taskquorum"]["spec"]["template"]["spec"]
+    (node,) = pod["containers"]
+    assert node["envFrom"] == [{"secretRef": {"name": "taskquorum-access"}}]
+    assert [volume["secret"] for volume in pod["volumes"]] == [{"secretName": "taskquorum-peers", "defaultMode": 0o440}]
+    environment = image_environment | {item["name"]: item["value"] for item in node["env"] if "value" in item}
+    environment["NODE_ID"] = environment["CLUSTER_NODES"] = "taskquorum-0"
+    with pytest.raises(ConfigError, match="/peers/peer-secret cannot be read"):
+        load_config({}, environment)
+    del environment["TASKQUORUM_PEER_SECRET_FILE"]
+    with pytest.raises(ConfigError, match="--insecure"):
+        load_config({}, environment | {"TASKQUORUM_ADMIN_TOKEN": ""})
 
 
 def test_probes_use_existing_routes(manifests: Manifests) -> None:

@@ -6,10 +6,14 @@ from typing import Any
 import yaml
 
 from tests.fault_suites.docker import docker
+from tests.support.cluster import PEER_SECRET
 
 from .containers import BIND, FIRST_PORT, IMAGE, TAG, Containers, Published, run
 
 FOLDER = Path(__file__).resolve().parents[2] / "docker" / "kubernetes"
+ADMIN_TOKEN = "0123456789abcdef" * 4
+SECRETS = {"TASKQUORUM_ADMIN_TOKEN": ADMIN_TOKEN, "TASKQUORUM_TOKEN": ADMIN_TOKEN, "TASKQUORUM_PEER_SECRET": PEER_SECRET}
+"""The variables that take the place of the Kubernetes secrets."""
 
 
 def _load(file: str) -> dict[str, Any]:
@@ -20,7 +24,8 @@ def _load(file: str) -> dict[str, Any]:
 def _run(name: str, template: dict[str, Any], *options: str) -> str:
     """Starts the only container of a pod template and returns its id."""
     (container,) = template["spec"]["containers"]
-    values = {item["name"]: item["value"] for item in container["env"] if "value" in item}
+    values = {item["name"]: item["value"] for item in container["env"] if "value" in item} | SECRETS
+    values.pop("TASKQUORUM_PEER_SECRET_FILE", None)
     environment = [part for variable, value in values.items() for part in ("--env", f"{variable}={value}")]
     return run(name, *options, *environment, IMAGE, *container["args"])
 
@@ -51,6 +56,7 @@ class Pods(Containers):
         options += [part for alias in aliases for part in ("--network-alias", alias)]
         options += ["--publish", f"{BIND}:{FIRST_PORT + number}:8080"]
         node = Published(name, _run(name, self._set["template"], *options), FIRST_PORT + number)
+        node.token = ADMIN_TOKEN
         self.nodes[name] = node
         return node
 

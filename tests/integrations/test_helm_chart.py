@@ -1,5 +1,6 @@
 """Checks the Helm chart, compares it with the plain manifests, and installs it into the real control plane."""
 
+import base64
 import json
 import subprocess
 
@@ -21,7 +22,6 @@ from tools import manifests
 
 pytestmark = [pytest.mark.external, pytest.mark.timeout(600), pytest.mark.usefixtures("only_loopback", "has_helm")]
 CHART = MANIFESTS / "helm"
-ADMIN = "0123456789abcdef" * 4
 (MANUAL,) = (block.code for block in read_blocks(ROOT / "docs/operations/containers.md") if block.language == "yaml")
 
 
@@ -55,12 +55,13 @@ def test_the_tls_overlay_gives_the_same_pods_as_the_chart():
         spec = objects["StatefulSet", "taskquorum"]["spec"]["template"]["spec"]
         for name in ("env", "volumeMounts"):
             spec["containers"][0][name].sort(key=lambda item: item["name"])
+        spec["volumes"].sort(key=lambda item: item["name"])
         return spec
 
     text = subprocess.check_output([program("kubectl"), "kustomize", MANIFESTS / "kubernetes-tls"])
     overlay = {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(text)}
-    values = {"image": "task-coordinator:latest", "tokenSecret": "taskquorum-access", "tlsSecret": "taskquorum-tls"}
-    assert pod(overlay) == pod(render(values | {"insecure": True}))
+    values = {"image": "task-coordinator:latest", "tlsSecret": "taskquorum-tls"}
+    assert pod(overlay) == pod(render(values))
 
 
 def test_the_chart_passes_lint_and_the_official_schemas_with_every_value():
@@ -80,7 +81,7 @@ def test_the_chart_passes_lint_and_the_official_schemas_with_every_value():
     objects = render(values, "second")
     for item in objects.values():
         kubernetes_validate.validate(item, "1.30", strict=True)
-    assert {name for _, name in objects} == {"second", "second-api"}
+    assert {name for _, name in objects} == {"second", "second-api", "second-access", "second-peers"}
     assert '"app.kubernetes.io/name": "taskquorum"' not in json.dumps(list(objects.values()))
     assert objects["ConfigMap", "second"]["data"]["node.toml"] == values["config"]
 
@@ -88,7 +89,7 @@ def test_the_chart_passes_lint_and_the_official_schemas_with_every_value():
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({}, "tokenSecret is not set"),
+        ({"insecure": True, "tokenSecret": "mine"}, "Remove insecure"),
         ({"insecure": True, "name": "My.Tasks"}, "name"),
         ({"insecure": True, "enabled": False}, "condition: taskquorum.enabled"),
         ({"insecure": "false"}, "insecure"),
@@ -116,7 +117,7 @@ def provide_volume(kubernetes, claim):
 
 
 def test_a_name_replaces_the_releases_name_everywhere():
-    values = yaml.safe_load(MANUAL) | {"config": "small = true"}
+    values = yaml.safe_load(MANUAL) | {"config": "small = true", "tokenSecret": "token", "peerSecret": "peers"}
     assert render(values | {"name": "tasks", "enabled": True}, "shop") == render(values, "tasks")
 
 
@@ -136,6 +137,48 @@ def test_an_upgrade_is_refused_while_a_remaining_pod_is_not_ready(tmp_path):
         assert "tasks-1 is not ready" in helm("upgrade", *release, values=values).stderr
         assert helm("upgrade", *release, values=values | {"allowUnreadyUpgrade": True}).returncode == 0
         assert helm("upgrade", *release, values=values | {"replicas": 1}).returncode == 0
+
+
+def stored_secrets(kubernetes):
+    """Returns the content of each secret that the chart has created, by the secret's name."""
+    items = kubernetes.api.items("secrets?labelSelector=app.kubernetes.io/name=taskquorum", "taskquorum")
+    return {item["metadata"]["name"]: base64.b64decode(*item["data"].values()).decode() for item in items}
+
+
+@pytest.mark.parametrize(
+    ("values", "created"),
+    [
+        ({}, {"taskquorum-access", "taskquorum-peers"}),
+        ({"tokenSecret": "mine"}, {"taskquorum-peers"}),
+        ({"tokenSecret": "mine", "peerSecret": "mine"}, set()),
+        ({"insecure": True}, set()),
+    ],
+)
+def test_the_chart_creates_the_secrets_that_the_values_do_not_name(values, created):
+    objects = render(values)
+    assert {name for kind, name in objects if kind == "Secret"} == created
+    workload = json.dumps(objects["StatefulSet", "taskquorum"])
+    assert ("TASKQUORUM_INSECURE" in workload) == ("insecure" in values)
+    assert '"optional"' not in workload
+
+
+@pytest.mark.cluster
+def test_the_secrets_survive_an_upgrade_and_a_new_installation(tmp_path):
+    with KubernetesCluster(tmp_path / "kubernetes") as kubernetes:
+        kubernetes.kubectl("apply", "--filename", MANIFESTS / "kubernetes" / "namespace.yaml")
+        target = ("--namespace=taskquorum", f"--kubeconfig={kubernetes.kubeconfig}")
+        installed = helm("install", "taskquorum", CHART, *target)
+        assert "get secret taskquorum-access" in installed.stdout, installed.stderr
+        created = stored_secrets(kubernetes)
+        assert [len(text) for text in set(created.values())] == [64, 64]
+
+        rotated = json.dumps({"stringData": {"peer-secret": "r" * 32}})
+        kubernetes.kubectl("--namespace=taskquorum", "patch", "secret", "taskquorum-peers", "--patch", rotated)
+        upgrade = ("upgrade", "taskquorum", CHART, "--set=allowUnreadyUpgrade=true")
+        for command in (upgrade, ("uninstall", "taskquorum"), ("install", "taskquorum", CHART)):
+            done = helm(*command, *target)
+            assert done.returncode == 0, done.stderr
+            assert stored_secrets(kubernetes) == created | {"taskquorum-peers": "r" * 32}
 
 
 async def refund(ctx, order):
@@ -159,7 +202,6 @@ def test_the_manuals_values_give_a_node_at_which_a_person_signs_in_and_approves(
         kubernetes.kubectl("apply", "--filename", MANIFESTS / "kubernetes" / "namespace.yaml")
         create = ("--namespace=taskquorum", "create", "secret", "generic")
         kubernetes.kubectl(*create, "taskquorum-tls", f"--from-file={ca.parent}")
-        kubernetes.kubectl(*create, "taskquorum-access", f"--from-literal=TASKQUORUM_ADMIN_TOKEN={ADMIN}")
         kubernetes.kubectl(*create, "taskquorum-oidc", f"--from-literal=client-secret={SECRET}")
         provide_volume(kubernetes, "data-taskquorum-0")
         release = ("taskquorum", CHART, "--namespace=taskquorum", f"--kubeconfig={kubernetes.kubeconfig}")
@@ -169,9 +211,10 @@ def test_the_manuals_values_give_a_node_at_which_a_person_signs_in_and_approves(
         (container,) = until(lambda: kubernetes.kubelet.running("StatefulSet"), "the pod runs", 180)
         until(lambda: '{"ready":true' in container.log.read_text() or container.process.poll(), "the node is ready", 120)
         assert container.process.poll() is None, container.log.read_text()
-        agent = Agent(url, token=ADMIN, ca=str(ca), drain_grace_s=0)
+        token = stored_secrets(kubernetes)["taskquorum-access"]
+        agent = Agent(url, token=token, ca=str(ca), drain_grace_s=0)
         agent.add("refund", refund)
-        with agent_in_thread(agent), Client(url, token=ADMIN, ca=str(ca)) as client:
+        with agent_in_thread(agent), Client(url, token=token, ca=str(ca)) as client:
             task = client.submit(Task("refund", "order 7"))
             until(lambda: client.get(task.id).status == "input_required", "the task asks its question")
             page = Watched(chromium, url, ignore_https_errors=True).page

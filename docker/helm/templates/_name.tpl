@@ -2,3 +2,16 @@
 {{- define "taskquorum.name" }}
 {{- .Values.name | default .Release.Name }}
 {{- end }}
+
+{{- /* The names of the two secrets, which are empty without access control. */}}
+{{- define "taskquorum.tokenSecret" }}
+{{- if not .Values.insecure }}
+{{- .Values.tokenSecret | default (printf "%s-access" (include "taskquorum.name" .)) }}
+{{- end }}
+{{- end }}
+
+{{- define "taskquorum.peerSecret" }}
+{{- if not .Values.insecure }}
+{{- .Values.peerSecret | default (printf "%s-peers" (include "taskquorum.name" .)) }}
+{{- end }}
+{{- end }}

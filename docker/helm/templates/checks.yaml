@@ -2,8 +2,8 @@
 {{- if eq (toString .Values.enabled) "false" }}
 {{- fail "enabled=false has no effect here. Add `condition: taskquorum.enabled` to the dependency in the parent chart" }}
 {{- end }}
-{{- if not (or .Values.tokenSecret .Values.insecure) }}
-{{- fail "tokenSecret is not set. Name a secret with the key TASKQUORUM_ADMIN_TOKEN, or set insecure=true to run without access control" }}
+{{- if and .Values.insecure (or .Values.tokenSecret .Values.peerSecret) }}
+{{- fail "insecure=true turns access control off, but tokenSecret or peerSecret is set. Remove insecure to keep access control" }}
 {{- end }}
 {{- if and .Release.IsInstall (lt (int .Values.replicas) (int .Values.clusterSize)) }}
 {{- fail "replicas is less than clusterSize, so the new cluster would wait forever for its other nodes. Set both to the same number" }}

@@ -66,14 +66,15 @@ spec:
             # Listens on IPv6 and IPv4, or only on IPv4 if the host has no IPv6.
             - {name: TASKQUORUM_HTTP, value: "[::]:8080"}
             {{- if .Values.insecure }}
-            # Allows a node to start without access control. Remove this variable once the secret exists.
+            # Allows a node to start without access control.
             - {name: TASKQUORUM_INSECURE, value: "1"}
-            {{- end }}
-            {{- with .Values.tokenSecret }}
+            {{- else }}
+            # The nodes prove to each other with this secret that they belong to the cluster. They reload the file when it changes.
+            - {name: TASKQUORUM_PEER_SECRET_FILE, value: /peers/peer-secret}
             # Used by commands that you run with `kubectl exec {{ include "taskquorum.name" $ }}-0 -- taskquorum ...`.
             - name: TASKQUORUM_TOKEN
               valueFrom:
-                secretKeyRef: {name: {{ quote . }}, key: TASKQUORUM_ADMIN_TOKEN, optional: {{ $.Values.insecure }}}
+                secretKeyRef: {name: {{ include "taskquorum.tokenSecret" $ | quote }}, key: TASKQUORUM_ADMIN_TOKEN}
             {{- end }}
             {{- if .Values.tlsSecret }}
             - name: POD_NAME
@@ -100,10 +101,10 @@ spec:
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- with .Values.tokenSecret }}
+          {{- with include "taskquorum.tokenSecret" $ }}
           envFrom:
             # The secret provides TASKQUORUM_ADMIN_TOKEN, the first administrator's token, which enables access control.
-            - secretRef: {name: {{ quote . }}, optional: {{ $.Values.insecure }}}
+            - secretRef: {name: {{ quote . }}}
           {{- end }}
           ports:
             - {name: http, containerPort: 8080}
@@ -140,7 +141,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             {{- $volumes := list }}
-            {{- range $name, $secret := dict "tls" .Values.tlsSecret "oidc" .Values.oidc.secret }}
+            {{- range $name, $secret := dict "peers" (include "taskquorum.peerSecret" $) "tls" .Values.tlsSecret "oidc" .Values.oidc.secret }}
             {{- if $secret }}
             {{- $volumes = append $volumes (dict "name" $name "secret" (dict "secretName" $secret "defaultMode" 0440)) }}
             {{- end }}

@@ -36,7 +36,7 @@ spec:
             - {name: TASKQUORUM_SERVER, value: "http://taskquorum-api:8080"}
             - name: TASKQUORUM_TOKEN
               valueFrom:
-                secretKeyRef: {name: taskquorum-access, key: TASKQUORUM_ADMIN_TOKEN, optional: true}
+                secretKeyRef: {name: taskquorum-access, key: TASKQUORUM_ADMIN_TOKEN}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
