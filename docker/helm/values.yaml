@@ -24,6 +24,8 @@ peerSecret: ""
 # Runs the nodes without access control and without those secrets. Anyone who can reach a node then has full access. If the
 # cluster already has access control, run `taskquorum cluster access-control off` first.
 insecure: false
+# Entries of the nodes' setting allowed_hosts. With `insecure`, the chart adds the names of the service NAME-api.
+allowedHosts: []
 # An existing secret with the files that `taskquorum certs init` created for all pods, except the CA's private key.
 tlsSecret: ""
 

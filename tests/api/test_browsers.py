@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from taskquorum_server.auth.authenticator import AccessControl
+from taskquorum_server.auth.authenticator import AccessControl, configure_access
 from taskquorum_server.auth.browsers import Browsers
 from taskquorum_server.routes import ROUTES
 from taskquorum_server.settings.config import load_config
@@ -34,7 +34,9 @@ def configure(api: Api, access: str, allowed: str = "") -> None:
     api.component(AccessControl).browsers = Browsers(access, load_config({"allowed_hosts": allowed}, {}).allowed_hosts)
 
 
-async def test_every_route_refuses_a_foreign_origin_and_a_foreign_host(api: Api) -> None:
+@pytest.mark.parametrize("access", ["loopback", "insecure"])
+async def test_every_route_refuses_a_foreign_origin_and_a_foreign_host(api: Api, access: str) -> None:
+    configure(api, access)
     for route in ROUTES:
         path = re.sub(r"\{.*?\}", ID, route.path)
         by_origin = await send(api, route.method, path, Origin="https://foreign.example")
@@ -77,12 +79,17 @@ async def test_only_same_origin_requests_and_navigations_are_accepted(
     assert (await send(api, "GET", STATUS, host, **headers)).status == status
 
 
-async def test_an_insecure_node_takes_any_host_but_no_cross_site_request(api: Api) -> None:
-    configure(api, "insecure")
-    pod = "taskquorum-0.taskquorum.default.svc.cluster.local:8080"
-    assert (await send(api, "GET", STATUS, pod)).status == 200
-    assert (await send(api, "GET", STATUS, "taskquorum", Origin="http://tasks.example.org")).status == 200
-    assert (await send(api, "GET", STATUS, Origin="https://foreign.example", Sec_Fetch_Site="cross-site")).status == 403
+async def test_a_node_accepts_the_names_of_the_members_and_its_own(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: "machine.example.org")
+    cluster = "a=A.example.org:5000,b=b.example.org:5000,c=[::1]:5000"
+    config = load_config({"node_id": "a", "cluster": cluster, "http": "api.example.org:8080", "insecure": "1"}, {})
+    api.component(AccessControl).browsers = configure_access(config, api.native.document).browsers
+    for name in ("a", "b", "api", "machine"):
+        host = f"{name}.example.org:8080"
+        assert (await send(api, "GET", STATUS, host, Origin=f"http://{host}")).status == 200, host
+    for host in ("example.org", "c.example.org", "a.example.org.foreign.example", "a.example.org@foreign.example"):
+        assert (await send(api, "GET", STATUS, host)).json["code"] == "foreign_host", host
+    assert (await send(api, "GET", STATUS, "a.example.org", Origin="http://b.example.org")).json["code"] == "foreign_origin"
 
 
 async def test_a_listed_host_is_accepted_and_gets_no_cors(api: Api) -> None:

@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from taskquorum import Agent, Client, Task
+from taskquorum_server.settings.config import load_config
 from taskquorum_server.tools import certificates
 from tests.manual.pages import ROOT, read_blocks
 from tests.support.browser import Watched, browser
@@ -92,6 +93,7 @@ def test_the_chart_passes_lint_and_the_official_schemas_with_every_value():
         ({"insecure": True, "tokenSecret": "mine"}, "Remove insecure"),
         ({"insecure": True, "name": "My.Tasks"}, "name"),
         ({"insecure": True, "enabled": False}, "condition: taskquorum.enabled"),
+        ({"insecure": True, "config": 'allowed_hosts = ["tasks.example.org"]'}, "allowedHosts"),
         ({"insecure": "false"}, "insecure"),
         ({"insecure": True, "replica": 5}, "replica"),
         ({"insecure": True, "replicas": 1}, "less than clusterSize"),
@@ -160,6 +162,15 @@ def test_the_chart_creates_the_secrets_that_the_values_do_not_name(values, creat
     workload = json.dumps(objects["StatefulSet", "taskquorum"])
     assert ("TASKQUORUM_INSECURE" in workload) == ("insecure" in values)
     assert '"optional"' not in workload
+
+
+def test_nodes_without_access_control_accept_the_names_of_their_service():
+    objects = render({"insecure": True, "allowedHosts": ["tasks.example.org"]})
+    (node,) = objects["StatefulSet", "taskquorum"]["spec"]["template"]["spec"]["containers"]
+    variables = {item["name"]: item["value"] for item in node["env"] if item["name"].startswith("TASKQUORUM_")}
+    service = "taskquorum-api.default"
+    expected = (service, f"{service}.svc", f"{service}.svc.cluster.local", "tasks.example.org")
+    assert load_config({}, variables).allowed_hosts == expected
 
 
 @pytest.mark.cluster

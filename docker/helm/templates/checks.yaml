@@ -5,6 +5,10 @@
 {{- if and .Values.insecure (or .Values.tokenSecret .Values.peerSecret) }}
 {{- fail "insecure=true turns access control off, but tokenSecret or peerSecret is set. Remove insecure to keep access control" }}
 {{- end }}
+{{- $setsHosts := contains "allowed_hosts" (print .Values.config (toJson .Values.extraEnv) | lower) }}
+{{- if and $setsHosts (or .Values.insecure .Values.allowedHosts) }}
+{{- fail "config or extraEnv sets allowed_hosts, which the chart sets too. Move the entries to the value allowedHosts" }}
+{{- end }}
 {{- if and .Release.IsInstall (lt (int .Values.replicas) (int .Values.clusterSize)) }}
 {{- fail "replicas is less than clusterSize, so the new cluster would wait forever for its other nodes. Set both to the same number" }}
 {{- end }}

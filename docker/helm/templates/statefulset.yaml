@@ -65,9 +65,12 @@ spec:
             - {name: RAFT_PORT, value: "5000"}
             # Listens on IPv6 and IPv4, or only on IPv4 if the host has no IPv6.
             - {name: TASKQUORUM_HTTP, value: "[::]:8080"}
+            {{- $hosts := .Values.allowedHosts }}
             {{- if .Values.insecure }}
             # Allows a node to start without access control.
             - {name: TASKQUORUM_INSECURE, value: "1"}
+            {{- $api := printf "%s-api.%s" (include "taskquorum.name" $) .Release.Namespace }}
+            {{- $hosts = concat (list $api (print $api ".svc") (print $api ".svc.cluster.local")) $hosts }}
             {{- else }}
             # The nodes prove to each other with this secret that they belong to the cluster. They reload the file when it changes.
             - {name: TASKQUORUM_PEER_SECRET_FILE, value: /peers/peer-secret}
@@ -75,6 +78,9 @@ spec:
             - name: TASKQUORUM_TOKEN
               valueFrom:
                 secretKeyRef: {name: {{ include "taskquorum.tokenSecret" $ | quote }}, key: TASKQUORUM_ADMIN_TOKEN}
+            {{- end }}
+            {{- with $hosts }}
+            - {name: TASKQUORUM_ALLOWED_HOSTS, value: {{ join "," . | quote }}}
             {{- end }}
             {{- if .Values.tlsSecret }}
             - name: POD_NAME

@@ -1,13 +1,11 @@
 """Decides which web pages may call a node, and writes the CORS headers for the origins that the operator has listed.
 
-A node without tokens relies on loopback, but every page in the user's browser can reach loopback. A page reveals itself by its
-`Origin` header. A page whose own name resolves to 127.0.0.1 (DNS rebinding) is same-origin, and reveals itself by its `Host`.
+A node without tokens relies on loopback or a trusted network, but every page in the user's browser can reach both. A page
+reveals itself by its `Origin` header. A page whose own name resolves to the node's address (DNS rebinding) is same-origin, and
+reveals itself by its `Host`.
 
-* In `loopback` mode both headers are checked.
-* In `insecure` mode clients use any DNS name, so a request is refused only if the browser itself marks it as cross-origin.
-* In `tokens` mode nothing is refused here, because a foreign page has no token.
-
-The MCP endpoint checks `Origin` in every mode.
+Without tokens, both headers are checked. With tokens, nothing is refused here, because a foreign page has no token. The MCP
+endpoint checks `Origin` in either case.
 """
 
 from __future__ import annotations
@@ -43,13 +41,17 @@ _PREFLIGHT: Final = (
 
 
 class Browsers:
-    """Checks browser requests for one node. `access` is the access mode, and `allowed` holds results of `allowed_entry`."""
+    """Checks browser requests for one node.
 
-    def __init__(self, access: str = "loopback", allowed: Iterable[str] = ()) -> None:
+    `access` is the access mode, and `allowed` holds results of `allowed_entry`. `members` holds the addresses of the cluster's
+    nodes, whose host names are accepted too.
+    """
+
+    def __init__(self, access: str = "loopback", allowed: Iterable[str] = (), members: Iterable[str] = ()) -> None:
         self._access = access
         entries = set(allowed)
         self._origins = {entry for entry in entries if "://" in entry}
-        self._hosts = {_host_of(entry.rpartition("://")[2]) for entry in entries}
+        self._hosts = {_host_of(entry.rpartition("://")[2]) for entry in (*entries, *members)} - {""}
 
     def check(self, request: Request) -> None:
         """Sets the CORS headers of the response. Raises ForbiddenError if the request comes from a page that is not allowed."""
@@ -60,7 +62,7 @@ class Browsers:
         if self._access == "tokens":
             return
         host = headers.get("host", "")
-        if self._access == "loopback" and not _is_local(host) and _host_of(host) not in self._hosts:
+        if not _is_local(host) and _host_of(host) not in self._hosts:
             detail = (
                 f"this node has no access control and refuses requests for the host {host[:255]!r}; "
                 f"use an IP address or localhost, or add the host to {_SETTING}"
@@ -93,7 +95,7 @@ class Browsers:
             # Allow following a link to the dashboard, which is a navigation without an Origin header. Requests for images and
             # scripts have no Origin either, but are still rejected because they are not navigations.
             return origin is not None or headers.get("sec-fetch-mode") != "navigate"
-        if origin is None or site == "same-origin" or self._access != "loopback":
+        if origin is None or site == "same-origin":
             return False
         return not _is_own_origin(origin, headers.get("host", ""))
 
