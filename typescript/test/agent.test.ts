@@ -238,6 +238,19 @@ test("steps without an estimate stop at an overdrawn max_cost, and the handler c
   assert.deepEqual([outcome(await run(null, { max_cost: { tokens: 100 } })), calls], ["saved after budget_exhausted", 3]);
 });
 
+test("the tries of a step without an estimate stop at an overdrawn max_cost", async (t) => {
+  let calls = 0;
+  const { run } = serve(t, async (ctx) => {
+    const work = () => {
+      calls++;
+      ctx.addCost({ tokens: 40 });
+      throw new Error("overloaded");
+    };
+    return ctx.step("model", work, { attempts: 9, backoffMs: 1 }).catch((error: { code: string }) => error.code);
+  });
+  assert.deepEqual([outcome(await run(null, { max_cost: { tokens: 100 } })), calls], ["budget_exhausted", 4]);
+});
+
 test("every try is charged, also inside another step, and a quota limits the calls at once", async (t) => {
   await client.request("PUT", "/quotas/one", { body: { concurrency: 1 } });
   let [running, most] = [0, 0];

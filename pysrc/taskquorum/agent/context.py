@@ -1309,9 +1309,11 @@ class Context:
             self._state.emitter.ui_watcher(text)
 
 
-def _around_write(keys: set[str]) -> contextlib.AbstractAsyncContextManager[Mapping[str, str]]:
+def _around_write(keys: set[str], is_conditional: bool) -> contextlib.AbstractAsyncContextManager[Mapping[str, str]]:
     context = current.get()
-    return contextlib.nullcontext({}) if context is None or not keys else key_writes.writing(context._state, keys)
+    if context is None or not keys:
+        return contextlib.nullcontext({})
+    return key_writes.writing(context._state, keys, is_conditional)
 
 
 client_state.WRITE_HOOKS.append(_around_write)

@@ -6,12 +6,15 @@ import asyncio
 import functools
 import logging
 from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
 from typing import Any
 
 from taskquorum.client.task import Dag, Submitted, Task, TaskState
 from taskquorum.common.imported import imported
 
 log = logging.getLogger("taskquorum.client")
+blocked_loop: ContextVar[asyncio.AbstractEventLoop | None] = ContextVar("taskquorum_blocked_loop", default=None)
+"""During a call of the synchronous client, the event loop of the calling thread, which cannot run until the call returns."""
 
 
 def spec_to_wire(spec: Task | Dag, method: str) -> dict[str, Any]:

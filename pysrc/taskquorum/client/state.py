@@ -30,8 +30,10 @@ from taskquorum.errors import InvalidError, ProblemError, ServerUnreachableError
 
 T = TypeVar("T")
 
-WRITE_HOOKS: Final[list[Callable[[set[str]], AbstractAsyncContextManager[Mapping[str, str]]]]] = []
-"""Each gets the keys of a write, encloses that write, and gives the headers that name its task. The agent adds one."""
+WRITE_HOOKS: Final[list[Callable[[set[str], bool], AbstractAsyncContextManager[Mapping[str, str]]]]] = []
+"""Each gets the keys of a write and whether it is conditional, encloses it, and gives the headers that name its task. The agent
+adds one.
+"""
 
 
 class StateCalls(BlobCalls):
@@ -169,9 +171,11 @@ class StateCalls(BlobCalls):
                 raw = encode(fitted, "the request")
             return await self.link.call("POST", "/txn", body=raw, headers=headers, safe=True)
 
+        writes = _writes(wire)
+        is_conditional = bool(wire.get("if")) or any("if_revision" in write for write in writes.values())
         async with AsyncExitStack() as hooks:
             for hook in WRITE_HOOKS:
-                headers |= await hooks.enter_async_context(hook(_written_keys(wire)))
+                headers |= await hooks.enter_async_context(hook(set(writes), is_conditional))
             answer = await send_fitted(send, wire, lambda: self._blobs(wire.get("tenant")))
         shown: responses.TransactionDone = await self._loaded(answer, answer.body)
         return shown
@@ -207,17 +211,17 @@ class StateCalls(BlobCalls):
         raise too_many_attempts(attempts)
 
 
-def _written_keys(body: Mapping[str, Any]) -> set[str]:
+def _writes(body: Mapping[str, Any]) -> dict[str, Mapping[str, Any]]:
     try:
         return {
-            one[verb]["key"]
+            one[verb]["key"]: one[verb]
             for side in ("then", "else")
             for one in body.get(side, ())
             for verb in ("put", "delete")
             if verb in one
         }
     except TypeError, KeyError:  # The server explains what is wrong with the body.
-        return set()
+        return {}
 
 
 def _check_key(key: str) -> None:

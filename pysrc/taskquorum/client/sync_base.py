@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from types import TracebackType
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from taskquorum.client.async_client import AsyncClient
 from taskquorum.client.loop_thread import ClosedError, LoopThread
-from taskquorum.client.mistakes import warn_if_blocking_a_task
+from taskquorum.client.mistakes import blocked_loop, warn_if_blocking_a_task
 from taskquorum.client.watch_start import next_revision
 
 T = TypeVar("T")
@@ -49,7 +50,8 @@ class SyncBase:
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         warn_if_blocking_a_task()
-        return self._thread.run(coroutine)
+        with blocked_loop.set(asyncio._get_running_loop()):
+            return self._thread.run(coroutine)
 
     def _watch_start(self, from_revision: int | None) -> int | None:
         """Returns the first revision of a watch that is created now, or None if it must start when it connects."""

@@ -46,7 +46,6 @@ class Capacity:
         self._reading = Reading(limit=limit_bytes, own_capacity=limit_bytes, capacity=limit_bytes)
         self._measured_at = float("-inf")
         self._released_at = float("-inf")
-        self._changed_at = clock()
         self._is_tight = False
         self._largest_backlog = 0
         self._largest_that_fitted = 0
@@ -60,11 +59,6 @@ class Capacity:
             with contextlib.suppress(OSError):
                 self._reading = self._measure()
         return self._reading
-
-    @property
-    def unchanged_s(self) -> float:
-        """For how long the size of the backlog has stayed the same."""
-        return self._clock() - self._changed_at
 
     def check(self) -> None:
         """Reports the capacity to the other nodes, and frees memory if it is scarce. Call it every `CHECK_S`."""
@@ -81,8 +75,6 @@ class Capacity:
 
     def _measure(self) -> Reading:
         tasks, backlog, others_capacity = self._node.native.backlog()
-        if backlog != self._reading.backlog:
-            self._changed_at = self._clock()
         used = self.used_bytes()
         needed = used if self._node.is_leader else used + SCHEDULER_TASK_BYTES * tasks
         allowed = round(self._limit * (1 - HEADROOM_SHARE)) - HEADROOM_BYTES

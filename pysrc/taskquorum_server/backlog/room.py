@@ -38,8 +38,8 @@ CALM_S: Final = WAIT_S_MAX
 """The waits of parents start again from `WAIT_S_MIN` if none had to wait for this long."""
 UPGRADE_WAIT_S: Final = 10.0
 """A parent's timer while some nodes cannot store the account yet."""
-STALLED_S: Final = 300.0
-"""A parent that waits in its slot fails if the backlog has not changed for this long, because the backlog may need the slot."""
+IN_SLOT_US_MAX: Final = 300_000_000
+"""An attempt that waits in its slot fails after this time, because the backlog may need that slot in order to shrink."""
 
 
 class Attempt(Protocol):
@@ -126,13 +126,13 @@ class Room:
         may_run_again = is_replayed or parent.retry is None or parent.retry.max_attempts != 1
         if not has_expanded and not may_run_again:
             raise self._refusal(reading)
-        is_waiting, _ = self._state.memory_standing(uuid_bytes(parent_id))
-        if not is_waiting:
+        waiting_since_us, _ = self._state.memory_standing(uuid_bytes(parent_id))
+        if waiting_since_us is None:
             self._record(cmd.AccountMemory(parent_id, attempt.epoch, "refuse", children_bytes=children_bytes))
         if not has_expanded:
             raise self._refusal(reading, resume_at_cluster_us=self._resume_time_us())
         refusal = self._refusal(reading, waits_in_slot=True)
-        if is_waiting and self._capacity.unchanged_s >= STALLED_S:
+        if waiting_since_us is not None and self._state.cluster_us() - waiting_since_us >= IN_SLOT_US_MAX:
             self._record(cmd.Fail(parent_id, attempt.epoch, attempt.agent_id, MEMORY_FULL, refusal.detail, retryable=True))
         raise refusal
 

@@ -136,7 +136,7 @@ class WaitingParents:
                 return
             wait = self._waits[lineage]
             task_id = lineage[-1][1]
-            if not self._state.memory_standing(uuid_bytes(task_id))[0]:
+            if self._state.memory_standing(uuid_bytes(task_id))[0] is None:
                 self._remove(lineage)
             elif status_and_epoch(self._state, task_id)[0] not in _HELD:
                 yield wait

@@ -144,7 +144,7 @@ impl StateReader {
         Ok(bytes(py, &self.read(py, |rows| query::memory_waits(rows, from_revision))?.1))
     }
 
-    fn memory_standing(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(bool, bool)> {
+    fn memory_standing(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(Option<u64>, bool)> {
         let id = self::task_id(task_id)?;
         Ok(self.read(py, |rows| query::memory_standing(rows, id))?.1)
     }

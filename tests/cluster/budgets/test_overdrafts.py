@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from taskquorum import BudgetExhausted
+from taskquorum import BudgetExhausted, Retry
 from taskquorum.testing import TaskEnvironment
 from tests.support.replaying import assert_failed, result_of
 from tests.support.waiting import until
@@ -72,3 +72,17 @@ def test_a_budget_that_asks_suspends_the_task(site):
     assert pages == [0, 1, 2] and not site.client.get(task_id).ended
     site.client.put_budget(budget, {"money": "2.00 USD"}, when_exhausted="ask")
     assert result_of(site.finish(task_id)) == 6
+
+
+def test_the_tries_of_a_step_stop_too(site):
+    pages = []
+
+    async def work(ctx, data):
+        def fail():
+            search(ctx, pages, 0)
+            raise ConnectionError
+
+        await ctx.step("search", fail, retry=Retry(attempts=9, backoff_s=0.001))
+
+    assert_failed(site.run(work, max_cost="0.50 USD"), "budget_exhausted", "higher limit")
+    assert len(pages) == 4

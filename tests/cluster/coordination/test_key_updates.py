@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from taskquorum import Client, LeaseLost
+from taskquorum import Client, LeaseLost, Retry
 from tests.support.fleet import fleet_of, sibling
 from tests.support.waiting import TIMEOUT_S
 
@@ -261,3 +261,97 @@ async def test_a_childs_write_rests_on_its_parents_read(shared, changes):
         await fleet.client.kv_put(fleet.prefix, 0)
         state = await fleet.run("deposit", fleet.prefix, retry=ONCE)
         assert (state.error, await value_of(fleet, fleet.prefix)) == (None, 100 * changes + 1)
+
+
+@pytest.mark.parametrize(("shape", "error"), [("retried", None), ("second child", "stale_read"), ("expanded", "stale_read")])
+async def test_a_childs_write_keeps_a_change_after_its_parents_read_is_no_longer_checked(shared, shape, error):
+    async def put(ctx, key):
+        if shape == "expanded":
+            await fleet.reaches(parents[0], "waiting")
+        if shape == "expanded" or (shape == "second child" and await value_of(fleet, key) == 1):
+            add(shared, key, 101 - await value_of(fleet, key))
+        await fleet.client.kv_put(key, 1)
+        if shape == "retried" and await value_of(fleet, key) == 1:
+            add(shared, key, 100)
+            raise ConnectionError("the reply was lost")
+
+    async def deposit(ctx, key):
+        parents.append(ctx.task_id)
+        await ctx.read(key)
+        child = sibling(ctx, "put", key, retry={"backoff_ms": 1})
+        await (ctx.expand([child]) if shape == "expanded" else ctx.call(child))
+        if shape == "second child":
+            await ctx.call(child)
+
+    parents = []
+    async with fleet_of(shared, deposit, put) as fleet:
+        await fleet.client.kv_put(fleet.prefix, 0)
+        state = await fleet.run("deposit", fleet.prefix)
+        assert (state.succeeded, await value_of(fleet, fleet.prefix)) == (error is None, 101)
+        assert error is None or error in str(state.raw)
+
+
+async def test_a_parent_that_accepts_stale_data_calls_its_child_once(shared):
+    calls = []
+
+    async def child(ctx, data):
+        calls.append(data)
+        add(shared, fleet.prefix, 100)
+
+    async def parent(ctx, key):
+        value = await ctx.read(key)
+        await ctx.call(sibling(ctx, "child", value))
+        return value
+
+    async with fleet_of(shared, parent, child) as fleet:
+        await fleet.client.kv_put(fleet.prefix, 0)
+        state = await fleet.run("parent", fleet.prefix, conflict_policy="wait")
+    assert (state.result, calls) == (0, [0])
+
+
+@pytest.mark.parametrize(
+    ("shape", "error", "balance"),
+    [("same value", "stale_read", 101), ("transaction", "stale_read", 1), ("checkpoint", "stale_read", 100), ("tries", None, 1)],
+)
+async def test_no_shape_of_update_is_dropped_or_repeated(shared, shape, error, balance):
+    tries = []
+
+    async def increment(txn):
+        txn.put(fleet.prefix, await txn.get(fleet.prefix) + 1)
+
+    async def deposit(ctx, key):
+        async def read_and_put():
+            await fleet.client.kv_put(key, await ctx.read(key) + 1)
+            tries.append(key)
+            if len(tries) == 1:
+                raise ConnectionError
+
+        if shape == "same value":
+            await ctx.step("first", fleet.client.kv_put, key, await ctx.read(key) + 1)
+            add(shared, key, 100)
+            await ctx.step("second", fleet.client.kv_put, key, 1)
+        elif shape == "transaction":
+            await ctx.read(f"{key}settings")
+            await ctx.step("add", fleet.client.transaction, increment)
+            assert shared.leader().call("PUT", f"/state/{key}settings", {"value": 1}).status < 300
+        elif shape == "checkpoint":
+            if (value := ctx.checkpoint) is None:
+                await ctx.save_checkpoint(value := await ctx.read(key) + 1, forget_steps=True)
+                add(shared, key, 100)
+            await ctx.step("put", fleet.client.kv_put, key, value)
+        else:
+            await ctx.step("put", read_and_put, retry=Retry(attempts=2, backoff_s=0.001))
+
+    async with fleet_of(shared, deposit) as fleet:
+        await fleet.client.kv_put(fleet.prefix, 0)
+        state = await fleet.run("deposit", fleet.prefix)
+        assert (state.error and state.error["code"], await value_of(fleet, fleet.prefix)) == (error, balance)
+
+
+async def test_a_blocking_write_fails_instead_of_freezing_the_agent(shared):
+    async def deposit(ctx, key):
+        with Client(shared.servers) as client:
+            client.kv_put(key, await ctx.read(key))
+
+    async with fleet_of(shared, deposit) as fleet:
+        assert (await fleet.run("deposit", fleet.prefix)).error["code"] == "blocking_write"

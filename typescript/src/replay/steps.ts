@@ -124,7 +124,7 @@ async function tryWork(
   run: Run,
   call: Call,
   work: StepFunction<unknown>,
-  options: StepOptions,
+  given: StepOptions,
   cost: Amounts,
   outer?: Execution,
 ): Promise<Outcome> {
@@ -133,8 +133,9 @@ async function tryWork(
   const { name, key, n } = entry;
   const withdrawn = outer?.signal ?? call.controller?.signal ?? attempt.signal;
   const isEffect = entry.kind === "effect" && outer === undefined;
-  const reserves = options.quota !== undefined || options.estimate !== undefined;
+  let options = given;
   for (let tries = outer ? 1 : (call.tries ?? 1); ; tries++) {
+    const reserves = options.quota !== undefined || options.estimate !== undefined;
     const round = reserves ? (call.rounds ?? 0) : undefined;
     if (round !== undefined) call.rounds = round + 1;
     const quota = options.quota ?? outer?.quota;
@@ -178,6 +179,9 @@ async function tryWork(
       void journal.write({ name, key, n, status: "abandoned", round, cost: step.cost, notes: step.costNotes, retry_after_ms });
     else addTo(cost, step.cost);
     if (isFinal) return { ...outcome, round, hasStarted };
+    const hasPaid = Object.values(step.cost).some((amount) => amount > 0);
+    // The cluster then charges each further try, and stops them once a budget is overdrawn.
+    if (hasPaid && outer === undefined && !attempt.isCancelled) options = { ...options, estimate: options.estimate ?? {} };
     entry.notes.retries = tries;
     const backoffMs = Math.min(BACKOFF_MAX_MS, (options.backoffMs ?? 1_000) * 2 ** (tries - 1));
     await attempt.clock.backOff(Math.max(retry_after_ms, backoffMs), withdrawn);

@@ -79,7 +79,7 @@ class KeyReads:
     """The reads of one run of a task function. Consecutive reads of the same revision share a record."""
 
     def __init__(self) -> None:
-        self.counts = Counter[str]()
+        self.counts = Counter[tuple[str, int]]()
         self.replayed: dict[str, Entry] = {}
         """The record that the latest read in each place has used."""
         self.unsaved: dict[str, dict[str, tuple[dict[str, Any], bytes]]] = {}
@@ -88,8 +88,11 @@ class KeyReads:
         """The keys that the run has read, and that it or a descendant has then overwritten."""
         self.settled_replays = 0
         """Number of settled reads that the run has replayed."""
+        self.has_forgotten = False
+        """True once the run has called `forget_steps`, which makes the cluster forget the reads too."""
 
     def clear(self) -> None:
+        self.has_forgotten = True
         for part in (self.counts, self.replayed, self.unsaved):
             part.clear()
 

@@ -258,7 +258,11 @@ class Execution:
                     # Retries remain, so do not record the error. The next attempt runs the step again.
                     return self._abandon(call, work, round_)
                 if has_tries_left and may_repeat and work.retry is not None:
+                    has_paid = any(call.cost.values())
                     self._abandon(call, work, round_)
+                    if has_paid and work.estimate is None and not is_cleanup:
+                        # The cluster then charges each further try, and stops them once a budget is overdrawn.
+                        work = call.work = work._replace(estimate={})
                     round_ = round_ + 1
                     refused = 0
                     is_in_doubt = call.kind == "effect"

@@ -40,8 +40,10 @@ def read(state: AttemptState, key: str) -> Future[Any]:
     replay = state.replay
     reads = state.key_reads
     place = blake2b(ascii((key, step and step.id, state.checkpoints.digest())).encode(), digest_size=8).hexdigest()
+    # A step that is retried repeats its reads, like one in a new attempt.
+    run = place, step.extra_notes.get("retries", 0) if step else 0
     with state.lock:
-        n, reads.counts[place] = reads.counts[place], reads.counts[place] + 1
+        n, reads.counts[run] = reads.counts[run], reads.counts[run] + 1
     entry, free_id = (None, StepId(_NAME, place, n)) if replay is None else _latest(replay.history, place, n)
     entry = entry or reads.replayed.get(place)
     called_after = step.called_after if step else replay.ledger.delivered if replay else 0
@@ -63,6 +65,9 @@ def depend_on(state: AttemptState, key: str, revision: int | None) -> None:
             state.key_reads.settled_replays += 1
         else:
             state.hold.reads.setdefault(key, revision)
+    pending = () if state.replay is None else list(state.replay.ledger.pending)
+    if state.has_expanded or any(call.kind == "child" for call in pending):
+        record_before_children(state)
 
 
 def _has_changed(history: History, key: str, revision: int) -> bool:
@@ -78,7 +83,8 @@ def record_before_children(state: AttemptState) -> None:
     if not state.hold.reads or not state.key_reads.unsaved:
         return
     replay = state.ensure_replay()
-    if not replay.mode.is_local:
+    # A replay that gets another value must not replace the one with which the children were called.
+    if not replay.mode.is_local and not replay.is_replaying:
         call_on(replay.loop, replay.do_first, record(state, list(state.key_reads.unsaved), None))
 
 
@@ -101,7 +107,9 @@ async def record(state: AttemptState, keys: Collection[str], writer: StepId | No
     if replay.ledger.life is Life.CLOSED:
         return
     is_unreported = any(key in state.hold.reads and key not in replay.history.tracked_reads for key in keys)
-    if is_unreported and not unsaved:
+    if is_unreported and not unsaved and not state.key_reads.has_forgotten:
+        await replay.journal.flush()  # Another branch may be recording the read.
+    elif is_unreported and not unsaved:
         # The read precedes `forget_steps`. The cluster learns of it again with any row.
         unsaved = [(_row(_latest(replay.history, _FORGOTTEN_PLACE, 0)[1], replay.ledger.delivered, until=-1), b"null")]
     writes: list[Awaitable[None]] = []

@@ -7,6 +7,7 @@ The cluster refuses a write if the attempt has ended, or if the write rests on a
 from __future__ import annotations
 
 import contextlib
+import zlib
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from taskquorum.agent.exceptions import LeaseLost, TaskFailed
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.runtime.callers import await_from
 from taskquorum.agent.steps import key_reads
+from taskquorum.client.mistakes import blocked_loop
 from taskquorum.common.protocol import ATTEMPT_HEADER, SETTLE_HEADER, WRITER_HEADER
 from taskquorum.errors import ConflictError, StaleEpochError
 
@@ -22,19 +24,26 @@ if TYPE_CHECKING:
 
 
 @contextlib.asynccontextmanager
-async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[Mapping[str, str]]:
+async def writing(state: AttemptState, keys: set[str], is_conditional: bool) -> AsyncIterator[Mapping[str, str]]:
     """Encloses a task's write to these keys, on any event loop. Yields the headers of the request."""
     if state.replay is not None and state.replay.mode.is_local:
         yield {}
         return
     step = state.step
     task_id, epoch = state.key
-    headers = {ATTEMPT_HEADER: f"{task_id}:{epoch}"}
+    headers = {ATTEMPT_HEADER: f"{task_id}:{epoch}:{_number_of(step)}"}
     has_read = any(key in state.hold.reads or key in state.key_reads.settled for key in keys)
+    is_blocking = blocked_loop.get() is state.requests.loop
+    if has_read and is_blocking:
+        message = "an async function cannot write a key that it has read with the synchronous Client. Use AsyncClient."
+        raise TaskFailed("blocking_write", message, retryable=False)
     if has_read:
         state.hold.check_held()
         await await_from(state.requests.loop, key_reads.record(state, keys, step.id if step else None))
         headers |= {WRITER_HEADER: task_id, SETTLE_HEADER: "true"}
+    elif is_conditional and state.hold.reads and not is_blocking:
+        # A rerun for one of the reads would repeat this update, which the cluster prevents only if it knows them.
+        await await_from(state.requests.loop, key_reads.record(state, state.hold.reads.copy(), None))
     try:
         yield headers
     except StaleEpochError as error:
@@ -44,9 +53,16 @@ async def writing(state: AttemptState, keys: set[str]) -> AsyncIterator[Mapping[
     except ConflictError as error:
         if error.code != "stale_read":
             raise
+        if is_blocking:
+            raise  # The cluster resolves the conflict when the attempt ends.
         raise await await_from(state.requests.loop, _stop(state, step, error)) from None
     if has_read:
         await await_from(state.requests.loop, key_reads.drop_settled(state, keys))
+
+
+def _number_of(step: DurableCall | None) -> int:
+    """Returns a number of up to nine digits by which the cluster recognizes a write that the same step repeats."""
+    return 0 if step is None else zlib.crc32(ascii(step.id).encode()) % 10**9
 
 
 async def _stop(state: AttemptState, step: DurableCall | None, refusal: ConflictError) -> BaseException:

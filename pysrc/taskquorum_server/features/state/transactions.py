@@ -48,7 +48,7 @@ from taskquorum_server.node.node import Outcome
 from taskquorum_server.process.turns import paced
 
 _transaction: Final = msgspec.json.Decoder(Transaction)
-_ATTEMPT: Final = re.compile(r"([0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}):([0-9]{1,9})")
+_ATTEMPT: Final = re.compile(r"([0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}):([0-9]{1,9})(?::([0-9]{1,9}))?")
 
 
 class Step(NamedTuple):
@@ -250,7 +250,7 @@ def _transact(
         command.writer = checked_task_id(writer)
         command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true"
     if attempt := call.request.headers.get(ATTEMPT_HEADER.lower()):
-        command.sender, command.sender_epoch = _attempt(attempt)
+        command.sender, command.sender_epoch, command.sender_step = _attempt(attempt)
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key = key
@@ -269,13 +269,13 @@ def _transact(
     with_both_hashes(call.propose_all, lambda _: hashed)((command,), applied, call.fail)
 
 
-def _attempt(header: str) -> tuple[str, int]:
-    """Returns the task's id and the epoch in the header `Taskquorum-Attempt`."""
+def _attempt(header: str) -> tuple[str, int, int]:
+    """Returns the task's id, the epoch and the step's number in the header `Taskquorum-Attempt`."""
     found = _ATTEMPT.fullmatch(header)
     if found is None:
         message = f"{ATTEMPT_HEADER} must be a task's id, a colon and an epoch, got {header[:100]!r}"
         raise InvalidError(message, field=ATTEMPT_HEADER)
-    return found[1], int(found[2])
+    return found[1], int(found[2]), int(found[3] or 0)
 
 
 def _refused(outcome: Outcome, sides: dict[str, list[Step]]) -> ProblemError:

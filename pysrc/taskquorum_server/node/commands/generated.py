@@ -590,6 +590,7 @@ class Txn(Command):
     settles_reads: bool = False
     sender: str = ""
     sender_epoch: int = 0
+    sender_step: int = 0
 
 
 class StepId(Part):

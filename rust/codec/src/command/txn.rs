@@ -39,6 +39,9 @@ pub struct Txn {
     pub sender: Vec<u8>,
     #[prost(uint32, tag = "10")]
     pub sender_epoch: u32,
+    /// A checksum of the id of the step that sends the transaction, or 0 outside a step.
+    #[prost(uint32, tag = "11")]
+    pub sender_step: u32,
 }
 
 /// A condition that compares a field of a key, task, lock or budget with a value.

@@ -36,4 +36,6 @@ pub struct MemoryWait {
     pub epoch: u32,
     #[prost(uint64, tag = "3")]
     pub children_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub since_cluster_us: u64,
 }

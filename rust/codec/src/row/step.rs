@@ -376,7 +376,10 @@ pub struct OwnWrites {
     /// The key's revision after these writes, or 0 if they have deleted it.
     #[prost(uint64, tag = "4")]
     pub after: u64,
-    /// The idempotency key of the last of these writes. Added in machine version 15.
+    /// The idempotency key of the last of these writes. From machine version 15 on, they include those of descendants.
     #[prost(string, tag = "5")]
     pub idempotency_key: String,
+    /// The task and the step that have made the last of these writes.
+    #[prost(bytes = "vec", tag = "6")]
+    pub origin: Vec<u8>,
 }

@@ -2,6 +2,7 @@
 
 use codec::command::*;
 use codec::frame::FrameKind;
+use codec::peer::{Hello, PeerBody, PeerMessage, Proof};
 use codec::row::*;
 
 use super::commands::entry;
@@ -13,13 +14,13 @@ pub fn expansion_with_doubts() -> Body {
 }
 
 pub fn write_of_attempt() -> Body {
-    Body::Txn(Txn { sender: id(1), sender_epoch: 2, ..Txn::default() })
+    Body::Txn(Txn { sender: id(1), sender_epoch: 2, sender_step: 3, ..Txn::default() })
 }
 
 fn task_with_checked_writes() -> TaskRow {
     let steps = Steps {
         reads: vec![TrackedRead { is_written_below: true, ..TrackedRead::default() }],
-        own_writes: vec![OwnWrites { idempotency_key: text("once"), ..OwnWrites::default() }],
+        own_writes: vec![OwnWrites { idempotency_key: text("once"), origin: id(1), ..OwnWrites::default() }],
         refused_write: Some(RefusedWrite { key: text("k"), epoch: 2 }.into()),
         ..Steps::default()
     };
@@ -34,7 +35,7 @@ pub fn memory_decision() -> Body {
 
 fn task_with_memory_entries() -> TaskRow {
     let admission = Some(MemoryAdmission { revision: 1, children_bytes: 2, last_cluster_us: 3 });
-    let wait = Some(MemoryWait { revision: 4, epoch: 5, children_bytes: 6 });
+    let wait = Some(MemoryWait { revision: 4, epoch: 5, children_bytes: 6, since_cluster_us: 7 });
     TaskRow { memory: Some(MemoryEntries { admission, wait, is_holder: true }.into()), ..TaskRow::default() }
 }
 
@@ -43,7 +44,12 @@ pub fn samples() -> Vec<Sample> {
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
     let dialogue = Dialogue { change: text("changed"), times_outdated: 2, ..Dialogue::default() };
     let question = AskedQuestion { change: text("changed"), ..AskedQuestion::default() };
+    let hello = Hello { has_access_control: true, demands_access_control: true, demands_proof: true, ..Hello::default() };
+    let peer_sample = |name, body| frame_sample(name, FrameKind::Peer, PeerMessage { body: Some(body) });
     vec![
+        peer_sample("peer_hello_with_demands", PeerBody::Hello(hello)),
+        peer_sample("peer_challenge", PeerBody::Challenge(vec![1; 32])),
+        peer_sample("peer_proof", PeerBody::Proof(Proof { tags: vec![vec![2; 32]] })),
         frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
         frame_sample("command_txn_of_attempt", FrameKind::EntryPayload, entry(write_of_attempt())),
         row_sample("task_memory_entries", task_with_memory_entries()),

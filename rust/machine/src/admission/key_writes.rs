@@ -1,13 +1,13 @@
 //! Checks and records a task's writes to keys (invariants.md: write-rests-on-current-read).
 //!
-//! A write is refused if its attempt has ended. An *update*, which is a write to a key that the task or one of its ancestors has
-//! read, is also refused if one of their reads is stale. The refusal is noted in the task's row, and [`super::read_conflicts`]
+//! A write is refused if its attempt has ended. An *update*, which is a conditional write or one to a key that the task or an
+//! ancestor has read, is also refused if one of their reads is stale. The refusal is noted in the task's row, and [`super::read_conflicts`]
 //! resolves it when the attempt reports its end. Until then, the attempt can record what its other steps have cost.
 
 use std::collections::BTreeMap;
 
 use codec::command::{KeyRead, Txn, TxnOperation, TxnStep, TxnSubject};
-use codec::row::{ConflictKind, OwnWrites, RefusedWrite, Status, TaskRow};
+use codec::row::{ConflictKind, OwnWrites, RefusedWrite, Status, TaskRow, TrackedRead};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::hold_index::Tenures;
@@ -30,8 +30,8 @@ pub(super) struct WriteConflict {
     /// The writer, or the ancestor whose read is stale.
     pub(super) reader: TaskId,
     pub(super) stale: StaleReads,
-    /// True if the writer would overwrite the work of its own descendant, which a rerun would only do again.
-    pub(super) is_with_descendant: bool,
+    /// True if the reader cannot get a current value by running again.
+    pub(super) is_final: bool,
 }
 
 fn writes_of<'c>(command: &Txn, operations: &'c [TxnOperation], tenant: &str) -> BTreeMap<&'c String, Write> {
@@ -56,6 +56,15 @@ fn own_writes<'r>(row: &'r TaskRow, key: &str) -> Option<&'r OwnWrites> {
     row.steps.as_ref()?.own_writes.iter().find(|own| own.key == key)
 }
 
+fn has_returned(row: &TaskRow) -> bool {
+    row.result_bytes > 0
+}
+
+/// Identifies the step that sends a transaction, in every attempt.
+fn origin_of(command: &Txn) -> Vec<u8> {
+    [&command.sender[..], &command.sender_step.to_be_bytes()].concat()
+}
+
 fn is_stopping(row: &TaskRow) -> bool {
     row.cancel_requested || status_of(row) == Status::Cancelling
 }
@@ -74,9 +83,13 @@ impl ApplyContext<'_> {
         if !command.sender.is_empty() && !(is_held && row.epoch == command.sender_epoch) {
             return Ok(Some(Outcome::refused_for(Refusal::StaleEpoch, "", "write_of_ended_attempt", &[&id])));
         }
-        for (key, write) in writes.into_iter().filter(|_| is_held) {
+        let line = if is_held { self.readers_in_line(id)? } else { Vec::new() };
+        for (key, write) in writes {
+            if !self.is_update(&line, key, write)? {
+                continue;
+            }
             let Some(conflict) = self.conflict_of_write(id, key, write.has_own_condition)? else { continue };
-            if let Some(outcome) = self.outcome_of_same_write(id, key, command)? {
+            if let Some(outcome) = self.outcome_of_same_write(&line, key, command)? {
                 return Ok(Some(outcome));
             }
             let epoch = self.task(id)?.epoch;
@@ -91,27 +104,30 @@ impl ApplyContext<'_> {
         TaskId::from_slice(if names_attempt { &command.sender } else { &command.writer }).ok()
     }
 
-    /// Returns the task and those of its ancestors that can still run again because of a read, topmost first.
+    /// Returns the task and those of its ancestors that have read a key, topmost first.
     fn readers_in_line(&mut self, id: TaskId) -> ApplyResult<Vec<TaskId>> {
-        let may_run_again = |above: &TaskId| {
-            let has_reads = |row: &TaskRow| row.steps.as_ref().is_some_and(|steps| !steps.reads.is_empty());
-            self.machine.row(*above).is_some_and(|row| has_reads(&row) && row.result_bytes == 0 && !is_stopping(&row))
-        };
-        let mut line: Vec<TaskId> = std::iter::once(id).chain(self.ancestors(id).filter(may_run_again)).collect();
+        let has_reads = |row: &TaskRow| row.steps.as_ref().is_some_and(|steps| !steps.reads.is_empty());
+        let is_reader = |above: &TaskId| self.machine.row(*above).is_some_and(|row| has_reads(&row) && !is_stopping(&row));
+        let mut line: Vec<TaskId> = std::iter::once(id).chain(self.ancestors(id).filter(is_reader)).collect();
         line.reverse();
         Ok(line)
     }
 
-    fn is_update(&mut self, line: &[TaskId], key: &str) -> ApplyResult<bool> {
-        for id in line {
+    /// Returns the lowest task in the line that has read the key.
+    fn reader_of(&mut self, line: &[TaskId], key: &str) -> ApplyResult<Option<TaskId>> {
+        for id in line.iter().rev() {
             if has_read(self.task(*id)?, key) {
-                return Ok(true);
+                return Ok(Some(*id));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
-    /// Returns the reason that the task must not write this key now, if there is one.
+    fn is_update(&mut self, line: &[TaskId], key: &str, write: Write) -> ApplyResult<bool> {
+        Ok(!line.is_empty() && (write.has_own_condition || self.reader_of(line, key)?.is_some()))
+    }
+
+    /// Returns the reason that the task must not update this key now, if there is one.
     pub(super) fn conflict_of_write(
         &mut self,
         id: TaskId,
@@ -119,46 +135,56 @@ impl ApplyContext<'_> {
         has_own_condition: bool,
     ) -> ApplyResult<Option<WriteConflict>> {
         let line = self.readers_in_line(id)?;
-        if !self.is_update(&line, key)? {
-            return Ok(None);
-        }
-        for reader in line {
+        for reader in line.iter().copied() {
             let (row, state) = self.task_and_state(reader)?;
             let mut reads = open_reads(row);
             // A task that cleans up will not run again, so its other reads no longer matter.
             reads.retain(|read| read.key == key || !is_stopping(row));
-            if let Some(stale) = state.stale_reads(row, &reads)?
+            if !has_returned(row)
+                && let Some(stale) = state.stale_reads(row, &reads)?
                 && self.rejects_stale(reader, &stale)?
             {
-                return Ok(Some(WriteConflict { reader, stale, is_with_descendant: false }));
+                return Ok(Some(WriteConflict { reader, stale, is_final: false }));
             }
         }
-        if has_own_condition { Ok(None) } else { self.conflict_after_update(id, key) }
+        match self.reader_of(&line, key)?.filter(|_| !has_own_condition) {
+            Some(reader) => self.conflict_without_new_read(id, reader, key),
+            None => Ok(None),
+        }
     }
 
-    /// Returns a conflict if the key has changed since the task or its descendant last wrote it, and the task has not read it again.
-    fn conflict_after_update(&mut self, id: TaskId, key: &str) -> ApplyResult<Option<WriteConflict>> {
-        let (row, state) = self.task_and_state(id)?;
-        let Some(read) = tracked_read(row, key).filter(|read| !read.is_open() || read.is_written_below) else { return Ok(None) };
+    /// Returns a conflict if the write rests on a read that is no longer checked, and would erase what someone has written since.
+    fn conflict_without_new_read(&mut self, id: TaskId, reader: TaskId, key: &str) -> ApplyResult<Option<WriteConflict>> {
+        let (row, state) = self.task_and_state(reader)?;
+        let is_unchecked = |read: &&TrackedRead| !read.is_open() || read.is_written_below || has_returned(row);
+        let Some(read) = tracked_read(row, key).filter(is_unchecked) else { return Ok(None) };
         let current_revision = state.key_revision_before(&row.tenant, key)?;
-        let written_revision = own_writes(row, key).map(|own| own.after);
-        let is_unchanged =
-            written_revision == Some(current_revision) || (read.is_written_below && read.revision == current_revision);
-        if is_unchanged {
+        let latest = own_writes(row, key);
+        let unbroken = latest.filter(|own| own.after == current_revision);
+        let is_read_current = read.revision == current_revision && (read.is_open() || read.is_written_below);
+        let is_unchanged = match reader == id {
+            true => unbroken.is_some() && !read.is_written_below,
+            false => unbroken.is_some_and(|own| read.revision == own.before || read.revision >= own.first),
+        };
+        if is_read_current || is_unchanged {
             return Ok(None);
         }
-        let is_with_descendant = read.is_written_below;
-        let first = KeyRead { key: key.to_owned(), revision: written_revision.unwrap_or(read.revision) };
+        let is_in_kept_checkpoint = !read.is_open() && read.settled_number == 0 && read.written_number == 0;
+        let has_returned = has_returned(row);
+        let is_final = has_returned || is_in_kept_checkpoint || (reader == id && read.is_written_below);
+        let first = KeyRead { key: key.to_owned(), revision: latest.map_or(read.revision, |own| own.after) };
         let stale = StaleReads::after_update(first, current_revision);
-        Ok(self.rejects_stale(id, &stale)?.then_some(WriteConflict { reader: id, stale, is_with_descendant }))
+        let is_rejected = self.rejects_stale(reader, &stale)?;
+        Ok(is_rejected.then_some(WriteConflict { reader: if has_returned { id } else { reader }, stale, is_final }))
     }
 
-    /// Returns the outcome of the task's latest write to the key, if this transaction only repeats it. That happens in a replay
-    /// whose step was interrupted after its write.
-    fn outcome_of_same_write(&mut self, id: TaskId, key: &str, command: &Txn) -> ApplyResult<Option<Outcome>> {
-        let (row, state) = self.task_and_state(id)?;
+    /// Returns the outcome of the latest write to the key, if the same step only repeats it. That happens in a replay whose step
+    /// was interrupted after its write.
+    fn outcome_of_same_write(&mut self, line: &[TaskId], key: &str, command: &Txn) -> ApplyResult<Option<Outcome>> {
+        let Some(reader) = self.reader_of(line, key)? else { return Ok(None) };
+        let (row, state) = self.task_and_state(reader)?;
         let has_read_since = tracked_read(row, key).is_none_or(|read| read.is_open());
-        match own_writes(row, key).filter(|_| !has_read_since) {
+        match own_writes(row, key).filter(|own| !has_read_since && own.origin == origin_of(command)) {
             Some(own) => state.outcome_of_request(&row.tenant, &own.idempotency_key, &command.body_hash),
             None => Ok(None),
         }
@@ -168,45 +194,56 @@ impl ApplyContext<'_> {
     pub(crate) fn note_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult {
         let Some(id) = self.sender_of(command).filter(|id| self.machine.tasks.contains_key(id)) else { return Ok(()) };
         let tenant = self.task(id)?.tenant.clone();
-        let checks_writes = self.state.checks_writes();
+        if !self.state.checks_writes() {
+            return self.note_writes_v14(id, command, writes_of(command, operations, &tenant));
+        }
         // Any other agent may report a read only when the task completes.
-        let knows_reads = checks_writes && !command.sender.is_empty() && (command.settles_reads || command.writer.is_empty());
-        let line = if checks_writes { self.readers_in_line(id)? } else { Vec::new() };
+        let knows_reads = !command.sender.is_empty() && (command.settles_reads || command.writer.is_empty());
+        let line = self.readers_in_line(id)?;
         for (key, write) in writes_of(command, operations, &tenant) {
-            let is_own = !knows_reads || has_read(self.task(id)?, key);
-            let is_update = self.is_update(&line, key)?;
-            if !is_own && !is_update {
-                continue;
-            }
-            let old = KeyRead { key: key.clone(), revision: self.state.key_revision_before(&tenant, key)? };
-            if is_update {
+            if self.is_update(&line, key, write)? {
                 line.iter().try_for_each(|reader| self.note_update(*reader))?;
             }
-            if is_own {
-                self.note_overwrite(id, &old, command.settles_reads || knows_reads)?;
-            }
-            if checks_writes {
-                line.iter().filter(|above| **above != id).try_for_each(|above| self.note_write_below(*above, &old))?;
-            } else {
-                self.warn_reading_ancestors_v14(id, key)?;
-            }
-            if is_own {
-                self.extend_own_writes(id, &old, write, if checks_writes { &command.idempotency_key } else { "" })?;
+            for reader in line.iter().copied() {
+                let has_read = has_read(self.task(reader)?, key) || (reader == id && !knows_reads);
+                if !has_read {
+                    continue;
+                }
+                let old = KeyRead { key: key.clone(), revision: self.state.key_revision_before(&tenant, key)? };
+                if reader == id {
+                    self.note_overwrite(id, &old, command.settles_reads || knows_reads)?;
+                } else {
+                    self.note_write_below(reader, &old)?;
+                }
+                let own = self.extend_own_writes(reader, &old, write)?;
+                own.idempotency_key.clone_from(&command.idempotency_key);
+                own.origin = origin_of(command);
             }
         }
         Ok(())
     }
 
-    fn extend_own_writes(&mut self, id: TaskId, old: &KeyRead, write: Write, idempotency_key: &str) -> ApplyResult {
+    fn note_writes_v14(&mut self, id: TaskId, command: &Txn, writes: BTreeMap<&String, Write>) -> ApplyResult {
+        let tenant = self.task(id)?.tenant.clone();
+        for (key, write) in writes {
+            let old = KeyRead { key: key.clone(), revision: self.state.key_revision_before(&tenant, key)? };
+            self.note_overwrite(id, &old, command.settles_reads)?;
+            self.warn_reading_ancestors_v14(id, key)?;
+            self.extend_own_writes(id, &old, write)?;
+        }
+        Ok(())
+    }
+
+    fn extend_own_writes(&mut self, id: TaskId, old: &KeyRead, write: Write) -> ApplyResult<&mut OwnWrites> {
         let revision = self.state.revision;
         let after = if write.deletes { 0 } else { revision };
         let all = &mut self.steps_of(id)?.own_writes;
         let position = all.iter().position(|own| own.key == old.key);
         let earlier = position.map(|at| all.remove(at)).filter(|own| own.after == old.revision);
         let (before, first) = earlier.map_or((old.revision, revision), |own| (own.before, own.first));
-        all.insert(0, OwnWrites { key: old.key.clone(), before, first, after, idempotency_key: idempotency_key.to_owned() });
+        all.insert(0, OwnWrites { key: old.key.clone(), before, first, after, ..OwnWrites::default() });
         all.truncate(READS_MAX);
-        Ok(())
+        Ok(&mut all[0])
     }
 
     /// Warns each ancestor that has read the key that this task writes. That ancestor will run again and repeat the write.

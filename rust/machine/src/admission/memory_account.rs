@@ -66,7 +66,12 @@ impl ApplyContext<'_> {
 
     fn begin_memory_wait(&mut self, id: TaskId, command: &AccountMemory) -> ApplyResult {
         let is_holder = self.is_in_line_of_holder(id);
-        let wait = MemoryWait { revision: self.state.revision, epoch: command.epoch, children_bytes: command.children_bytes };
+        let wait = MemoryWait {
+            revision: self.state.revision,
+            epoch: command.epoch,
+            children_bytes: command.children_bytes,
+            since_cluster_us: self.state.cluster_us,
+        };
         self.change_memory_entries(id, |entries| (entries.wait, entries.is_holder) = (Some(wait), is_holder))
     }
 

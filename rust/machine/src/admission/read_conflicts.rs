@@ -12,7 +12,7 @@ use codec::{Outcome, Refusal, TaskId};
 use crate::admission::conflict_record::{conflict_name, party};
 use crate::admission::resource_conflicts::loser_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::core::limits::{KEY_BYTES_MAX, READS_MAX, STALE_PAUSE_MS_MAX, STALE_RERUNS_AT_ONCE};
+use crate::core::limits::{KEY_BYTES_MAX, READS_MAX, REFUSED_WRITES_MAX, STALE_PAUSE_MS_MAX, STALE_RERUNS_AT_ONCE};
 use crate::core::state_context::StateContext;
 use crate::steps::key_reads::{is_written_below, open_reads, repeats_update};
 use crate::steps::rewind::Answers;
@@ -140,7 +140,7 @@ impl ApplyContext<'_> {
         self.steps_of(id)?.refused_write = None;
         let mut name = String::new();
         if let Some(conflict) = self.conflict_of_write(id, &key, false)? {
-            let error = conflict.is_with_descendant.then(|| overwrites_descendant(&key));
+            let error = conflict.is_final.then(|| write_without_new_read(&key));
             name = self.restart_stale_task(conflict.reader, &conflict.stale, Restart::AfterWrite(error))?;
         }
         // The rollback of an ancestor spares a writer that it had called before its read.
@@ -175,15 +175,19 @@ impl ApplyContext<'_> {
         let rule = self.rule_for(id, ConflictKind::State, &stale.subject())?;
         let (why, undone) = ("the newer value stands".to_owned(), vec!["the steps since the read".to_owned()]);
         let name = self.record_stale_read(id, stale, ConflictRow { rule: Some(rule), why, undone, ..ConflictRow::default() })?;
-        let answers = if matches!(cause, Restart::AfterAnswer) { Answers::AskAgain } else { Answers::Keep };
-        let error = self.roll_back_stale_work(id, stale, answers)?;
+        let error = self.roll_back_stale_work(id, stale, Answers::AskAgain)?;
         let key = &stale.first.key;
+        let is_endless = verdict(rule) == Some(Loser::Rollback) && self.task(id)?.stale_reruns >= REFUSED_WRITES_MAX;
         let status = status_of(self.task(id)?);
         match (cause, error) {
             _ if rule.policy() == ConflictPolicy::Reject => self.fail_in_any_status(id, stale_read(key, false))?,
             _ if verdict(rule) == Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
             (Restart::AfterWrite(Some(error)), _) | (_, Some(error)) => self.fail_in_any_status(id, error)?,
-            (Restart::AfterWrite(None), None) => self.rerun_after_stale_read(id, key)?,
+            (Restart::AfterWrite(None), None) if is_endless => self.fail_in_any_status(id, endless_refusals(key))?,
+            (Restart::AfterWrite(None), None) => {
+                self.note_read_in_kept_checkpoint(id, &stale.first)?;
+                self.rerun_after_stale_read(id, key)?;
+            }
             (Restart::AfterAnswer, None) if status.held() => self.requeue_with_claims(id, 0)?,
             (Restart::AfterAnswer, None) => {}
         }
@@ -431,16 +435,25 @@ fn stale_read(key: &str, retryable: bool) -> TaskError {
 fn repeated_update(key: &str) -> TaskError {
     let message = format!(
         "The key \"{key:.100}\" has changed, but the task cannot run again from its read, because it would repeat an update of a \
-         key. Check the keys before you retry it. To prevent this, claim the keys that it reads, read a key again before each \
-         write, or set idempotent=True if its updates can be repeated."
+         key. Check the keys before you retry it. To prevent this, read a key again before a second write, read settings with a \
+         client inside a step, or set idempotent=True if its updates can be repeated."
     );
     TaskError { code: "stale_read".into(), message, retryable: false }
 }
 
-fn overwrites_descendant(key: &str) -> TaskError {
+fn write_without_new_read(key: &str) -> TaskError {
     let message = format!(
-        "The task's write to the key \"{key:.100}\" was refused, because one of its descendants has written that key since the \
-         task read it. Read the key again before the write."
+        "The task's write to the key \"{key:.100}\" was refused, because a descendant or someone else has written that key since \
+         the task or its ancestor read it. Read the key again before the write."
+    );
+    TaskError { code: "stale_read".into(), message, retryable: false }
+}
+
+fn endless_refusals(key: &str) -> TaskError {
+    let message = format!(
+        "The task has run again {REFUSED_WRITES_MAX} times, because the key \"{key:.100}\" kept changing before its write. Give the \
+         tasks that update it writes=[\"state/{key:.100}\"], or use a transaction. Check that the task does not change the key itself, \
+         in a thread without its context or through a task that it submits."
     );
     TaskError { code: "stale_read".into(), message, retryable: false }
 }

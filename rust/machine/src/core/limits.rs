@@ -193,6 +193,8 @@ pub const LOST_CLAIMS_MAX: usize = 100_000;
 /// Number of times that a stale read queues a task again at once. Later reruns follow a pause, which doubles up to the maximum.
 pub const STALE_RERUNS_AT_ONCE: u32 = 2;
 pub const STALE_PAUSE_MS_MAX: u64 = 10_000;
+/// A task with the default policy fails once refused writes have made it run again this often without a successful update.
+pub const REFUSED_WRITES_MAX: u32 = 16;
 /// Maximum number of keys that a task can report having read, together with their revisions, when it completes.
 pub const READS_MAX: usize = 256;
 /// Maximum size in bytes of an answer to a question, of a signal's value, and of a question's schema.

@@ -128,6 +128,7 @@ impl ApplyContext<'_> {
     /// Records that an update rests on all open reads of the task, so that no conflict over them repeats it.
     pub(crate) fn note_update(&mut self, id: TaskId) -> ApplyResult {
         let row = self.task(id)?;
+        row.stale_reruns = 0;
         let untracked: Vec<KeyRead> =
             row.checkpoint_reads.iter().filter(|read| tracked_read(row, &read.key).is_none()).cloned().collect();
         let is_new = |read: &TrackedRead| read.is_open() && read.written_number < read.from_number;
@@ -138,6 +139,19 @@ impl ApplyContext<'_> {
         untracked.iter().for_each(|read| track(steps, read));
         for read in steps.reads.iter_mut().filter(|read| is_new(read)) {
             read.written_number = read.from_number;
+        }
+        Ok(())
+    }
+
+    /// Remembers a stale read that a rollback has undone, but whose value may live on in the checkpoint of `ForgetSteps`. The task
+    /// then cannot write the key unless it reads it again.
+    pub(crate) fn note_read_in_kept_checkpoint(&mut self, id: TaskId, stale: &KeyRead) -> ApplyResult {
+        let row = self.task(id)?;
+        if row.has_forgotten_steps && tracked_read(row, &stale.key).is_none() {
+            let state = ReadState::Closed as i32;
+            let steps = self.steps_of(id)?;
+            steps.own_writes.retain(|own| own.key != stale.key);
+            steps.reads.push(TrackedRead { key: stale.key.clone(), revision: stale.revision, state, ..TrackedRead::default() });
         }
         Ok(())
     }

@@ -49,13 +49,13 @@ pub fn memory_waits(rows: &dyn StateRead, from_revision: u64) -> Result<Vec<u8>>
     Ok(out)
 }
 
-/// Returns whether the task waits for memory, and whether it counts as a holder.
+/// Returns the cluster time since which the task waits for memory, if it does, and whether it counts as a holder.
 ///
 /// # Errors
 /// Fails if the state cannot be read.
-pub fn memory_standing(rows: &dyn StateRead, id: TaskId) -> Result<(bool, bool)> {
+pub fn memory_standing(rows: &dyn StateRead, id: TaskId) -> Result<(Option<u64>, bool)> {
     let entries = task_row(rows, id)?.and_then(|task| task.memory).unwrap_or_default();
-    Ok((entries.wait.is_some(), entries.is_holder))
+    Ok((entries.wait.map(|wait| wait.since_cluster_us), entries.is_holder))
 }
 
 fn indexed(rows: &dyn StateRead, name: u8, from_revision: u64) -> Result<Vec<(TaskId, MemoryEntries)>> {
