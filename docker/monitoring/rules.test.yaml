@@ -417,6 +417,36 @@ tests:
               runbook: docs/operations/alerts.md#reload_failing
       - {eval_time: 2m, alertname: reload_failing}
 
+  - name: cluster_open fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="cluster_open"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: cluster_open}
+      - eval_time: 40s
+        alertname: cluster_open
+        exp_alerts:
+          - exp_labels: {job: t, severity: critical}
+            exp_annotations:
+              summary: "strangers can join the cluster"
+              runbook: docs/operations/alerts.md#cluster_open
+      - {eval_time: 2m, alertname: cluster_open}
+
+  - name: tokens_read_log fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="tokens_read_log"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: tokens_read_log}
+      - eval_time: 40s
+        alertname: tokens_read_log
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "tokens from an earlier release can read the Raft log"
+              runbook: docs/operations/alerts.md#tokens_read_log
+      - {eval_time: 2m, alertname: tokens_read_log}
+
   - name: webhook_failing fires and clears
     interval: 5s
     input_series:

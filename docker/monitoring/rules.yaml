@@ -326,6 +326,20 @@ groups:
           summary: "{{ $labels.instance }} cannot reload a token, key or certificate file"
           runbook: docs/operations/alerts.md#reload_failing
 
+      - alert: cluster_open
+        expr: max by (job) (taskquorum_alert{name="cluster_open"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "strangers can join the cluster"
+          runbook: docs/operations/alerts.md#cluster_open
+
+      - alert: tokens_read_log
+        expr: max by (job) (taskquorum_alert{name="tokens_read_log"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "tokens from an earlier release can read the Raft log"
+          runbook: docs/operations/alerts.md#tokens_read_log
+
       - alert: webhook_failing
         expr: max by (job, instance) (taskquorum_alert{name="webhook_failing"}) > 0
         labels: {severity: warning}

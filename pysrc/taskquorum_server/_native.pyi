@@ -433,8 +433,8 @@ class StateReader:
 
         The JSON is `[{task_id, revision, epoch, children_bytes, is_holder}, …]`.
         """
-    def memory_standing(self, task_id: bytes) -> tuple[bool, bool]:
-        """Returns whether a task waits for memory, and whether it or an ancestor was found to have a claim, lock or key."""
+    def memory_standing(self, task_id: bytes) -> tuple[int | None, bool]:
+        """Returns the cluster time since which a task waits for memory, and whether it was found to be a holder."""
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         """Returns (revision, status or −1 for an unknown task, epoch)."""
     def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...
@@ -645,6 +645,10 @@ class Node(StateReader):
     def blobs(self) -> Blobs: ...
     def backup(self) -> Backup:
         """Copies and checksums the current state, which takes as long as reading all of it. Raises NativeError."""
+    def set_peer_access(self, access: bytes) -> None:
+        """Replaces the node's secrets and its demands on peers. The JSON is that of `access` in its configuration."""
+    def peer_access(self) -> str:
+        """Returns the demands in force, and what the peers that this node has dialed have proved (`transport::AccessReport`)."""
     def reload_tls(self, ca: str, certificate: str, key: str) -> None:
         """Reloads the PEM files for new connections to other nodes. On failure, keeps the old ones and raises NativeError."""
     # ---- Subscriptions to notices from `drain` ----

@@ -37,16 +37,18 @@ from taskquorum_server.assembly import Assembly
 from taskquorum_server.auth.authenticator import configure_access
 from taskquorum_server.backlog.capacity import TIGHT_BYTES
 from taskquorum_server.features.blobs.service import BlobService
+from taskquorum_server.features.cluster import peer_access
 from taskquorum_server.http.disk import Disk
 from taskquorum_server.http.problems import refuse
 from taskquorum_server.http.tracing import Tracing, provider
 from taskquorum_server.metrics.exporter import Metrics
 from taskquorum_server.node.node import Node
-from taskquorum_server.process import client_limits, file_limits, memory
+from taskquorum_server.process import client_limits, file_limits, memory, private_data
 from taskquorum_server.process.client_limits import REQUEST_CONNECTIONS, StreamLimits
 from taskquorum_server.process.timers import RepeatingTimer
 from taskquorum_server.scheduling.policy_thread import PolicyThread
 from taskquorum_server.settings import reload, startup
+from taskquorum_server.settings.cluster_demands import Demands
 from taskquorum_server.settings.config import Address, Config
 
 LOG = logging.getLogger("taskquorum.server")
@@ -76,8 +78,10 @@ def serve(config: Config) -> int:
     level = os.environ.get("TASKQUORUM_LOG", "INFO")
     logs.set_up(level, config.log_format, node_id=config.node_id)
     _native.log_as_node(level, config.node_id if config.log_format == "json" else None)
+    private_data.keep_private(config.data_dir)
     certificates = startup.ends(config)
     startup.log_settings(config, os.environ, certificates)
+    demands = startup.checked_demands(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     certificate = None
     if config.tls_cert is not None and config.tls_key is not None:
@@ -93,12 +97,14 @@ def serve(config: Config) -> int:
     listener = _bind(config.http)
     try:
         http = _advertised_address(config, listener)
-        native = _native.Node(config.to_native(http))
+        native = _native.Node(config.to_native(http, demands))
     except _native.NativeError as error:
         listener.close()
         raise ConfigError(f"{error}{_port_advice(config.raft, str(error))}") from error
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_Process(config, native, listener, http, certificate, certificates, tracing, limits, streams).run())
+        return runner.run(
+            _Process(config, native, listener, http, certificate, certificates, tracing, limits, streams).run(demands)
+        )
 
 
 def _port_advice(raft: Address, error: str) -> str:
@@ -222,7 +228,7 @@ class _Process:
         self._start_s: float | None = None
         self._failure: str | None = None
 
-    async def run(self) -> int:
+    async def run(self, demands: Demands | None) -> int:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
@@ -274,6 +280,14 @@ class _Process:
         except _native.NativeError as error:
             CONSOLE.error("%s: %s", self._config.node_id, error)
             return 1
+        peers = peer_access.PeerAccess(node, config, demands, self._on_stopped)
+        peers.check()
+        if self._failure is not None:
+            CONSOLE.error("%s: %s", config.node_id, self._failure)
+            await loop.run_in_executor(None, self._native.stop, STOP_MS)
+            return 1
+        alerts.access_gap = lambda: peers.gap
+        parts.periodic.append((peer_access.CHECK_S, peers.check))
         parts.blobs.started = BlobService(node, self._native.blobs(), self._config.data_dir, self._config.blob_bucket)
         loop.add_reader(self._native.notify_fd(), node.on_notify)
         policy = PolicyThread(self._native, node, loop, parts.policy, metrics, alerts, small=self._config.small)
@@ -286,9 +300,10 @@ class _Process:
             ssl=tls,
             ssl_handshake_timeout=None if tls is None else HANDSHAKE_S,
         )
-        reloader = reload.Reloader(
-            loop, reload.refreshers(config, access.authenticator, self._native, self._certificate, self._certificates)
+        refreshers = reload.refreshers(
+            config, access.authenticator, self._native, self._certificate, self._certificates, peers.set_secrets
         )
+        reloader = reload.Reloader(loop, refreshers)
         reloader.start()
         alerts.reload_failures = reloader.failing
         timers = [_sweeping_timer(loop, server), *(RepeatingTimer(loop, seconds, job) for seconds, job in parts.periodic)]

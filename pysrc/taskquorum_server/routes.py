@@ -43,7 +43,14 @@ _PROCESS: Final = tuple(
         ("get_health", "/healthz", probes.healthz, "Check that the process is alive", {200: Health}, OPEN),
         ("get_readiness", "/readyz", probes.readyz, "Check that the node is ready for requests", {200: Health}, OPEN),
         # Metrics need a token because they reveal other tenants' load. In Prometheus, set `authorization.credentials_file`.
-        ("get_metrics", "/metrics", probes.metrics, "Get metrics for Prometheus", {200: "text/plain"}, all_tenants("read")),
+        (
+            "get_metrics",
+            "/metrics",
+            probes.metrics,
+            "Get metrics for Prometheus",
+            {200: "text/plain"},
+            all_tenants("metrics", "read"),
+        ),
         # The API description needs no token, because it contains no data.
         ("get_openapi", "/openapi.json", documentation.openapi, "Get the OpenAPI 3.1 document", {200: dict[str, Any]}, OPEN),
         ("get_docs", "/docs", documentation.docs, "Get the API reference as a web page", {200: "text/html"}, OPEN),

@@ -102,7 +102,8 @@ class Api:
     def make_token(self, *scopes: str, tenant: str = "*", **more: Any) -> str:
         """Creates a token that the fake cluster accepts."""
         name, token = access.new_token()
-        self.tokens[name] = json.dumps({"hash": access.digest(token), "scopes": scopes, "tenant": tenant, **more}).encode()
+        stored = {"hash": access.digest(token), "scopes": scopes, "tenant": tenant, "knows_log_scope": True, **more}
+        self.tokens[name] = json.dumps(stored).encode()
         return token
 
     def revoke(self, token: str) -> None:

@@ -302,8 +302,8 @@ class FakeNative:
     def memory_waits(self, from_revision: int) -> bytes:
         return b"[]"
 
-    def memory_standing(self, task_id: bytes) -> tuple[bool, bool]:
-        return False, False
+    def memory_standing(self, task_id: bytes) -> tuple[int | None, bool]:
+        return None, False
 
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         return (9, *self.statuses.get(task_id, (-1, 0)))
@@ -371,7 +371,12 @@ class FakeNative:
         return 9, None, 0
 
     def documents(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
-        return self._page(query, json.loads(query)["kind"].capitalize() + "Shown")
+        """Returns a page with one item, followed by an empty last page."""
+        fields = json.loads(query)
+        page = self._page(query, fields["kind"].capitalize() + "Shown")
+        if fields["kind"] == "token":
+            page = (9, json.dumps([{**contract.filled("TokenShown"), "hash": "0" * 64}]).encode(), "next", 1)
+        return (9, b"[]", None, 1) if fields.get("cursor") == "next" else page
 
     budgets_or_quotas = documents
 

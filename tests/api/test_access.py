@@ -52,9 +52,17 @@ async def test_no_route_is_reachable_without_its_scope(api: Api) -> None:
             if route.permission.open or scope == "admin" or scope in route.permission.scopes:
                 assert answer.status not in (401, 403), f"{where} by {scope}: {answer}"
             else:
-                assert (answer.status, answer.json["code"]) == (403, "missing_scope"), f"{where} by {scope}"
+                assert (answer.status, answer.json.get("code")) == (403, "missing_scope"), f"{where} by {scope}: {answer}"
                 assert all(wanted in answer.json["detail"] for wanted in route.permission.scopes), where
                 assert len(api.native.proposed) == before, where
+
+
+def test_the_narrow_scopes_allow_only_their_routes() -> None:
+    def routes_of(scope: str) -> set[str]:
+        return {route.name for route in ROUTES if scope in route.permission.scopes} - {"sign_out"}
+
+    assert (routes_of("metrics"), routes_of("log")) == ({"get_metrics", "get_metrics_v1"}, {"list_log_rows"})
+    assert "list_log_rows" not in routes_of("read")
 
 
 async def test_cluster_wide_routes_reject_tenant_tokens(api: Api) -> None:

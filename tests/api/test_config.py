@@ -32,6 +32,7 @@ def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
         "has_bucket": False,
         "cluster": [],
         "snapshot_rate_mib": 32,
+        "access": {"demands": None, "has_access_control": False, "secrets": []},
     }
 
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from taskquorum.errors import ConfigError
+from taskquorum.errors import ConfigError, ForbiddenError
 from taskquorum_server.features.sign_in.expiry import TOKENS_PER_PERSON_MAX, StoredToken, outdated
 from taskquorum_server.features.sign_in.people import Person, person_of
 from taskquorum_server.settings.config import load_config
@@ -82,6 +82,16 @@ def test_a_setting_below_the_roles_table_is_pointed_out(tmp_path):
 def test_the_claims_of_common_providers_are_understood(name_claim, roles_claim, claims):
     settings = load_config(FLAGS | {"oidc_name_claim": name_claim, "oidc_roles_claim": roles_claim}, {}).sign_in
     assert person_of({"sub": "1", **claims}, settings) == ("dana@example.org", "1", {"acme": {"read"}})
+
+
+@pytest.mark.parametrize("verification", [{}, {"email_verified": None}, {"email_verified": False}])
+def test_an_address_gives_a_role_only_if_it_is_verified(verification):
+    roles = json.dumps({"dana@example.org": READER})
+    settings = load_config(FLAGS | {"oidc_roles_claim": "email", "oidc_roles": roles}, {}).sign_in
+    claims = {"sub": "1", "email": "dana@example.org"}
+    assert person_of(claims | {"email_verified": True}, settings) == ("dana@example.org", "1", {"acme": {"read"}})
+    with pytest.raises(ForbiddenError, match="has not verified the email address"):
+        person_of(claims | verification, settings)
 
 
 def test_only_expired_and_surplus_sign_in_tokens_are_outdated():

@@ -41,10 +41,10 @@ def _skip_outside_ci(message: str) -> None:
     pytest.skip(message)
 
 
-def cluster_of(version: str, nodes: int = 1) -> Cluster:
+def cluster_of(version: str, nodes: int = 1, settings: str = "") -> Cluster:
     """Returns a cluster that is not started yet. Its leases are long, so that agents keep their attempts across node restarts."""
     environment = _NODE | node_environment_of(version)
-    cluster = Cluster(nodes, timers=PATIENT_TIMERS)
+    cluster = Cluster(nodes, settings=settings, timers=PATIENT_TIMERS)
     for node in cluster.nodes.values():
         node.environment = dict(environment)
     return cluster

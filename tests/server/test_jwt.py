@@ -16,7 +16,7 @@ from taskquorum.errors import ConfigError, UnauthorizedError
 from taskquorum_server.auth import access
 from taskquorum_server.auth.jwt_keys import LEEWAY_S, JwtKeys
 
-GOOD = {"scope": "submit read", "tenant": "a", "aud": "taskquorum", "exp": 4_000_000_000, "sub": "ann"}
+GOOD = {"scope": "submit read", "tenant": "a", "aud": "taskquorum", "exp": 4_000_000_000, "sub": "ann", "iss": "login"}
 
 
 class Signer(NamedTuple):
@@ -28,7 +28,7 @@ class Signer(NamedTuple):
 def signer(directory: Path, key: Any) -> Signer:
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     (directory / "key.pem").write_bytes(public)
-    return Signer(key, public, JwtKeys(directory / "key.pem"))
+    return Signer(key, public, JwtKeys(directory / "key.pem", [GOOD["iss"]]))
 
 
 @pytest.fixture
@@ -74,7 +74,7 @@ def test_weak_and_unsupported_keys_are_rejected(tmp_path: Path) -> None:
     for content in (b"", b"secret"):
         (tmp_path / "key.pem").write_bytes(content)
         with pytest.raises(ConfigError, match="--jwt-key"):
-            JwtKeys(tmp_path / "key.pem")
+            JwtKeys(tmp_path / "key.pem", [GOOD["iss"]])
 
 
 def test_keys_can_be_rotated_while_old_tokens_stay_valid(tmp_path: Path) -> None:
@@ -134,4 +134,4 @@ def test_a_jwt_is_limited_to_task_types_only_in_a_form_that_earlier_releases_ref
 def test_keys_of_unknown_types_are_skipped(ann, tmp_path):
     known = jwt.algorithms.OKPAlgorithm.to_jwk(ann.key.public_key(), as_dict=True)
     (file := tmp_path / "keys.json").write_text(json.dumps({"keys": [{"kty": "AKP", "alg": "ML-DSA-44"}, known]}))
-    assert _counts(JwtKeys(file), jwt.encode(GOOD, ann.key, "EdDSA"))
+    assert _counts(JwtKeys(file, [GOOD["iss"]]), jwt.encode(GOOD, ann.key, "EdDSA"))

@@ -44,6 +44,7 @@ TLS = {"tls_ca": "ca.pem", "tls_cert": "a.pem", "tls_key": "a.key"}
         ('\nhttp = "http://127.0.0.1:8080"', "without a scheme"),
         ('\nallowed_hosts = ["*"]', "without a path or wildcard"),
         ('\njwt_issuer = "https://login.example.org"', "set --jwt-key too"),
+        ('\njwt_key = "key.pem"', "requires --jwt-issuer"),
     ],
 )
 def test_a_wrong_value_is_refused_with_its_line_and_the_fix(tmp_path: Path, text: str, advice: str) -> None:

@@ -34,6 +34,8 @@ LONG_TIMERS: Mapping[str, int] = {**QUICK_ELECTIONS, "election_ticks_min": 300, 
 
 The election timeout is no longer than 3.5 s, because a new cluster of several nodes waits for it once.
 """
+PEER_SECRET = "peer-secret-of-the-tests-" + "0" * 16
+"""Every node gets it, so that a test needs only a token to turn on access control."""
 
 
 def is_tmpfs(directory: Path) -> bool:
@@ -85,6 +87,10 @@ class Node(Process):
         self.token = ""
         # TLS context for verifying the node. Set it when `url` is changed to https.
         self.tls: ssl.SSLContext | None = None
+
+    def start(self) -> None:
+        self.environment = {"TASKQUORUM_PEER_SECRET": PEER_SECRET, **self.environment}
+        super().start()
 
     def call(self, method: str, path: str, body: object = None, timeout_s: float = 10.0, **headers: str) -> Answer:
         """Sends one request below /api/v1 on a new connection. May raise OSError or http.client.HTTPException."""

@@ -43,6 +43,7 @@ SET_OUTSIDE_NODE_TABLE: Final = frozenset(
         "tls",
         "snapshot_rate_mib",
         "has_bucket",
+        "access",
     )
 )
 """Fields of the Rust configuration that are filled from top-level settings instead of from `[node]`."""
@@ -94,10 +95,19 @@ MEANINGS: Final = {
         "path",
         "File with administrator tokens, one per line. Setting it turns on [access control](../operations/access.md).",
     ),
+    "peer_secret": (
+        "at least 32 characters",
+        "The peer secret. Prefer `peer_secret_file`, which can be changed without a restart.",
+    ),
+    "peer_secret_file": (
+        "path",
+        "File with the secrets by which [nodes recognize each other](../operations/access.md#nodes), one per line. With access "
+        "control, several nodes need it or `tls_ca`.",
+    ),
     "jwt_key": ("path", "File with the public keys (PEM or JWK set) used to verify [JWTs](../operations/access.md#jwt)."),
     "jwt_issuer": (
         "list of strings",
-        "Accepted values of a [JWT's](../operations/access.md#jwt) `iss` claim. By default, any issuer is accepted.",
+        "Accepted values of a [JWT's](../operations/access.md#jwt) `iss` claim. `jwt_key` requires it.",
     ),
     "oidc_issuer": (
         "HTTPS URL",

@@ -244,6 +244,10 @@ MEANINGS: Final = {
     "starting": "The node or its scheduler is still starting. Retry in a few seconds.",
     "stopped": "The node has stopped. Check its log for the cause, and restart it.",
     "stopping": "The node is shutting down. Use another node.",
+    "tenant_in_use": (
+        "The tenant cannot be deleted while it has unexpired tokens or schedules. [Remove "
+        "them](../operations/access.md#remove-a-tenant) first, or run `taskquorum tenant reset` to reset only its limits."
+    ),
     "tenant_limit": (
         "The tenant has reached the limit or [share](../operations/administration.md#shares) that `detail` names. Retry "
         "later, or ask an operator to raise it."
@@ -431,8 +435,13 @@ TASK_ERRORS: Final = {
     ),
     "memory_full": (
         "yes",
-        "The attempt waited for [memory](../operations/capacity.md#memory) for more children, and the backlog did not change for "
+        "The attempt waited for [memory](../operations/capacity.md#memory) for more children for "
         "five minutes. Raise `memory_bytes`, or add fewer children at a time.",
+    ),
+    "blocking_write": (
+        "no",
+        "An async function has written a key that it had read with the synchronous `Client`, which blocks the agent. Use "
+        "`AsyncClient`, or make the step a plain function.",
     ),
     "process_died": (
         "yes",

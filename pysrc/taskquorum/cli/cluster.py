@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -184,6 +184,24 @@ def replace(
     """Replace a permanently lost node with a new one that has the same id and an empty data directory."""
     with Client(server) as client:
         _finish(lambda wait_ms: client.replace_member(node_id, address, wait_ms=wait_ms), wait, json)
+
+
+@app.command("access-control")
+def access_control(
+    state: Annotated[Literal["on", "off"], typer.Argument(metavar="on|off")],
+    server: ServerOption = SERVER,
+    json: JsonOption = False,
+) -> None:
+    """Set whether the cluster requires access control of its nodes.
+
+    A cluster starts to require it by itself once every member has it. Turn that off before you restart the nodes without tokens.
+    """
+    with Client(server) as client:
+        answer = client.require_access_control(state == "on")
+    if json:
+        print_json(answer)
+    else:
+        print_line(answer["detail"])
 
 
 @app.command("confirm-move")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import secrets
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -17,7 +20,9 @@ _COLUMNS = ("id", "scopes", "tenant", "expires_at", "requests_per_s", "note", "t
 
 @tokens.command()
 def create(
-    scope: Annotated[list[str], typer.Option(help="A permission: submit, work, read, operate or admin. Can be repeated.")],
+    scope: Annotated[
+        list[str], typer.Option(help="A permission: submit, work, read, operate, metrics, log or admin. Can be repeated.")
+    ],
     tenant: Annotated[str, typer.Option(help="The tenant that the token can access.")] = DEFAULT_TENANT,
     all_tenants: Annotated[bool, typer.Option("--all-tenants", help="Allow the token to access every tenant.")] = False,
     days: Annotated[
@@ -77,3 +82,22 @@ def revoke(
         client.revoke_token(token_id)
     if json:
         print_json({"id": token_id, "revoked": True})
+
+
+@tokens.command()
+def recover(
+    file: Annotated[Path, typer.Argument(help="The node's --admin-token-file. It is created or replaced.")],
+    json: JsonOption = False,
+) -> None:
+    """Replace a node's administrator's token, if every token is lost. This needs no token and no running node.
+
+    A node that runs with this file accepts the new token within 10 seconds, and no longer the old ones in it. Start any other
+    node with `--admin-token-file FILE`.
+    """
+    token = secrets.token_hex(32)
+    with open(file, "w", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
+        opened.write(f"{token}\n")
+    if json:
+        print_json({"token": token})
+    else:
+        print_line(token)

@@ -89,7 +89,7 @@ class OperatorCalls(ClientBase):
         """Creates an API token (docs/operations/access.md).
 
         Args:
-            scopes: The token's permissions, from `submit`, `work`, `read`, `operate` and `admin`.
+            scopes: The token's permissions, from `submit`, `work`, `read`, `operate`, `metrics`, `log` and `admin`.
             tenant: The tenant that the token can access, or `*` for all tenants.
             expires_at: When the token expires. By default, it never does.
             requests_per_s: The token's rate limit on each node.
@@ -257,6 +257,10 @@ class OperatorCalls(ClientBase):
     async def transfer_leader(self, to: str | None = None) -> responses.Done:
         """Transfers leadership to the node `to`, or by default to the most up-to-date follower."""
         return cast("responses.Done", await self._post("/cluster/transfer-leader", {} if to is None else {"to": to}))
+
+    async def require_access_control(self, required: bool) -> responses.Done:
+        """Sets whether the cluster requires access control of its nodes. Turn that off before you restart them without tokens."""
+        return cast("responses.Done", await self._post("/cluster/access-control", {"required": required}, safe=True))
 
     async def snapshot(self) -> responses.Done:
         """Makes the responding node take a snapshot of its state."""

@@ -20,6 +20,7 @@ import msgspec
 from taskquorum.common.tls import Ends
 from taskquorum_server._native import NativeError
 from taskquorum_server.alerts import troubles
+from taskquorum_server.alerts.broad_tokens import BroadTokens
 from taskquorum_server.alerts.rules import (
     NAMES,
     NATIVE_NAMES,
@@ -114,6 +115,8 @@ class AlertMonitor:
         """Returns the node's memory, and whether the node has just refused tasks for lack of it."""
         self.reload_failures: Callable[[], Sequence[str]] = lambda: ()
         """Returns the options whose files cannot be reloaded."""
+        self.access_gap: Callable[[], str] = lambda: ""
+        """Returns what keeps a cluster with access control from refusing strangers."""
         self.certificates = Ends({})
         self.expected: Sequence[str] = ()
         """Ids of the nodes listed in `--cluster`."""
@@ -135,6 +138,7 @@ class AlertMonitor:
         self._budget_questions = 0
         self._troubles = troubles.Troubles()
         self._handed_back = ""
+        self._broad_tokens = BroadTokens(node.native)
         self._webhook_failure = ""
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
@@ -171,6 +175,7 @@ class AlertMonitor:
         with contextlib.suppress(NativeError):
             self._budget_questions = self._count_budget_questions()
             self._troubles = troubles.decode(self._node.native.troubles())
+            self._broad_tokens.read_next_page()
             task_id = self._unplaceable.handed_back
             placement = task_id and self._node.native.task_placement(task_id)[1]
             self._handed_back = msgspec.json.decode(placement or b"{}").get("handed_back", "")
@@ -305,6 +310,8 @@ class AlertMonitor:
             policy=self.policy if node.is_leader else PolicyHealth(self.policy.failures),
             webhook_failure=self._webhook_failure,
             reload_failures=self.reload_failures(),
+            access_gap=self.access_gap(),
+            broad_tokens=self._broad_tokens.ids,
         )
 
     def _unknown(self, view: _View) -> list[str]:

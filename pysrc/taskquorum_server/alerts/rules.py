@@ -46,10 +46,13 @@ NODE_TWIN: Final = "node_twin"
 LOG_RELEASED: Final = "log_released"
 SLOW_DISK: Final = "slow_disk"
 CLUSTER_MOVED: Final = "cluster_moved"
+CLUSTER_OPEN: Final = "cluster_open"
+TOKENS_READ_LOG: Final = "tokens_read_log"
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
     TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING, RELOAD_FAILING, MEMORY_FULL,
+    CLUSTER_OPEN, TOKENS_READ_LOG,
 )  # fmt: skip
 PER_NODE: Final = frozenset({
     AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
@@ -58,7 +61,7 @@ PER_NODE: Final = frozenset({
 """Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
 WARNINGS: Final = frozenset({
     ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
-    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING, RELOAD_FAILING,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING, RELOAD_FAILING, TOKENS_READ_LOG,
 })  # fmt: skip
 """Alerts with the severity "warning". All others are critical, unless their rule sets a severity."""
 WITHOUT_NAMES: Final = {
@@ -67,6 +70,8 @@ WITHOUT_NAMES: Final = {
     TASK_FAILURES: "some task types keep failing",
     TASKS_PARKED: "some tasks are parked and need a manual retry",
     QUOTA_CLOSED: "some quotas have been closed for a long time",
+    CLUSTER_OPEN: "the cluster's security settings are incomplete",
+    TOKENS_READ_LOG: "some tokens from an earlier release should be replaced",
     POLICY_FAILURES: "the scheduling policy has failed",
 }
 """Summaries shown to a token that is limited to one tenant. The full summaries can contain other tenants' names."""
@@ -219,6 +224,10 @@ class Sample(NamedTuple):
     """Reason why webhook deliveries are failing, or "" if they succeed."""
     reload_failures: Sequence[str] = ()
     """Options whose files have changed but cannot be loaded."""
+    access_gap: str = ""
+    """What keeps a cluster with access control from refusing strangers, or "" if nothing does."""
+    broad_tokens: Sequence[str] = ()
+    """The tokens that can read the Raft log without the scope `log`."""
 
 
 class _Window:
@@ -444,6 +453,14 @@ class Alerts:
             f"{'; '.join(sample.reload_failures)}. See its log."
         )
         yield RELOAD_FAILING, _Finding(lasted_s > limits.reload_failing_s, lasted_s, limits.reload_failing_s, text)
+
+        yield CLUSTER_OPEN, _Finding(bool(sample.access_gap), 1, 0, sample.access_gap)
+
+        text = (
+            f"these tokens from an earlier release can read deleted data in the Raft log: {_some(sample.broad_tokens)}. Replace "
+            "them. Prometheus needs only the scope metrics, and the mirror needs read and log."
+        )
+        yield TOKENS_READ_LOG, _Finding(bool(sample.broad_tokens), len(sample.broad_tokens), 0, text)
 
     def _judge_work(self, sample: Sample, now_s: float) -> Iterator[tuple[str, _Finding]]:
         """Evaluates the rules about work that cannot start without intervention."""

@@ -21,9 +21,9 @@ import msgspec
 
 from taskquorum.errors import ForbiddenError, UnauthorizedError
 
-SCOPES: Final = ("submit", "work", "read", "operate", "admin")
+SCOPES: Final = ("submit", "work", "read", "operate", "metrics", "log", "admin")
 """`submit` allows submitting and managing tasks, `work` acting as an agent, `read` reading, and `operate` operating the cluster.
-`admin` allows everything.
+`metrics` reads only the metrics, and `log` the Raft log, which also holds deleted data. `admin` allows everything.
 """
 LIMITED_WORK: Final = "work:limited"
 """A stored token or JWT that is limited to certain task types has this scope instead of `work`. Earlier releases do not support
@@ -120,6 +120,14 @@ class Token(msgspec.Struct):
     fleet: str = ""
     task_types: list[str] = []
     person: str | None = None
+    knows_log_scope: bool = False
+    """False for a token from a release in which `read` included the Raft log."""
+
+    @property
+    def inherits_log_scope(self) -> bool:
+        """Such a token keeps that right, so that a mirror survives the upgrade."""
+        has_read_everything = "read" in self.scopes and "admin" not in self.scopes and self.tenant == ALL_TENANTS
+        return has_read_everything and not self.knows_log_scope and self.person is None
 
 
 class Grant(NamedTuple):
@@ -184,7 +192,7 @@ def grant_from_document(name: str, token_digest: str, document: bytes) -> Grant 
     if not _is_limit_consistent(stored.scopes, stored.task_types):
         return None
     expires = float("inf") if stored.expires_at is None else stored.expires_at.timestamp()
-    scopes = known_scopes(stored.scopes)
+    scopes = known_scopes([*stored.scopes, "log"] if stored.inherits_log_scope else stored.scopes)
     task_types = frozenset(stored.task_types)
     principal = Principal(name, scopes, tenant_of(stored.tenant), stored.fleet or name, task_types, stored.person or "")
     return Grant(principal, expires, stored.requests_per_s or 0)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
+import socket
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -121,18 +122,15 @@ class AccessControl:
 
 def configure_access(config: Config, document: Document) -> AccessControl:
     """Configures access control and TLS for connections to other nodes. Raises ConfigError."""
-    control = AccessControl(config.access, Browsers(config.access, config.allowed_hosts), None, config.tls_ca is not None)
+    # Other nodes relay requests to the address that this node advertises, which can also have either of the last two names.
+    members = (*config.cluster.values(), config.http.host, socket.gethostname())
+    browsers = Browsers(config.access, config.allowed_hosts, members)
+    control = AccessControl(config.access, browsers, None, config.tls_ca is not None)
     if config.tls_cert is not None:
         control.peers_tls = trusting(config.tls_ca)
     if config.access == "tokens":
         control.authenticator = Authenticator(document, config.admin_token, _jwt_verifier(config))
         control.sign_in = config.sign_in
-        if not config.raft.loopback and config.tls_ca is None:
-            LOG.warning(
-                "the Raft port %s is not authenticated because --tls-ca is not set. Set it, or make sure that only the "
-                "cluster's nodes can reach the port",
-                config.raft,
-            )
     elif config.insecure:
         LOG.warning(
             "access control is off (--insecure): any client that can reach %s or %s has full access. Use tokens outside a "

@@ -46,8 +46,8 @@ class JwtKeys:
     Supported key types are RSA (RS256), P-256 (ES256) and Ed25519 (EdDSA).
     """
 
-    def __init__(self, file: Path, issuers: Collection[str] = ()) -> None:
-        """If `issuers` are given, the claim `iss` must equal one of them. Raises ConfigError for a file without a usable key."""
+    def __init__(self, file: Path, issuers: Collection[str]) -> None:
+        """The claim `iss` must equal one of `issuers`. Raises ConfigError for a file without a usable key."""
         self._file = file
         self._issuers = tuple(issuers)
         self.refresh()
@@ -78,7 +78,7 @@ class JwtKeys:
         """Verifies a JWT and returns its rights. Raises UnauthorizedError."""
         try:
             claims = verified_claims(token, self._keys, "in the node's --jwt-key file", AUDIENCE, LEEWAY_S)
-            if self._issuers and claims.get("iss") not in self._issuers:
+            if claims.get("iss") not in self._issuers:
                 raise jwt.InvalidIssuerError(f"the node's setting jwt_issuer does not list the issuer {claims.get('iss')!r}")
         except jwt.PyJWTError as problem:
             raise UnauthorizedError(

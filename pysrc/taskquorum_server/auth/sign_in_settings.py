@@ -28,7 +28,7 @@ DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 class Role(Struct, forbid_unknown_fields=True, frozen=True):
     """The rights that one value of the roles claim grants. `tenant` is a tenant's name, or `*` for all tenants."""
 
-    scopes: Annotated[frozenset[Literal["submit", "work", "read", "operate", "admin"]], Meta(min_length=1)]
+    scopes: Annotated[frozenset[Literal["submit", "work", "read", "operate", "metrics", "log", "admin"]], Meta(min_length=1)]
     tenant: Annotated[str, Meta(min_length=1)]
 
 

@@ -24,7 +24,7 @@ from taskquorum_server.auth import sign_in_settings
 from taskquorum_server.auth.access import SECRET_MIN
 from taskquorum_server.auth.browsers import allowed_entry
 from taskquorum_server.process.client_limits import STREAMS_MAX, TENANT_STREAMS_MAX
-from taskquorum_server.settings import setting_ranges
+from taskquorum_server.settings import cluster_demands, setting_ranges
 from taskquorum_server.settings.config_file import ConfigFile, member_at, read_text
 from taskquorum_server.settings.node_ids import NODE_ID, tls_problem
 
@@ -32,6 +32,7 @@ DEFAULT_HTTP: Final = "127.0.0.1:8080"
 DEFAULT_RAFT_PORT: Final = 5000
 NODES_MAX: Final = 101
 SNAPSHOT_RATE_MIB: Final = 32
+PEER_SECRETS_MAX: Final = 16
 STREAMS_SETTING_MAX: Final = 1_000_000
 _SECRET = re.compile(r"[!-~]+")
 _STATEFUL = re.compile(r"(.*)-(\d+)")
@@ -39,7 +40,8 @@ _BUCKET = re.compile(r"s3://[A-Za-z0-9._-]{3,255}(/[!-~]*)?")
 _OPTION = re.compile(r"--([a-z-]+): ")
 SETTINGS: Final = (
     "node_id", "data_dir", "role", "http", "raft", "cluster", "insecure", "json", "node", "snapshot_rate_mib",
-    "admin_token", "admin_token_file", "jwt_key", "jwt_issuer", "tls_cert", "tls_key", "tls_ca", "allowed_hosts",
+    "admin_token", "admin_token_file", "peer_secret", "peer_secret_file",
+    "jwt_key", "jwt_issuer", "tls_cert", "tls_key", "tls_ca", "allowed_hosts",
     "log_format", "alert_webhook", "alert_secret", "alerts", "otlp_endpoint", "small", "allow_skip_time", "blob_bucket",
     "streams_max", "tenant_streams_max", "memory_bytes", *sign_in_settings.SETTINGS,
 )  # fmt: skip
@@ -101,10 +103,14 @@ class Config:
     """Initial administrator tokens, one per line, or "" for none. They must be the same on every node."""
     admin_token_file: Path | None = None
     """File that holds the administrator tokens. It is reloaded when it changes."""
+    peer_secret: str = field(default="", repr=False)
+    """Secrets with which the nodes prove to each other that they belong to the cluster, one per line, or "" for none."""
+    peer_secret_file: Path | None = None
+    """File that holds those secrets. It is reloaded when it changes."""
     jwt_key: Path | None = None
     """File with the public keys used to verify JWTs."""
     jwt_issuer: tuple[str, ...] = ()
-    """Accepted values of a JWT's `iss` claim. If empty, any issuer is accepted."""
+    """Accepted values of a JWT's `iss` claim."""
     sign_in: sign_in_settings.SignInSettings | None = None
     """The `oidc_*` settings, or None if people cannot sign in."""
     allowed_hosts: tuple[str, ...] = ()
@@ -150,7 +156,7 @@ class Config:
             return "tokens"
         return "loopback" if self.http.loopback and self.raft.loopback else "insecure"
 
-    def to_native(self, http: str) -> bytes:
+    def to_native(self, http: str, demands: cluster_demands.Demands | None = None) -> bytes:
         """Returns the JSON configuration for `_native.Node`. `http` is the address at which clients can reach the node."""
         return json.dumps(
             {
@@ -164,6 +170,7 @@ class Config:
                 "http_address": http,
                 "has_bucket": bool(self.blob_bucket),
                 "cluster": [{"node_id": name, "address": address} for name, address in self.cluster.items()],
+                "access": cluster_demands.for_native(self.access == "tokens", self.peer_secret.splitlines(), demands),
                 **self._nodes_tls(),
             }
         ).encode()
@@ -214,13 +221,19 @@ class Config:
             raise ConfigError(
                 "--alert-webhook and --alert-secret: set both or neither. Prefer TASKQUORUM_ALERT_SECRET for the secret."
             )
-        check_admin_tokens(self.admin_token)
+        check_secrets(self.admin_token, "--admin-token-file")
+        check_peer_secrets(self.peer_secret, self.admin_token)
         if (self.tls_cert is None) != (self.tls_key is None):
             raise ConfigError("--tls-cert and --tls-key: set both or neither")
         if self.tls_ca is not None and self.tls_cert is None:
             raise ConfigError("--tls-ca: requires this node's own certificate. Set --tls-cert and --tls-key too.")
         if self.jwt_issuer and self.jwt_key is None:
             raise ConfigError("--jwt-issuer: has no effect without the issuer's public keys; set --jwt-key too")
+        if self.jwt_key is not None and not self.jwt_issuer:
+            raise ConfigError(
+                "--jwt-key: requires --jwt-issuer, because a login service can sign for several issuers with the same keys. "
+                "Set it to the claim iss of the JWTs that this cluster should accept."
+            )
         # Check that the node ids can be used in TLS certificates. This is only an error if there are peers. A single node just
         # gets a warning, because it connects to no one and an existing node cannot change its id.
         if self.tls_ca is not None and self.cluster.keys() - {self.node_id}:
@@ -248,13 +261,23 @@ def _is_http_url(url: str) -> bool:
         return False
 
 
-def check_admin_tokens(text: str) -> None:
-    """Raises ConfigError unless each line is a valid token."""
-    if not all(len(token) >= SECRET_MIN and _SECRET.fullmatch(token) for token in text.splitlines()):
+def check_secrets(text: str, option: str) -> None:
+    """Raises ConfigError unless each line is a valid token or secret."""
+    if not all(len(secret) >= SECRET_MIN and _SECRET.fullmatch(secret) for secret in text.splitlines()):
         raise ConfigError(
-            f"--admin-token-file: each line must have at least {SECRET_MIN} printable characters and no spaces. Generate a "
-            "token with `openssl rand -hex 32`."
+            f"{option}: each line must have at least {SECRET_MIN} printable characters and no spaces. Generate one with "
+            "`openssl rand -hex 32`."
         )
+
+
+def check_peer_secrets(text: str, admin_token: str) -> None:
+    """Raises ConfigError unless each line is a valid secret that is not an administrator's token too."""
+    check_secrets(text, "--peer-secret-file")
+    secrets = text.splitlines()
+    if len(secrets) > PEER_SECRETS_MAX // 2:
+        raise ConfigError(f"--peer-secret-file: must have at most {PEER_SECRETS_MAX // 2} lines, got {len(secrets)}")
+    if set(secrets) & set(admin_token.splitlines()):
+        raise ConfigError("--peer-secret-file: must differ from the administrator's token, which clients know")
 
 
 def load_config(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None = None) -> Config:
@@ -316,7 +339,7 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
     cluster = parse_cluster(settings.get("cluster", ""))
     node_id = str(settings.get("node_id", "")) or "node-1"
     raft_port = _port(environ.get("RAFT_PORT", str(DEFAULT_RAFT_PORT)), "RAFT_PORT")
-    files = ("jwt_key", "tls_cert", "tls_key", "tls_ca", "admin_token_file")
+    files = ("jwt_key", "tls_cert", "tls_key", "tls_ca", "admin_token_file", "peer_secret_file")
     return Config(
         node_id=node_id,
         data_dir=Path(str(settings.get("data_dir") or f"./{node_id}-data")),
@@ -345,7 +368,8 @@ def _config(settings: dict[str, Any], environ: Mapping[str, str], config_file: C
         sign_in=sign_in_settings.sign_in_settings(settings),
         allowed_hosts=tuple(map(allowed_entry, _items(settings.get("allowed_hosts", "")))),
         node=settings.get("node", {}),
-        admin_token=_read_admin_tokens(settings),
+        admin_token=_secrets(settings, "admin_token"),
+        peer_secret=_secrets(settings, "peer_secret"),
         **{name: Path(str(settings[name])) for name in files if settings.get(name)},
     )
 
@@ -362,25 +386,25 @@ def _check_node(config: Config, config_file: ConfigFile) -> None:
         raise config_file.error_at("node", member, problem) from error
 
 
-def _read_admin_tokens(settings: Mapping[str, Any]) -> str:
-    """Returns the initial administrator tokens from a file or a setting.
+def _secrets(settings: Mapping[str, Any], name: str) -> str:
+    """Returns the lines of the setting `name`, or of its file.
 
-    There is no command-line flag for them, because other users of the machine can see a process's arguments.
+    There is no command-line flag for the secrets themselves, because other users of the machine can see a process's arguments.
     """
-    file = settings.get("admin_token_file")
-    return read_admin_tokens(Path(str(file))) if file else str(settings.get("admin_token") or "")
+    file = settings.get(f"{name}_file")
+    return read_secrets(Path(str(file)), f"--{name.replace('_', '-')}-file") if file else str(settings.get(name) or "")
 
 
-def read_admin_tokens(file: Path) -> str:
-    """Returns the tokens in a file, one per line. Raises ConfigError."""
+def read_secrets(file: Path, option: str) -> str:
+    """Returns the tokens or secrets in a file, one per line. Raises ConfigError."""
     try:
         lines = [line.strip() for line in read_text(file).splitlines()]
     except (OSError, ValueError) as error:
-        raise ConfigError(f"--admin-token-file: {file} cannot be read: {error}. Check the path and its permissions.") from error
-    tokens = "\n".join(line for line in lines if line)
-    if not tokens:
-        raise ConfigError(f"--admin-token-file: {file} is empty. Write a token to it, for example with `openssl rand -hex 32`.")
-    return tokens
+        raise ConfigError(f"{option}: {file} cannot be read: {error}. Check the path and its permissions.") from error
+    secrets = "\n".join(line for line in lines if line)
+    if not secrets:
+        raise ConfigError(f"{option}: {file} is empty. Write the output of `openssl rand -hex 32` to it.")
+    return secrets
 
 
 def _apply_container_variables(settings: dict[str, Any], environ: Mapping[str, str]) -> None:

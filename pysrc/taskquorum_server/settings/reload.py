@@ -1,4 +1,4 @@
-"""Reloads certificates, administrator tokens and JWT keys while the node is running.
+"""Reloads certificates, administrator tokens, peer secrets and JWT keys while the node is running.
 
 The files are checked every POLL_S, and immediately on SIGHUP. If a file is invalid, the error is logged and the previous contents
 stay in use. The file is then read again at every check, and the alert `reload_failing` fires if it stays invalid.
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from taskquorum.errors import ConfigError
 from taskquorum_server._native import NativeError
 from taskquorum_server.process.timers import RepeatingTimer
-from taskquorum_server.settings.config import Config, check_admin_tokens, read_admin_tokens
+from taskquorum_server.settings.config import Config, check_peer_secrets, check_secrets, read_secrets
 
 if TYPE_CHECKING:
     from taskquorum.common.tls import Certificate, Ends
@@ -102,7 +102,12 @@ def _stamp(file: Path) -> tuple[int, int, int] | None:
 
 
 def refreshers(
-    config: Config, authenticator: Authenticator | None, native: _native.Node, certificate: Certificate | None, ends: Ends
+    config: Config,
+    authenticator: Authenticator | None,
+    native: _native.Node,
+    certificate: Certificate | None,
+    ends: Ends,
+    set_peer_secrets: Callable[[str], None],
 ) -> Refreshers:
     """Returns the refreshers for the files in a node's configuration."""
     callbacks: dict[str, Callable[[], None]] = {}
@@ -119,11 +124,19 @@ def refreshers(
     if authenticator is not None and tokens is not None:
 
         def reload_tokens() -> None:
-            text = read_admin_tokens(tokens)
-            check_admin_tokens(text)
+            text = read_secrets(tokens, "--admin-token-file")
+            check_secrets(text, "--admin-token-file")
             authenticator.set_admin_tokens(text)
 
         callbacks["--admin-token-file"] = FileWatcher((tokens,), reload_tokens).refresh
+    if (secrets := config.peer_secret_file) is not None:
+
+        def reload_secrets() -> None:
+            text = read_secrets(secrets, "--peer-secret-file")
+            check_peer_secrets(text, config.admin_token)
+            set_peer_secrets(text)
+
+        callbacks["--peer-secret-file"] = FileWatcher((secrets,), reload_secrets).refresh
     if authenticator is not None and config.jwt_key is not None and authenticator.jwt_verifier is not None:
         callbacks["--jwt-key"] = FileWatcher((config.jwt_key,), authenticator.jwt_verifier.refresh).refresh
     return callbacks

@@ -10,11 +10,13 @@ from typing import Any
 from taskquorum.common.logs import redacted
 from taskquorum.common.release import release
 from taskquorum.common.tls import Certificate, Ends, trusting
+from taskquorum.errors import ConfigError
 from taskquorum_server.settings import environment, node_ids, secret_urls
+from taskquorum_server.settings.cluster_demands import NO_ACCESS_CONTROL, Demands, remembered
 from taskquorum_server.settings.config import SETTINGS, VARIABLES, Config
 
 LOG = logging.getLogger("taskquorum.server")
-_SECRET = ("admin_token", "alert_secret")
+_SECRET = ("admin_token", "peer_secret", "alert_secret")
 _SECRET_URLS = ("alert_webhook", "otlp_endpoint")
 
 
@@ -55,8 +57,6 @@ def warnings(config: Config, environ: Mapping[str, str], certificates: Ends) -> 
         )
     if config.tls_ca is not None and (problem := node_ids.tls_problem(config.node_id)):
         texts.append(f"no other node will be able to join: {problem}")
-    if config.jwt_key is not None and not config.jwt_issuer:
-        texts.append("JWTs of every issuer that uses the keys in jwt_key are accepted; set jwt_issuer to the issuer you trust")
     certificate, expires = certificates.first()
     days = (expires - time.time()) / 86_400
     if certificate and days < config.alerts.certificate_days:
@@ -73,8 +73,17 @@ def check(config: Config, environ: Mapping[str, str]) -> list[str]:
     if config.jwt_key is not None:
         from taskquorum_server.auth.jwt_keys import JwtKeys
 
-        JwtKeys(config.jwt_key)
+        JwtKeys(config.jwt_key, config.jwt_issuer)
+    checked_demands(config)
     return warnings(config, environ, ends(config))
+
+
+def checked_demands(config: Config) -> Demands | None:
+    """Returns the cluster's demands as this node last saw them. Raises ConfigError if it lacks the access control for them."""
+    demands = remembered(config.data_dir)
+    if demands is not None and demands.access_control and config.access != "tokens":
+        raise ConfigError(NO_ACCESS_CONTROL)
+    return demands
 
 
 def log_settings(config: Config, environ: Mapping[str, str], certificates: Ends) -> None:

@@ -292,6 +292,7 @@ impl Body {
     pub fn machine_version(&self) -> u32 {
         match self {
             Self::Expand(expand) if !expand.effects_in_doubt.is_empty() => crate::SAFE_DEFAULTS_VERSION,
+            Self::PutDocument(put) if put.kind() == crate::document::DocumentKind::Access => crate::SAFE_DEFAULTS_VERSION,
             Self::AccountMemory(_) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
         }
@@ -304,7 +305,7 @@ impl Body {
             && machine_version < crate::SAFE_DEFAULTS_VERSION
         {
             txn.sender.clear();
-            txn.sender_epoch = 0;
+            (txn.sender_epoch, txn.sender_step) = (0, 0);
         }
     }
 

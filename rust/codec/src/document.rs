@@ -27,10 +27,13 @@ pub enum DocumentKind {
     Schedule = 4,
     /// An access token's permissions and the hash of its secret. Only the HTTP layer interprets it.
     Token = 5,
+    /// What the cluster demands of its nodes' security settings. Only the HTTP layer interprets it. Added in machine version 15.
+    Access = 6,
 }
 
 impl DocumentKind {
-    pub const ALL: [DocumentKind; 6] = [Self::Settings, Self::Tenant, Self::Pause, Self::Template, Self::Schedule, Self::Token];
+    pub const ALL: [DocumentKind; 7] =
+        [Self::Settings, Self::Tenant, Self::Pause, Self::Template, Self::Schedule, Self::Token, Self::Access];
 
     /// Returns the name used in commands and error messages.
     pub fn name(self) -> &'static str {
@@ -41,6 +44,7 @@ impl DocumentKind {
             Self::Template => "template",
             Self::Schedule => "schedule",
             Self::Token => "token",
+            Self::Access => "access",
         }
     }
 

@@ -70,6 +70,15 @@ pub struct Hello {
     /// receiver must stop. Empty otherwise.
     #[prost(string, tag = "12")]
     pub runs_already_at: String,
+    /// True if the sender's HTTP port requires tokens. This and the next two fields were added in release 0.9.0.
+    #[prost(bool, tag = "13")]
+    pub has_access_control: bool,
+    /// True if the sender refuses peers that lack `has_access_control`.
+    #[prost(bool, tag = "14")]
+    pub demands_access_control: bool,
+    /// True if the sender refuses peers that prove their membership neither with a certificate nor with a [`Proof`].
+    #[prost(bool, tag = "15")]
+    pub demands_proof: bool,
     // Tags from 40 concern data integrity.
     /// Earlier Raft ids of this node, whose data was found damaged and set aside. They are never reused. 0 stands for an id that
     /// could not be read.
@@ -84,7 +93,7 @@ pub struct Hello {
 pub struct PeerMessage {
     #[prost(
         oneof = "PeerBody",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 50, 51"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 20, 21, 22, 23, 24, 25, 26, 30, 40, 41, 42, 43, 50, 51, 60, 61"
     )]
     pub body: Option<PeerBody>,
 }
@@ -151,6 +160,18 @@ pub enum PeerBody {
     BlobRead(BlobRead),
     #[prost(message, tag = "51")]
     BlobChunk(BlobChunk),
+    /// A random number, which the dialing node sends before its `Hello`. The other node responds with one of its own.
+    #[prost(bytes = "vec", tag = "60")]
+    Challenge(Vec<u8>),
+    #[prost(message, tag = "61")]
+    Proof(Proof),
+}
+
+/// Shows which secrets the sender has, with one HMAC of the connection's two challenges for each.
+#[derive(Clone, PartialEq, Message)]
+pub struct Proof {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub tags: Vec<Vec<u8>>,
 }
 
 /// Requests a range of bytes from a blob's file.

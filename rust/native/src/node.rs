@@ -170,6 +170,15 @@ impl Node {
         released(py, || handle.reload_tls(&TlsFiles { ca, certificate, key })).map_err(failed)
     }
 
+    fn set_peer_access(&self, access: &[u8]) -> PyResult<()> {
+        self.handle()?.set_peer_access(serde_json::from_slice(access).map_err(failed)?);
+        Ok(())
+    }
+
+    fn peer_access(&self) -> PyResult<String> {
+        serde_json::to_string(&self.handle()?.peer_access()).map_err(failed)
+    }
+
     fn backup(&self, py: Python<'_>) -> PyResult<Backup> {
         let handle = self.handle()?;
         released(py, || handle.backup()).map(Backup::from).map_err(failed)

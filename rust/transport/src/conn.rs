@@ -12,6 +12,7 @@ use crate::event::NetEvent;
 use crate::frame_bytes_max;
 use crate::framing::{FrameReader, encode};
 use crate::outbox::PeerQueues;
+use crate::proof::Exchange;
 use crate::queue::Outgoing;
 use crate::stream::Stream;
 
@@ -46,6 +47,9 @@ pub(crate) struct Conn {
     pub(crate) lane: Option<Lane>,
     /// The peer's `Hello`, or `None` until it has been received.
     pub(crate) peer: Option<Hello>,
+    pub(crate) exchange: Exchange,
+    /// The `Hello` of a peer whose proof is still to come.
+    pub(crate) waiting_hello: Option<Hello>,
     /// The queues of messages to send on this connection. Set once both sides have sent `Hello`.
     pub(crate) queues: Option<Arc<PeerQueues>>,
     /// A received message that could not be delivered because the receiver's queue was full. The connection is not read again
@@ -75,6 +79,8 @@ impl Conn {
             side,
             lane,
             peer: None,
+            exchange: Exchange::new(!connected),
+            waiting_hello: None,
             queues: None,
             parked: None,
             deadline: now + HELLO_TIMEOUT,

@@ -113,6 +113,9 @@ impl Net {
             conn.connected = true;
             let lane = conn.lane.map_or(0, |l| l as u32);
             let raft_id = if is_probe { 0 } else { self.hello.raft_id };
+            if !self.gate.keys.is_empty() && !conn.stream.has_tls() {
+                conn.push(PeerBody::Challenge(conn.exchange.challenge()));
+            }
             conn.push(PeerBody::Hello(Hello { lane, raft_id, ..self.hello.clone() }));
         }
         conn.set_writable();
@@ -149,6 +152,7 @@ impl Net {
         let Some(link) = self.links.get_mut(&key) else { return };
         let (streams, peer) = link.down(now);
         let is_probe = link.purpose == Purpose::Probe;
+        self.is_report_outdated = true;
         for token in streams {
             if let Some(mut conn) = self.conns.remove(&token) {
                 self.again.remove(&token);

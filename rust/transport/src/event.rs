@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use codec::peer::{Hello, Lane, PeerBody};
 
+use crate::access::PeerAccess;
 use crate::tls::Tls;
 
 /// The id and address of a peer to connect to.
@@ -20,8 +21,9 @@ pub struct NetConfig {
     /// The `Hello` message that identifies this node. The transport fills in `lane` and `protocol_version`.
     pub hello: Hello,
     pub peers: Vec<PeerAddress>,
-    /// The TLS settings. Without them, connections are unencrypted, and anyone who can reach the address can claim to be a node.
+    /// The TLS settings. Without them, connections are unencrypted.
     pub tls: Option<Tls>,
+    pub access: PeerAccess,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,10 @@ pub enum NetEvent {
         node_id: String,
         /// The address that the other process connects from.
         at: String,
+    },
+    /// This node has no access control, which the cluster of the peer `node_id` demands. This process must stop.
+    ShutOut {
+        node_id: String,
     },
     /// A peer is unreachable or was rejected. The event is repeated only if the reason changes.
     Failed {

@@ -45,6 +45,16 @@ pub enum Refused {
     )]
     Unproved { node_id: String },
     #[error(
+        "node {node_id} has no access control or runs an earlier release, but the cluster requires access control. Start that \
+         node with this release and --admin-token-file"
+    )]
+    NoAccessControl { node_id: String },
+    #[error(
+        "this node and {node_id} cannot prove to each other that they belong to the cluster. Give all nodes the same \
+         --peer-secret-file, or certificates with --tls-ca (docs/operations/access.md)"
+    )]
+    NoProof { node_id: String },
+    #[error(
         "{node_id} runs twice, with copies of one data directory. The process at {first} was first, so stop the one at {later}"
     )]
     Twin { node_id: String, first: String, later: String },

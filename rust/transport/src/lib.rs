@@ -2,8 +2,8 @@
 //! messages, log appends, forwarded commands and snapshots. All connections run on one thread.
 //!
 //! Invariants:
-//! * A node sends on the connections that it opened and receives on those that it accepted. Only `Hello` travels in both
-//!   directions. The exception is a peer that sets `duplex` in its `Hello` ([`NetConfig::hello`]), whose connections carry all
+//! * A node sends on the connections that it opened and receives on those that it accepted. Only the handshake travels in
+//!   both directions. The exception is a peer that sets `duplex` in its `Hello` ([`NetConfig::hello`]), whose connections carry all
 //!   messages both ways.
 //! * No other message is sent or accepted until both sides have sent `Hello`. Nodes of different clusters never get past that
 //!   point.
@@ -12,9 +12,11 @@
 //!   reported. Queued messages are dropped, and the higher-level protocols resend them.
 //! * A malformed frame closes its connection.
 //! * With [`NetConfig::tls`], every connection is encrypted and both ends are authenticated.
+//! * While the cluster demands it, a peer must have access control, and prove its membership with a certificate or a secret.
 //!
 //! [`framing`], [`queue`], [`handshake`] and [`backoff`] contain the logic and do no I/O. [`Net`] does the I/O.
 
+mod access;
 pub mod backoff;
 mod conn;
 mod dial;
@@ -25,15 +27,18 @@ pub mod handshake;
 mod link;
 mod net;
 mod outbox;
+mod proof;
 pub mod queue;
 mod stream;
 mod tls;
 mod twins;
 
+pub use access::{AccessReport, Demands, PeerAccess, PeerStanding};
 pub use event::{NetConfig, NetEvent, PeerAddress, Sink};
 pub use handshake::{PROTOCOL_VERSION, Refused};
 pub use net::Net;
 pub use outbox::{NetCounters, NetHandle, SendError};
+pub use proof::SECRETS_MAX;
 pub use tls::{Tls, TlsError};
 
 use codec::peer::Lane;

@@ -2,6 +2,7 @@
 //!
 //! This file has the loop, its timers, the handling of requests and the listener. Message handling is in `streams`.
 
+mod peer_access;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,6 +15,7 @@ use codec::peer::{Hello, PeerBody};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
+use crate::access::Gate;
 use crate::conn::{Conn, Side};
 use crate::event::{NetConfig, NetEvent, PeerAddress, Sink};
 use crate::handshake::{self, Refused};
@@ -44,6 +46,8 @@ pub struct Net {
     pub(crate) shared: Arc<Shared>,
     pub(crate) hello: Hello,
     pub(crate) tls: Option<Tls>,
+    pub(crate) gate: Gate,
+    pub(crate) is_report_outdated: bool,
     pub(crate) links: BTreeMap<usize, Link>,
     pub(crate) conns: BTreeMap<usize, Conn>,
     pub(crate) accepted: usize,
@@ -84,7 +88,9 @@ impl Net {
         let address = listener.local_addr()?;
         poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
         let shared = Arc::new(Shared::new(Waker::new(poll.registry(), WAKER)?));
-        let hello = Hello { protocol_version: handshake::PROTOCOL_VERSION, ..config.hello };
+        let mut hello = Hello { protocol_version: handshake::PROTOCOL_VERSION, ..config.hello };
+        let gate = Gate::new(&config.access, hello.cluster_id == 0);
+        gate.describe(&mut hello);
         let handle = NetHandle { shared: shared.clone() };
         let mut net = Self {
             poll,
@@ -92,6 +98,8 @@ impl Net {
             shared,
             hello,
             tls: config.tls,
+            gate,
+            is_report_outdated: true,
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             accepted: 0,
@@ -106,6 +114,7 @@ impl Net {
             polled: None,
         };
         net.set_links(Purpose::Messages, config.peers, Instant::now());
+        net.report_access();
         Ok((net, handle, address))
     }
 
@@ -189,6 +198,7 @@ impl Net {
     }
 
     fn notify(&mut self, sink: &mut impl Sink) {
+        self.report_access();
         while let Some(event) = self.events.pop_front() {
             assert!(sink.deliver(event).is_none(), "bug: a sink may only return Received events");
         }
@@ -203,6 +213,7 @@ impl Net {
                 Request::Cluster(cluster_id) => self.set_cluster(cluster_id),
                 Request::Refuse(raft_id) => self.refuse(raft_id, now),
                 Request::Tls(tls) => self.tls = Some(*tls),
+                Request::Access(access) => self.set_access(&access, now),
                 Request::Resolved { link, address } => self.resolved(link, address, now),
                 Request::Stop => self.stopping = true,
             }

@@ -11,6 +11,7 @@ use mio::Waker;
 use parking_lot::{Condvar, Mutex};
 use thiserror::Error;
 
+use crate::access::{AccessReport, PeerAccess};
 use crate::event::PeerAddress;
 use crate::queue::{Class, SendQueue};
 use crate::tls::Tls;
@@ -93,6 +94,7 @@ pub(crate) enum Request {
     Cluster(u64),
     Refuse(u64),
     Tls(Box<Tls>),
+    Access(PeerAccess),
     Resolved { link: usize, address: Result<std::net::SocketAddr, String> },
     Stop,
 }
@@ -105,6 +107,7 @@ pub(crate) struct Shared {
     pub(crate) twin: Mutex<Option<(Instant, String)>>,
     /// The time and reason of the last refusal of a peer whose release is too old.
     pub(crate) old_peer: Mutex<Option<(Instant, String)>>,
+    pub(crate) access: Mutex<AccessReport>,
     waker: Waker,
     /// True if the network thread needs no wake-up, because it will check the queues and requests before it next waits.
     woken: AtomicBool,
@@ -117,6 +120,7 @@ impl Shared {
             requests: Mutex::default(),
             counters: NetCounters::default(),
             twin: Mutex::default(),
+            access: Mutex::default(),
             old_peer: Mutex::default(),
             waker,
             woken: AtomicBool::new(false),
@@ -249,6 +253,15 @@ impl NetHandle {
     /// started with TLS.
     pub fn set_tls(&self, tls: Tls) {
         self.shared.request(Request::Tls(Box::new(tls)));
+    }
+
+    /// Replaces the secrets and the cluster's demands, also for the open connections.
+    pub fn set_access(&self, access: PeerAccess) {
+        self.shared.request(Request::Access(access));
+    }
+
+    pub fn access(&self) -> AccessReport {
+        self.shared.access.lock().clone()
     }
 
     /// Returns a warning if two processes were seen using the same Raft id in the last ten minutes, and otherwise an empty

@@ -29,6 +29,10 @@ impl Stream {
         &mut self.tcp
     }
 
+    pub(crate) fn has_tls(&self) -> bool {
+        self.session.is_some()
+    }
+
     /// Returns whether the peer's certificate is valid for `node_id`. Without TLS this is always true.
     pub(crate) fn proves(&self, node_id: &str) -> bool {
         let Some(session) = &self.session else { return true };

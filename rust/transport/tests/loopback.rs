@@ -48,7 +48,13 @@ impl Node {
     }
 
     fn start_as(hello: Hello, listen: &str, room: Option<usize>, tls: Option<Tls>) -> Self {
-        let config = NetConfig { listen: listen.parse().expect("an address"), hello, peers: Vec::new(), tls };
+        let config = NetConfig {
+            listen: listen.parse().expect("an address"),
+            hello,
+            peers: Vec::new(),
+            tls,
+            access: transport::PeerAccess::default(),
+        };
         let (net, handle, address) = Net::bind(config).expect("binds");
         let (sender, events) = room.map_or_else(unbounded, bounded);
         let sink = move |event| match event {

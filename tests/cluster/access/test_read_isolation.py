@@ -58,7 +58,7 @@ def test_explain_counts_only_own_and_shared_agents(node: Node) -> None:
 
 
 def test_the_raft_log_shows_no_audit_records_or_tokens(node: Node) -> None:
-    reader = bearer(token(node, "*", "read"))
+    reader = bearer(token(node, "*", "read", "log"))
     token_id = token(node, "*", "admin", note="for the night shift").split("_")[1]
     assert b"night shift" in node.call("GET", "/audit").raw
     log = node.call("GET", "/cluster/raft-log?limit=256", **reader).raw

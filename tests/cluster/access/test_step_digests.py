@@ -159,7 +159,7 @@ def test_a_reader_does_not_get_the_fingerprint_of_a_replaced_step(node: Node, ta
         paths.append(f"/tasks/distributed/{task_id}?include=events")
         paths += [f"/tasks/{task_id}/{part}" for part in ("steps", "events", "explain", "graph")]
     paths.append(f"/tasks/{tasks[0]}/steps/preview?from_step={number}&fork=true&replace=true")
-    reader = node.call("POST", "/tokens", {"scopes": ["read"], "tenant": "*"}).body["token"]
+    reader = node.call("POST", "/tokens", {"scopes": ["read", "log"], "tenant": "*"}).body["token"]
     for path in paths:
         response = node.call("GET", path, **bearer(reader))
         assert response.status == 200, path

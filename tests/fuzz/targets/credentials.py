@@ -14,7 +14,7 @@ from tests.fuzz.inputs import dispatch, join, scratch_file
 WORDS = (b".", b"=", b'"none"', b'"HS256"', b'"crit"', b'"b64"', b"Infinity", b"NaN", b"-----BEGIN PUBLIC KEY-----")
 _KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 _PEM = _KEY.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-_KEYS = JwtKeys(scratch_file(_PEM))
+_KEYS = JwtKeys(scratch_file(_PEM), ["a"])
 _HEADER = b'{"alg":"EdDSA","typ":"JWT","kid":"a"}'
 _CLAIMS = json.dumps(
     {"aud": AUDIENCE, "exp": 2**33, "nbf": 1, "iat": 1, "iss": "a", "sub": "a", "scope": "read work", "tenant": "a"}
@@ -55,7 +55,7 @@ def _token(token: bytes) -> None:
 
 def _key_file(content: bytes) -> None:
     with suppress(ConfigError):
-        JwtKeys(scratch_file(content)).grant(_signed(_HEADER, _CLAIMS))
+        JwtKeys(scratch_file(content), ["a"]).grant(_signed(_HEADER, _CLAIMS))
 
 
 def _signed(header: bytes, claims: bytes) -> str:

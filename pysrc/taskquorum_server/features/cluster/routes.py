@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum_server.auth.permissions import READS, all_tenants
-from taskquorum_server.features.cluster import answers, backup, handlers, members, schema, skip_time
+from taskquorum_server.features.cluster import access_switch, answers, backup, handlers, members, schema, skip_time
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
@@ -60,6 +60,11 @@ ROUTES: Final = (
         "cluster", {200: answers.TimeSkipped}, body=schema.SkipTimeBody, body_required=True, permission=all_tenants("admin"),
     ),
     route(
+        "switch_access_control", "POST", "/cluster/access-control", access_switch.switch,
+        "Set whether the cluster requires access control of its nodes (docs/operations/access.md)",
+        "cluster", {200: answers.Done}, body=schema.AccessControlBody, body_required=True, permission=all_tenants("admin"),
+    ),
+    route(
         "download_backup", "GET", "/cluster/backup", backup.backup,
         "Download a backup of the state as one file (docs/operations/backup.md)", "cluster", {200: "application/octet-stream"},
         query=queries(query.boolean("rescue", "Work without a leader, and list the blobs that cannot be read as lost.")),
@@ -70,7 +75,7 @@ ROUTES: Final = (
         "cluster", {200: answers.LogRows}, media=EVENTS, headers=RESUMES, query=queries(
             query.integer("from", 0, (1 << 62) - 1), query.integer("limit", 1, handlers.LOG_ROWS_READ_MAX),
             query.boolean("follow", "Stream committed entries as server-sent events."), query.STREAM_CONSISTENCY,
-        ), permission=all_tenants("read"),
+        ), permission=all_tenants("log"),
     ),
     route(
         "get_stats", "GET", "/coordination/stats", handlers.stats, "Get this node's counters and percentiles",

@@ -44,3 +44,9 @@ class SkipTimeBody(Struct, forbid_unknown_fields=True):
 
 class TransferBody(Struct, forbid_unknown_fields=True):
     to: Name | None = None
+
+
+class AccessControlBody(Struct, forbid_unknown_fields=True):
+    """With `required: false`, nodes may start and join without access control and without proving their membership."""
+
+    required: bool

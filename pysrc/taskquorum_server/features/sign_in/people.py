@@ -50,7 +50,9 @@ def person_of(claims: Mapping[str, Any], settings: SignInSettings) -> Person:
             code="no_name",
         )
     name = name.encode(errors="replace").decode()
-    if "email" in (settings.name_claim, settings.roles_claim) and claims.get("email_verified") in (False, "false"):
+    verified = claims.get("email_verified")
+    has_unverified_role = settings.roles_claim == "email" and verified not in (True, "true")
+    if has_unverified_role or (settings.name_claim == "email" and verified in (False, "false")):
         raise ForbiddenError(
             f"the provider has not verified the email address of {name}. Verify it there, and sign in again", code="no_name"
         )

@@ -37,7 +37,7 @@ def create(call: Call) -> None:
     stored: dict[str, Any] = msgspec.structs.asdict(body) | {"created_by": call.principal.id, "created_at": now}
     stored |= {"task_types": task_types, "fleet": body.fleet or name}
     stored_scopes = [access.LIMITED_WORK if task_types and scope == "work" else scope for scope in scopes]
-    value = {**stored, "scopes": stored_scopes, "hash": access.digest(token)}
+    value = {**stored, "scopes": stored_scopes, "hash": access.digest(token), "knows_log_scope": True}
 
     def applied(outcome: Outcome) -> None:
         shown = {**stored, "scopes": scopes, "id": name, "revision": outcome.key_revision, "token": token}

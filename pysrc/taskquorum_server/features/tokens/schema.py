@@ -10,13 +10,13 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from taskquorum_server.auth.access import RATE_MAX
 from taskquorum_server.http.field_types import Moment, Name, TaskType, Text
 
-Scope = Literal["submit", "work", "read", "operate", "admin"]
+Scope = Literal["submit", "work", "read", "operate", "metrics", "log", "admin"]
 
 
 class TokenCreate(Struct, forbid_unknown_fields=True):
     """A new token for one tenant, or for all tenants with `*`. Without `expires_at`, it is valid until it is revoked."""
 
-    scopes: Annotated[list[Scope], Meta(min_length=1, max_length=5)]
+    scopes: Annotated[list[Scope], Meta(min_length=1, max_length=7)]
     tenant: Name = "default"
     expires_at: Moment | None = None
     requests_per_s: Annotated[int, Meta(ge=1, le=RATE_MAX)] | None = None

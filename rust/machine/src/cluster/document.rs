@@ -72,7 +72,7 @@ impl Documents {
             }
             DocumentKind::Tenant => place(&mut self.tenants, name, value)?,
             DocumentKind::Pause => place(&mut self.pauses, name, value)?,
-            DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token => {}
+            DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token | DocumentKind::Access => {}
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl StateContext<'_> {
                 let of = |documents: &Documents| Box::new(documents.pauses.get(name).cloned().unwrap_or_default());
                 Signal::Pause { before: of(before), after: of(&documents) }
             }
-            DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token => return Ok(()),
+            DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token | DocumentKind::Access => return Ok(()),
         });
         self.documents = Some(documents);
         Ok(())

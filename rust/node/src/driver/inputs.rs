@@ -284,8 +284,10 @@ impl Driver {
             | PeerBody::VerifyRequest(_)
             | PeerBody::VerifyResult(_)
             | PeerBody::Acknowledged(_)) => self.integrity_handler().received(from, body),
-            // The runtime handles snapshot and blob transfers itself, and `Hello` never reaches the driver.
+            // The runtime handles snapshot and blob transfers itself, and the handshake never reaches the driver.
             PeerBody::Hello(_)
+            | PeerBody::Challenge(_)
+            | PeerBody::Proof(_)
             | PeerBody::BlobRead(_)
             | PeerBody::BlobChunk(_)
             | PeerBody::SnapshotOffer(_)

@@ -149,7 +149,7 @@ impl Parts {
             ..Hello::default()
         };
         let tls = config.tls.as_ref().map(TlsFiles::load).transpose()?;
-        Net::bind(NetConfig { listen: config.listen()?, hello, peers: peers(config), tls })
+        Net::bind(NetConfig { listen: config.listen()?, hello, peers: peers(config), tls, access: config.access.clone() })
             .map_err(|error| OpenError::Listen { address: config.raft_listen.clone(), error })
     }
 

@@ -80,6 +80,7 @@ pub struct Config {
     pub cluster: Vec<ClusterNode>,
     /// Files for mutual TLS between the nodes. Without them, traffic between nodes is not encrypted.
     pub tls: Option<TlsFiles>,
+    pub access: transport::PeerAccess,
     /// A file for benchmarks that gets one line for each committed or applied batch. An empty path disables the trace.
     pub apply_trace: PathBuf,
     /// The restored state that the node starts from. It is read from the data directory.
@@ -162,6 +163,7 @@ impl Default for Config {
             has_bucket: false,
             cluster: Vec::new(),
             tls: None,
+            access: transport::PeerAccess::default(),
             apply_trace: PathBuf::new(),
             seed: None,
             tick_ms: node.tick_us / 1_000,

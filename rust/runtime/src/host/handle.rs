@@ -13,7 +13,7 @@ use node::{Event, NodeView, Token};
 use store::LogReader;
 use store::rocks::{RocksOptions, RocksState};
 use thiserror::Error;
-use transport::NetHandle;
+use transport::{AccessReport, NetHandle, PeerAccess};
 
 use super::blob_transfer::BlobReads;
 use super::clock::Clock;
@@ -143,6 +143,15 @@ impl Handle {
     pub fn reload_tls(&self, files: &TlsFiles) -> Result<(), ConfigError> {
         self.inside.net.set_tls(files.load()?);
         Ok(())
+    }
+
+    /// Replaces the secrets with which this node proves its membership, and what it demands of its peers.
+    pub fn set_peer_access(&self, access: PeerAccess) {
+        self.inside.net.set_access(access);
+    }
+
+    pub fn peer_access(&self) -> AccessReport {
+        self.inside.net.access()
     }
 
     /// Starts a backup of the current state, which the caller reads as a stream. Blocks on disk I/O.

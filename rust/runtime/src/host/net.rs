@@ -41,6 +41,10 @@ impl Sink for Router {
                  copies of one data directory could vote twice, so the process that started later is stopping. To run a \
                  separate node on this machine, give it an empty data directory and a different --node-id"
             )))),
+            NetEvent::ShutOut { node_id } => drop(self.raft.send(ToRaft::Halt(format!(
+                "the cluster of {node_id} has access control, but this node has none. Start it with --admin-token-file, and with \
+                 the cluster's --peer-secret-file or --tls-ca (docs/operations/access.md)"
+            )))),
             NetEvent::Received { from, lane, body } => match body {
                 PeerBody::SnapshotOffer(_) | PeerBody::SnapshotChunk(_) => match self.snapshots_in.try_send((from, body)) {
                     Err(TrySendError::Full((from, body))) => return Some(NetEvent::Received { from, lane, body }),

@@ -86,24 +86,22 @@ impl Net {
                 }
             };
             match (body, &conn.peer, &conn.side, conn.lane) {
+                (PeerBody::Hello(hello), ..) if conn.exchange.awaits_tags() => conn.waiting_hello = Some(hello),
                 (PeerBody::Hello(hello), ..) => {
-                    if let Some(key) = self.probe_of(token) {
-                        self.probed(key, hello, now);
+                    if !self.take_hello(token, hello, sink, now) {
                         return false;
                     }
-                    let is_probe = hello.raft_id == 0;
-                    if let Err(refused) = self.hello(token, hello, now) {
-                        add(&self.shared.counters.refused, u64::from(!is_probe));
-                        if matches!(refused, Refused::BelowFloor { .. }) {
-                            *self.shared.old_peer.lock() = Some((now, refused.to_string()));
-                        }
-                        // Send our `Hello` before closing, so that the peer can detect and report the same problem.
-                        self.write_all(now);
-                        self.close(token, now, refused.to_string());
+                }
+                (PeerBody::Challenge(challenge), ..) => {
+                    if !self.on_challenge(token, &challenge) {
+                        self.close(token, now, Refused::NoHello.to_string());
                         return false;
                     }
-                    // Deliver `PeerUp` before any message from that peer.
-                    self.notify(sink);
+                }
+                (PeerBody::Proof(proof), ..) if conn.exchange.has_challenge() => {
+                    if self.on_proof(token, proof, now).is_some_and(|hello| !self.take_hello(token, hello, sink, now)) {
+                        return false;
+                    }
                 }
                 (body, Some(peer), side, Some(lane)) if self.hello.duplex || matches!(side, Side::Accepted) => {
                     add(&self.shared.counters.messages_received, 1);
@@ -116,6 +114,32 @@ impl Net {
                 }
             }
         }
+    }
+
+    /// Returns false if the connection was closed.
+    fn take_hello(&mut self, token: usize, hello: Hello, sink: &mut impl Sink, now: Instant) -> bool {
+        if let Some(key) = self.probe_of(token) {
+            match self.check_access(token, &hello) {
+                Ok(()) => self.probed(key, hello, now),
+                Err(_) => self.link_down(key, now, String::new()),
+            }
+            return false;
+        }
+        let is_probe = hello.raft_id == 0;
+        if let Err(refused) = self.hello(token, hello, now) {
+            add(&self.shared.counters.refused, u64::from(!is_probe));
+            if matches!(refused, Refused::BelowFloor { .. }) {
+                *self.shared.old_peer.lock() = Some((now, refused.to_string()));
+            }
+            // Send our `Hello` before closing, so that the peer can detect and report the same problem.
+            self.write_all(now);
+            self.close(token, now, refused.to_string());
+            return false;
+        }
+        self.is_report_outdated = true;
+        // Deliver `PeerUp` before any message from that peer.
+        self.notify(sink);
+        true
     }
 
     fn hello(&mut self, token: usize, theirs: Hello, now: Instant) -> Result<(), Refused> {
@@ -134,6 +158,7 @@ impl Net {
                 if you_were_removed {
                     return Err(Refused::Removed { raft_id: theirs.raft_id });
                 }
+                self.check_access(token, &theirs)?;
                 let lane = handshake::check(&self.hello, &theirs, None)?;
                 if first {
                     self.check_twin(token, &theirs)?;
@@ -176,8 +201,10 @@ impl Net {
     }
 
     fn hello_from_dialed(&mut self, token: usize, key: usize, theirs: Hello, now: Instant) -> Result<(), Refused> {
-        let (Some(conn), Some(link)) = (self.conns.get_mut(&token), self.links.get_mut(&key)) else { return Ok(()) };
+        let Some(link) = self.links.get(&key) else { return Ok(()) };
         let lane = handshake::check(&self.hello, &theirs, Some(&link.node_id))?;
+        self.check_access(token, &theirs)?;
+        let (Some(conn), Some(link)) = (self.conns.get_mut(&token), self.links.get_mut(&key)) else { return Ok(()) };
         if self.refused.contains(&theirs.raft_id) {
             return Err(Refused::Removed { raft_id: theirs.raft_id });
         }
