@@ -25,8 +25,10 @@ async def test_a_document_is_written_whole_and_shown(api: Api) -> None:
     assert api.native.proposed[-1][1]["condition"] == {"revision": 5}
     assert (await api.call("GET", "/tenants/a%20b")).json == answer.json
     assert (await api.call("GET", "/tenants/other")).status == 404
-    assert (await api.call("DELETE", "/tenants/a%20b")).json == {"revision": 7}
-    assert api.native.proposed[-1] == ("delete_document", {"kind": "tenant", "name": "a b"})
+    refused = await api.call("DELETE", "/tenants/a%20b")  # Every tenant of the fake node has a schedule.
+    assert (refused.status, refused.json["code"]) == (409, "tenant_in_use")
+    assert (await api.call("DELETE", "/pauses/a%20b")).json == {"revision": 7}
+    assert api.native.proposed[-1] == ("delete_document", {"kind": "pause", "name": "a b"})
     listed = await api.call("GET", "/templates?tenant=t&limit=2")
     assert (len(listed.json["items"]), listed.json["next_cursor"], listed.json["revision"]) == (1, "next", 9)
     assert api.native.queries[-1] == {"kind": "template", "tenant": "t", "limit": 2, "count": False}

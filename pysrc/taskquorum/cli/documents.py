@@ -195,9 +195,9 @@ tenants = commands(
     ("id", "weight", "max_live", "max_bytes", "max_blob_bytes"),
     cells={"shares": amounts_text},
     terminal_columns=("shares",),
-    delete_help="Reset a tenant's weight, limits and shares to the defaults.",
-    delete_note="The tenant's tokens keep working, with the default limits. Its tasks, sessions, schedules, budgets, keys and "
-    "other data are kept. To remove them, see docs/operations/access.md#remove-a-tenant.",
+    delete_help="Delete a tenant's weight, limits and shares. This is refused while it has unexpired tokens or schedules.",
+    delete_note="The tenant's tasks, sessions, budgets, keys and other data are kept, and its JWTs work until they expire. "
+    "To remove the data, see docs/operations/access.md#remove-a-tenant.",
 )
 pauses = commands(
     "pauses",
@@ -222,6 +222,18 @@ schedules = commands(
     ("id", "cron", "every_ms", "timezone", "next_at", "last_at"),
     terminal_columns=("paused",),
 )
+
+
+@tenants.command("reset")
+def reset_tenant(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
+    """Reset a tenant's weight, limits and shares to the defaults.
+
+    The tenant's tokens and schedules keep working, with the default limits.
+    """
+    with Client(server) as client:
+        # Reading first makes a misspelt name fail, instead of creating a tenant.
+        revision = client.document("tenants", name)["revision"]
+        _print(client.put_document("tenants", name, {}, if_match=revision), json)
 
 
 @schedules.command()

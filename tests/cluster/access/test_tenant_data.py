@@ -6,6 +6,7 @@ import threading
 import urllib.error
 import urllib.request
 import uuid
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from taskquorum import Agent, Client, Dag, Task
 from taskquorum.cli.application import app
 from taskquorum.errors import ConflictError, NotFoundError
 from tests.support.cluster import LONG_LEASE_S, Cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 ADMIN = "0123456789abcdef" * 4
@@ -168,4 +170,55 @@ def test_the_manuals_steps_remove_a_tenant(url):
     run(token, "budget delete leftover")
     for group in ("", "schedule", "session", "kv", "budget", "template", "types", "quota", "blob"):
         assert "leftover" not in run(token, f"{group} list").stdout
-    assert "tokens keep working" in run(ADMIN, "tenant delete leaving").stderr
+    run(ADMIN, f"token revoke {json.loads(created.stdout)['id']}")
+    assert "other data are kept" in run(ADMIN, "tenant delete leaving").stderr
+
+
+def test_a_tenant_with_tokens_or_schedules_is_not_deleted(url):
+    with Client(url, token=ADMIN, tenant="staying") as admin:
+        admin.put_document("tenants", "staying", {"max_live": 5})
+        admin.put_document("schedules", "hourly", {"every_ms": 3_600_000, "task": {"task_type": "report"}})
+        token_ids = [admin.create_token(["read"], tenant="staying")["id"] for _ in range(2)]
+        admin.create_token(["read"], tenant="neighbour")
+        variables = {"TASKQUORUM_SERVER": url, "TASKQUORUM_TOKEN": admin.create_token(["operate"], tenant="*")["token"]}
+
+        refused = CliRunner().invoke(app, "tenant delete staying", env=variables)
+        message = str(refused.exception)
+        assert refused.exit_code == 1
+        assert "still has 1 schedule and 2 unexpired tokens" in message
+        assert all(f"taskquorum {command}" in message for command in ("schedule delete", "token revoke", "tenant reset"))
+        assert not any(token_id in message for token_id in token_ids)
+
+        for token_id in token_ids:
+            admin.revoke_token(token_id)
+        with pytest.raises(ConflictError, match=r"still has 1 schedule\.") as conflict:
+            admin.delete_document("tenants", "staying")
+        assert conflict.value.code == "tenant_in_use"
+        assert admin.document("tenants", "staying")["max_live"] == 5
+
+        admin.delete_document("schedules", "hourly")
+        assert CliRunner().invoke(app, "tenant delete staying", env=variables).exit_code == 0
+        with pytest.raises(NotFoundError):
+            admin.document("tenants", "staying")
+
+
+def test_a_tenant_can_be_deleted_once_its_token_has_expired(url):
+    with Client(url, token=ADMIN) as admin:
+        admin.put_document("tenants", "expiring", {})
+        expires_at = datetime.now(UTC) + timedelta(seconds=3)
+        admin.create_token(["read"], tenant="expiring", expires_at=expires_at)
+    variables = {"TASKQUORUM_SERVER": url, "TASKQUORUM_TOKEN": ADMIN}
+    until(lambda: CliRunner().invoke(app, "tenant delete expiring", env=variables).exit_code == 0, "the tenant is deleted")
+    assert datetime.now(UTC) >= expires_at
+
+
+def test_a_reset_lifts_a_tenants_limits_and_keeps_its_tokens(url):
+    variables = {"TASKQUORUM_SERVER": url, "TASKQUORUM_TOKEN": ADMIN}
+    with Client(url, token=ADMIN) as admin:
+        admin.put_document("tenants", "growing", {"weight": 3, "max_live": 1})
+        token = admin.create_token(["submit"], tenant="growing")["token"]
+    shown = json.loads(CliRunner().invoke(app, "tenant reset growing --json", env=variables).stdout)
+    assert (shown["weight"], shown["max_live"]) == (1, None)
+    with Client(url, token=token) as client:
+        assert len({client.submit(Task("unserved")).id for _ in range(2)}) == 2
+    assert isinstance(CliRunner().invoke(app, "tenant reset misspelt", env=variables).exception, NotFoundError)

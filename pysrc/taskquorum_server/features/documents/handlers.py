@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +18,7 @@ from msgspec import UNSET
 from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.errors import InvalidError, NotFoundError, ProblemError
 from taskquorum_server._native import StateReader
-from taskquorum_server.features.documents import schema, templates
+from taskquorum_server.features.documents import schema, templates, tenant_use
 from taskquorum_server.features.documents.schema import (
     Pause,
     Schedule,
@@ -30,7 +31,7 @@ from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.decompose import PlanningContext
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.planning_context import NodeContext
-from taskquorum_server.http import lists
+from taskquorum_server.http import lists, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
@@ -58,6 +59,8 @@ class Documents:
     scoped: bool = False
     """True if each tenant has its own documents of this kind."""
     check_references: CheckReferences | None = None
+    check_unused: Callable[[StateReader, str], None] | None = None
+    """Raises ProblemError if the document with this name must not be deleted yet. It may run on another thread."""
 
     def _key(self, call: Call) -> tuple[str, str]:
         """Returns the document's tenant and name.
@@ -113,7 +116,12 @@ class Documents:
         def applied(outcome: Outcome) -> None:
             call.object({"revision": outcome.revision}, outcome.revision)
 
-        call.propose(cmd.DeleteDocument(self.kind, tenant=tenant, name=name, condition=condition(call)), applied)
+        command = cmd.DeleteDocument(self.kind, tenant=tenant, name=name, condition=condition(call))
+        if self.check_unused is None:
+            call.propose(command, applied)
+            return
+        check = partial(self.check_unused, call.state, name)
+        call.node.await_read_index(lambda: reads.run(call, check, lambda _: call.propose(command, applied)), call.fail)
 
     def listing(self, call: Call) -> None:
         """Lists the documents of this kind, ordered by name."""
@@ -187,7 +195,7 @@ def _check_submit(body: bytes, pointer: str, context: PlanningContext | None = N
 
 
 SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), schema.SettingsShown, check_references=_keep_currency)
-TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant), schema.TenantShown)
+TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant), schema.TenantShown, check_unused=tenant_use.check_unused)
 PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), schema.PauseShown, _check_pause)
 TEMPLATES: Final = Documents(
     "template", msgspec.json.Decoder(templates.Template), schema.TemplateShown, _check_template, scoped=True
