@@ -1,9 +1,11 @@
 """Checks that the errors of real HTTP clients and of commands are stored without their secrets, in steps and in tasks."""
 
+import json
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -20,6 +22,8 @@ from taskquorum.testing import TaskEnvironment
 
 SECRET = "correct-horse-battery"
 SHORT = "horse"
+URL_CASES = json.loads(Path(__file__).with_name("masked_urls.json").read_text())
+"""The TypeScript SDK's tests read the same cases."""
 REQUEST: dict[str, Any] = {"json": {"pin": SECRET}, "headers": {"X-Private": SECRET}}
 
 
@@ -187,10 +191,9 @@ def test_the_named_secrets_of_a_command_are_found(command: Any, secrets: list[st
     assert list(secrets_in(command)) == secrets
 
 
-@pytest.mark.parametrize("password", ["p@ss", "p/s#s", "it's", "1234"])
-def test_a_password_that_is_not_escaped_is_masked_whole(password: str) -> None:
-    harmless = "http://host:8080/users/ann@example.com"
-    assert without_credentials(f"postgres://ann:{password}@db/shop {harmless}") == f"postgres://***@db/shop {harmless}"
+@pytest.mark.parametrize("case", URL_CASES, ids=lambda case: case["name"])
+def test_masking_hides_a_urls_credentials_and_keeps_its_host(case: dict[str, str]) -> None:
+    assert without_credentials(case["text"]) == case["masked"]
 
 
 @pytest.mark.parametrize(

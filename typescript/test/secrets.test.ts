@@ -10,6 +10,7 @@ import { promisify } from "node:util";
 import axios from "axios";
 import got from "got";
 import ky from "ky";
+import URL_CASES from "../../tests/sdk/masked_urls.json" with { type: "json" };
 import { StepError } from "../src/agent/index.ts";
 import { recordOf } from "../src/replay/failures.ts";
 import { TestEnvironment } from "../src/testing/index.ts";
@@ -127,16 +128,15 @@ test("a command that is missing, starts with a variable or is quoted by another 
   await caught(() => promisify(exec)(`false --password ${SECRET}`).catch(quote));
 });
 
-test("only the secrets in a message change", () => {
-  for (const [message, stored = message] of [
-    ["no postgres://ann:p@ss@db/shop", "no postgres://***@db/shop"],
-    ["no postgres://ann:p/s#s@db/shop", "no postgres://***@db/shop"],
-    ["no http://host:8080/users/ann@example.com"],
-    ["no http://localhost:undefined/@scope/pkg"],
-    ["Command failed: the disk is full"],
-    ["the option --token requires a value"],
-  ]) {
-    assert.equal(recordOf(new Error(message)).message, stored);
+for (const { name, text, masked } of URL_CASES) {
+  test(`masking hides a URL's credentials and keeps its host: ${name}`, () => {
+    assert.equal(recordOf(new Error(text)).message, masked);
+  });
+}
+
+test("a message that only mentions a command or an option is unchanged", () => {
+  for (const message of ["Command failed: the disk is full", "the option --token requires a value"]) {
+    assert.equal(recordOf(new Error(message)).message, message);
   }
 });
 

@@ -2,6 +2,8 @@
 
 Inputs and tracebacks are only shown to people, so `masked` also hides text that merely looks like a key. An error is raised again
 in a replay and the program may depend on its text, so `without_secrets` hides less.
+
+The TypeScript SDK masks URLs by the same rules. Add a case to tests/sdk/masked_urls.json when you change one.
 """
 
 from __future__ import annotations
@@ -34,10 +36,11 @@ _SECRET_ATTRIBUTE: Final = re.compile(
     re.IGNORECASE,
 )
 _ECHOED_BY_AWS: Final = re.compile(r"AWSAccessKeyId|(CanonicalRequest|StringToSign)(Bytes)?|SignatureProvided|Token-\d+")
-_URL_USER: Final = re.compile(r"(?<=://)[^/?#\s@'\"]{1,2000}@")
+_URL_USER: Final = re.compile(r"(?<=://)(?:(?!\]\()[^/?#\s@'\"]){1,2000}@(?!sha256:)")
+"""Stops at the end of the host or of a Markdown link's text, because a later @ is not part of a login."""
 _URL_PASSWORD: Final = re.compile(
     r"""
-    (?<=://) [^/?\#\s:"\[]{0,500} :             # The user's name.
+    (?<=://) [^/?\#\s:"\[\]]{0,500} :           # The user's name.
     (?! \d+[/?\#',;)\]] | \*\*\*@ )             # Neither a port nor a masked password follows.
     (?: [^\s"@] | @(?=[^/?\#\s"',@]*@) ){1,500}  # The password can have characters that should have been escaped.
     (?<!/) @ (?!sha256:)                        # Neither a path such as /@scope nor an image's digest.

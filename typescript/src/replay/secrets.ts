@@ -1,12 +1,15 @@
-// Masks secrets in recorded errors. Names and URLs follow the same rules as in pysrc/taskquorum/common/secret_values.py.
+// Masks secrets in recorded errors. URLs follow the rules of pysrc/taskquorum/common/secret_values.py, and the tests of both
+// SDKs read the cases in tests/sdk/masked_urls.json.
 
 import { isRecord } from "../json.ts";
 
 const SECRET_NAME =
   /((api|access|secret|private|subscription)[_-]?key|token|secret|authorization|^auth|cookies?|credentials?|password|passwd)$/i;
-const URL_USER = /(:\/\/)[^/\s@]{1,500}@/g;
+/** Stops at the end of the host or of a Markdown link's text, because a later @ is not part of a login. */
+const URL_USER = /(:\/\/)(?:(?!\]\()[^/?#\s@'"]){1,2000}@(?!sha256:)/g;
 /** Also matches a password with characters that should have been escaped. It matches no port, `/@scope` or image digest. */
-const URL_PASSWORD = /(:\/\/)[^/?#\s:"[]{0,500}:(?!\d+[/?#',;)\]])(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}(?<!\/)@(?!sha256:)/g;
+const URL_PASSWORD =
+  /(:\/\/)[^/?#\s:"[\]]{0,500}:(?!\d+[/?#',;)\]]|\*\*\*@)(?:[^\s"@]|@(?=[^/?#\s"',@]*@)){1,500}(?<!\/)@(?!sha256:)/g;
 const URL_SECRET =
   /([?&](?:(?:api[-_]?)?key|(?:access_|auth_|refresh_)?token|(?:client_)?secret|password|sig|signature|x-(?:amz|goog)-(?:signature|credential|security-token))=)[^&\s'")]+/gi;
 /** Matches `--name value`, `name=value` and `Name: Bearer value`. The lookahead allows a value to be the next match's name. */
