@@ -11,6 +11,8 @@ from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.reliability import PAUSE_FIRST_US, STREAK_MIN
 
 ABLE, WEAK = 0, 1
+ACME, GLOBEX = 1, 2
+ONLY_ON_WEAK = 2
 
 
 class TwoAgents:
@@ -19,16 +21,18 @@ class TwoAgents:
     def __init__(self):
         levels = enumerate((10_000, 100))
         agents = [agent_told(n, resources=[["slots", 1]], capabilities=[["ocr", level]]) for n, level in levels]
+        agents[WEAK]["labels"] = [["zone", "b"]]
         classes = [class_told(n, task_type=name, capabilities=[["ocr", 0, 1000]]) for n, name in enumerate("ab")]
+        classes.append(class_told(ONLY_ON_WEAK, task_type="a", labels=[["zone", "b"]]))
         self.policy, self.now_us, self.tasks = Policy(), 0, 0
         self.policy.apply(FakeBatch(reset=True, told_classes=classes, told_agents=agents), 0)
 
     def tell(self, op, **row):
         self.policy.apply(FakeBatch(rows=[{"op": op, "task": self.tasks, **row}]), self.now_us)
 
-    def start(self, klass=0, is_retry=False):
+    def start(self, klass=0, is_retry=False, tenant=0):
         self.tasks += not is_retry
-        self.tell("ready", klass=klass, epoch=int(is_retry))
+        self.tell("ready", klass=klass, epoch=int(is_retry), tenant=tenant)
         decisions = self.policy.decide(self.now_us)
         return decisions and int.from_bytes(decisions.agents, "little")
 
@@ -37,8 +41,8 @@ class TwoAgents:
         self.tell("freed", agent=agent, run_us=1000, success=success)
         return agent
 
-    def fail_repeatedly(self):
-        return {self.run(False) for _ in range(STREAK_MIN)}
+    def fail_repeatedly(self, **task):
+        return {self.run(False, **task) for _ in range(STREAK_MIN)}
 
 
 def test_a_retry_prefers_another_agent():
@@ -75,3 +79,45 @@ def test_the_attempts_of_one_bad_task_pause_no_agent():
     fleet = TwoAgents()
     fleet.tell("taken", agent=WEAK)
     assert {fleet.run(False, is_retry=attempt > 0) for attempt in range(2 * STREAK_MIN)} == {ABLE}
+
+
+def test_one_tenants_failures_pause_the_agent_only_for_that_tenant():
+    fleet = TwoAgents()
+    assert fleet.fail_repeatedly(tenant=ACME) == {ABLE}
+    assert [fleet.run(True, tenant=tenant) for tenant in (ACME, GLOBEX, ACME)] == [WEAK, ABLE, WEAK]
+
+
+def test_another_tenants_failures_do_not_count_towards_a_pause():
+    fleet = TwoAgents()
+    fleet.fail_repeatedly(tenant=ACME)
+    assert [fleet.run(False, tenant=GLOBEX) for _ in range(STREAK_MIN + 1)] == [ABLE] * STREAK_MIN + [WEAK]
+
+
+def test_failures_of_tasks_that_started_in_the_same_batch_count_for_their_tenant():
+    fleet = TwoAgents()
+    rows = []
+    for task in range(100, 100 + STREAK_MIN):
+        rows.append({"op": "taken", "task": task, "klass": 0, "agent": ABLE, "tenant": ACME})
+        rows.append({"op": "freed", "task": task, "agent": ABLE, "run_us": 1000, "success": False})
+    fleet.policy.apply(FakeBatch(rows=rows), 0)
+    assert [fleet.run(True, tenant=tenant) for tenant in (ACME, 0)] == [WEAK, ABLE]
+
+
+def test_a_pause_holds_while_another_tenant_waits_for_a_different_agent():
+    fleet = TwoAgents()
+    fleet.fail_repeatedly(tenant=ACME)
+    assert [fleet.start(klass=ONLY_ON_WEAK, tenant=GLOBEX) for _ in range(2)] == [WEAK, None]
+    assert fleet.start(tenant=ACME) is None
+
+
+def test_an_agent_that_fails_the_tasks_of_several_tenants_is_paused_for_all():
+    fleet = TwoAgents()
+    assert [fleet.run(False, tenant=tenant) for tenant in range(STREAK_MIN + 1)] == [ABLE] * STREAK_MIN + [WEAK]
+
+
+def test_one_tenants_failures_do_not_renew_a_pause_for_all():
+    fleet = TwoAgents()
+    for tenant in range(STREAK_MIN):
+        fleet.run(False, tenant=tenant)
+    fleet.now_us += PAUSE_FIRST_US
+    assert [fleet.run(False, tenant=ACME), fleet.run(True, tenant=GLOBEX)] == [ABLE, ABLE]

@@ -1,12 +1,15 @@
 """Tracks the recent failures of each agent by task type, and pauses an agent for a type that it keeps failing.
 
+Failures are counted for each tenant, because their cause can be the tenant's own, such as a bad API key. An agent is paused for
+all tenants only if several tenants' tasks have failed on it, with no success in between.
+
 A broken agent fails quickly and therefore always has room. A lower score would not keep it from taking the whole queue while the
 working agents are busy. `match_kernels` ignores a pause if no other agent can run the task.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,9 +33,22 @@ OUTCOME_WEIGHT: Final = 1 / 8
 SCORED_US: Final = 60_000_000
 """An agent gets its full score back after this time without a failure, so that it wins a task again."""
 REMEMBERED_US: Final = 600_000_000
-RECORDS_MAX: Final = 4_096
+RECORDS_MAX: Final = 8_192
 FURTHER_US: Final = 50_000
 """An attempt has got further than a failed one if it has run twice as long, plus this time."""
+ALL_TENANTS: Final = -1
+"""Replaces the tenant's index in the record that covers all tenants. That record's streak counts tenants instead of tasks."""
+
+
+class Standing(NamedTuple):
+    """An agent's recent results with one task type."""
+
+    task_type: int
+    agent: int
+    success_bp: int
+    """The success rate over all tenants. It only ranks the agents that have room, so it makes no task wait."""
+    paused_for: frozenset[int]
+    """The indexes of the tenants for which the agent is paused, which can include ALL_TENANTS."""
 
 
 def are_alone_in_failing(t: Tasks, failed: Runs, agents: I64, now_us: int) -> NDArray[np.bool_]:
@@ -46,67 +62,90 @@ def are_alone_in_failing(t: Tasks, failed: Runs, agents: I64, now_us: int) -> ND
     return found
 
 
+class _Work(NamedTuple):
+    """The tasks whose failures are counted together."""
+
+    task_type: int
+    tenant: int
+
+
 @dataclass(slots=True)
 class _Record:
     success_rate: float = 1.0
-    streak: set[bytes] = field(default_factory=set)
-    """The tasks that have failed since the last success. The attempts of one bad task count once."""
-    suspicious: set[bytes] = field(default_factory=set)
-    """The tasks in `streak` whose failure counts towards a pause."""
+    streak: set[bytes | int] = field(default_factory=set)
+    """The tasks (or tenants) that have failed since the last success. The attempts of one bad task count once."""
+    suspicious: set[bytes | int] = field(default_factory=set)
+    """The members of `streak` whose failure counts towards a pause."""
     successes_before: int = 0
-    """The number of the type's successes when the streak began."""
+    """The number of the work's successes when the streak began."""
     failed_at_us: int = 0
     pause_us: int = 0
     paused_until_us: int = 0
 
 
 class Reliability:
-    """Has a record for each pair of a task type and an agent that has failed it recently."""
+    """Has a record for each task type, tenant and agent with a recent failure, and another for all tenants together."""
 
     def __init__(self) -> None:
-        self._records: dict[tuple[int, int], _Record] = {}
-        self._streak_limits: dict[int, int] = {}
-        self._successes: Counter[int] = Counter()
+        self._records: dict[tuple[_Work, int], _Record] = {}
+        self._streak_limits: dict[_Work, int] = {}
+        self._successes: Counter[_Work] = Counter()
         self._due_us: int | None = None
 
-    def observe(self, ids: U64, task_types: I64, agents: I64, successes: I8, flags: U16, now_us: int) -> None:
-        """Adds finished attempts, one per array element."""
-        if not self._records and 0 not in successes.tobytes():
-            return
-        for at, (task_type, agent, success) in enumerate(
-            zip(task_types.tolist(), agents.tolist(), successes.tolist(), strict=True)
-        ):
-            if not success:
-                self._add_failure(ids[at].tobytes(), task_type, agent, not flags[at] & NOT_RETRYABLE, now_us)
-                continue
-            self._successes[task_type] += 1
-            if (record := self._records.get((task_type, agent))) is not None:
-                self._add_success(task_type, record)
+    def is_affected_by(self, successes: I8) -> bool:
+        """Returns whether attempts with these outcomes can change a record."""
+        return bool(self._records) or 0 in successes.tobytes()
 
-    def _add_failure(self, task_id: bytes, task_type: int, agent: int, is_retryable: bool, now_us: int) -> None:
+    def observe(self, ids: U64, task_types: I64, tenants: I64, agents: I64, successes: I8, flags: U16, now_us: int) -> None:
+        """Adds finished attempts, one per array element."""
+        if not self.is_affected_by(successes):
+            return
+        attempts = zip(task_types.tolist(), tenants.tolist(), agents.tolist(), successes.tolist(), strict=True)
+        for at, (task_type, tenant, agent, success) in enumerate(attempts):
+            own = _Work(task_type, tenant)
+            shared = _Work(task_type, ALL_TENANTS)
+            if success:
+                self._add_success(own, agent)
+                self._add_success(shared, agent)
+            else:
+                is_retryable = not flags[at] & NOT_RETRYABLE
+                self._add_failure(own, agent, ids[at].tobytes(), is_retryable, now_us)
+                self._add_failure(shared, agent, tenant, is_retryable, now_us)
+
+    def _add_failure(self, work: _Work, agent: int, failed: bytes | int, is_retryable: bool, now_us: int) -> None:
         # Inserting the record again keeps the records in the order of their latest failures.
-        record = self._records[task_type, agent] = self._records.pop((task_type, agent), _Record())
+        record = self._records[work, agent] = self._records.pop((work, agent), _Record())
         if len(self._records) > RECORDS_MAX:
             del self._records[next(iter(self._records))]
         record.success_rate *= 1 - OUTCOME_WEIGHT
         record.failed_at_us = now_us
         if not record.streak:
-            record.successes_before = self._successes[task_type]
+            record.successes_before = self._successes[work]
         if len(record.streak) < STREAK_MAX:
-            record.streak.add(task_id)
-            if is_retryable or self._successes[task_type] > record.successes_before:
-                record.suspicious.add(task_id)
+            record.streak.add(failed)
+            if is_retryable or self._successes[work] > record.successes_before:
+                record.suspicious.add(failed)
         self._due_us = self._due_us or 0
-        is_failing = len(record.suspicious) >= self._streak_limits.get(task_type, STREAK_MIN) or len(record.streak) == STREAK_MAX
+        is_failing = len(record.suspicious) >= self._streak_limits.get(work, STREAK_MIN) or len(record.streak) == STREAK_MAX
         if is_failing and now_us >= record.paused_until_us:
             record.pause_us = min(max(PAUSE_FIRST_US, 2 * record.pause_us), PAUSE_MAX_US)
             record.paused_until_us = now_us + record.pause_us
             self._due_us = 0
+            if work.tenant == ALL_TENANTS:
+                # Otherwise the failures of a single tenant would renew this pause.
+                record.streak.clear()
+                record.suspicious.clear()
 
-    def _add_success(self, task_type: int, record: _Record) -> None:
+    def _add_success(self, work: _Work, agent: int) -> None:
+        self._successes[work] += 1
+        record = self._records.get((work, agent))
+        if record is None:
+            return
         record.success_rate += (1 - record.success_rate) * OUTCOME_WEIGHT
-        if 2 * len(record.suspicious) > self._streak_limits.get(task_type, STREAK_MIN):
-            self._streak_limits[task_type] = min(2 * len(record.suspicious), STREAK_MAX)
+        if 2 * len(record.suspicious) > self._streak_limits.get(work, STREAK_MIN):
+            self._streak_limits[work] = min(2 * len(record.suspicious), STREAK_MAX)
+            if len(self._streak_limits) > RECORDS_MAX:
+                del self._streak_limits[next(iter(self._streak_limits))]
         if record.pause_us:
             self._due_us = 0
         record.streak.clear()
@@ -117,15 +156,18 @@ class Reliability:
         self._records = {key: record for key, record in self._records.items() if key[1] != agent}
         self._due_us = 0
 
-    def table(self, now_us: int) -> I64 | None:
-        """Returns new content for `Match.records`, or None if none is due. Only a change of a pause is due immediately."""
+    def standings(self, now_us: int) -> list[Standing] | None:
+        """Returns the standings, sorted by task type, or None if no update is due. Only a change of a pause is due at once."""
         if self._due_us is None or now_us < self._due_us:
             return None
         self._records = {key: record for key, record in self._records.items() if now_us < record.failed_at_us + REMEMBERED_US}
+        self._successes = Counter({work: self._successes[work] for work, _ in self._records})
         self._due_us = now_us + k.LEARNED_EVERY_US if self._records else None
-        rows = [
-            (*key, round(record.success_rate * k.SCALE / k.QUANTUM) * k.QUANTUM, now_us < record.paused_until_us)
-            for key, record in self._records.items()
-            if now_us < record.failed_at_us + SCORED_US
-        ]
-        return np.array(sorted(rows), np.int64).reshape(-1, 4)
+        rates: dict[tuple[int, int], int] = {}
+        paused_for: defaultdict[tuple[int, int], set[int]] = defaultdict(set)
+        for (work, agent), record in self._records.items():
+            if work.tenant == ALL_TENANTS and now_us < record.failed_at_us + SCORED_US:
+                rates[work.task_type, agent] = round(record.success_rate * k.SCALE / k.QUANTUM) * k.QUANTUM
+            if now_us < record.paused_until_us:
+                paused_for[work.task_type, agent].add(work.tenant)
+        return [Standing(*pair, rate, frozenset(paused_for[pair])) for pair, rate in sorted(rates.items())]
