@@ -1,5 +1,6 @@
-"""Tests that no single row can crash or stall the mirror, whatever its strings and JSON contain."""
+"""Tests that no row's strings or JSON can stop the mirror, and that it skips no row."""
 
+import asyncio
 import json
 from typing import Any
 
@@ -12,7 +13,8 @@ from .conftest import Database
 
 pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
-from taskquorum_server.mirror import source
+from taskquorum_server.mirror import loop, source
+from taskquorum_server.mirror.session import MirrorError
 from taskquorum_server.mirror.steps import StepError, StepPage, StepRow, TaskWarning
 from taskquorum_server.mirror.writer import Place, Writer
 
@@ -63,15 +65,38 @@ async def test_a_row_that_postgresql_rejects_leaves_a_gap_and_the_other_rows_are
     (await Writer.open(database.dsn, Place())).close()
     await database.session.execute("CREATE INDEX of_an_operator ON tasks (((task_data ->> 'n')::integer))")
     rows = [task(number, "ready", task_data={"n": "three" if number == 3 else number}) for number in range(1, 8)]
-    rows[4] = changed(5, created_at="+99999999-01-01T00:00:00Z")
     cluster = Scripted()
     cluster.told = [(1, rows, []), (2, [task(8, "ready", task_data={"n": 8})], [])]
     async with mirroring(database, cluster, monkeypatch):
-        expected = [(str(number), None if number == 3 else str(number)) for number in (1, 2, 3, 4, 6, 7, 8)]
+        expected = [(str(number), None if number == 3 else str(number)) for number in range(1, 9)]
         await database.shows("SELECT right(id::text, 1), task_data ->> 'n' FROM tasks ORDER BY id", expected)
     assert await database.rows(GAPS) == [("tasks", 0, 0)]
     assert "003 of table tasks was written with NULL in its JSON columns" in caplog.text
-    assert "005 of table tasks was skipped" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("change", "cause", "correction"),
+    [
+        ("ADD CONSTRAINT known CHECK (status <> 'cancelled')", 'check constraint "known"', "DROP CONSTRAINT known"),
+        ("ALTER status TYPE varchar(7)", r"character varying\(7\)", "ALTER status TYPE text"),
+    ],
+)
+async def test_a_row_that_a_users_table_rejects_stops_the_mirror_until_the_table_is_corrected(
+    database: Database, monkeypatch: pytest.MonkeyPatch, change: str, cause: str, correction: str
+) -> None:
+    (await Writer.open(database.dsn, Place(), standard_tables=True)).close()
+    await database.session.execute(f"ALTER TABLE distributed_tasks {change}")
+    cluster = Scripted()
+    cluster.told = [(1, [task(1, "ready")], []), (2, [task(1, "cancelled", task_data="private")], [])]
+    monkeypatch.setattr(loop, "Source", lambda link: cluster)
+    with pytest.raises(MirrorError, match=f"001 of table tasks: .*{cause}") as caught:
+        await asyncio.wait_for(loop.keep_current(database.dsn, "http://nowhere", Place()), 30)
+    assert "private" not in str(caught.value)
+
+    await database.session.execute(f"ALTER TABLE distributed_tasks {correction}")
+    async with mirroring(database, cluster, monkeypatch):
+        await database.shows("SELECT status FROM tasks UNION ALL SELECT status FROM distributed_tasks", [("cancelled",)] * 2)
+    assert await database.rows(GAPS) == []
 
 
 def test_a_lone_surrogate_from_a_node_is_replaced_when_it_is_parsed() -> None:

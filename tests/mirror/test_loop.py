@@ -21,7 +21,7 @@ pytest.importorskip("asyncpg", reason="the extra `postgres` is not installed")
 
 from taskquorum_server.mirror import loop
 from taskquorum_server.mirror.schema import MirrorError, migrate
-from taskquorum_server.mirror.source import ClusterView, TaskPage
+from taskquorum_server.mirror.source import ClusterView, NodeRow, TaskPage
 from taskquorum_server.mirror.steps import StepPage
 from taskquorum_server.mirror.writer import Place, Writer
 
@@ -223,3 +223,28 @@ async def test_the_sql_examples_in_the_manual_run(database: Database) -> None:
     await migrate(database.session)
     for question in questions:
         await database.session.execute(question)
+
+
+@pytest.mark.parametrize("trouble", ["cut off", "silent"])
+async def test_nodes_are_unknown_while_no_server_has_a_current_view(
+    database: Database, monkeypatch: pytest.MonkeyPatch, trouble: str
+) -> None:
+    is_well = asyncio.Event()
+
+    class Troubled(Scripted):
+        async def view(self) -> ClusterView:
+            if trouble == "silent":
+                await is_well.wait()
+            status, leader = ("healthy", "n1") if is_well.is_set() else ("down", None)
+            columns = ("n1", "leader", None, status, None, None)
+            return ClusterView("c1", [NodeRow(*(msgspec.Raw(json.dumps(column)) for column in columns))], leader)
+
+    monkeypatch.setattr(loop, "NODES_INTERVAL_S", 0.05)
+    monkeypatch.setattr(loop, "VIEW_S", 0.2)
+    is_well.set()
+    async with mirroring(database, Troubled(), monkeypatch):
+        await database.shows("SELECT status FROM cluster_state", [("healthy",)])
+        is_well.clear()
+        await database.shows("SELECT status FROM cluster_state", [("unknown",)])
+        is_well.set()
+        await database.shows("SELECT status FROM cluster_state", [("healthy",)])

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import traceback
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -112,3 +113,16 @@ async def test_a_malformed_dsn_does_not_show_its_password(dsn: str) -> None:
     with pytest.raises(MirrorError, match="the DSN is not valid") as caught:
         await asyncio.wait_for(Session.open(dsn), 30)
     assert "hunter2" not in "".join(traceback.format_exception(caught.value))
+
+
+@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
+async def test_a_database_that_is_not_utf8_is_refused(database: Database, encoding: str) -> None:
+    name = encoding.lower()
+    await database.session.execute(f"CREATE DATABASE {name} ENCODING {encoding} LOCALE 'C' TEMPLATE template0")
+    with pytest.raises(MirrorError, match=f"has the encoding {encoding}, but the mirror needs UTF8"):
+        await Session.open(urlsplit(database.dsn)._replace(path=f"/{name}").geturl())
+
+
+async def test_options_that_the_mirror_cannot_use_are_named(database: Database) -> None:
+    with pytest.raises(MirrorError, match=r"cannot use: channel_binding, connect_timeout, keepalives\. Remove them"):
+        await Session.open(f"{database.dsn}&connect_timeout=5&keepalives=1&channel_binding=require&sslmode=disable")

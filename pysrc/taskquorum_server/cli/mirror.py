@@ -27,7 +27,7 @@ def mirror(
     ],
     tenant: Annotated[
         list[str] | None,
-        typer.Option(help="Also copy the existing tasks of this tenant, if it has no limits set. Can be repeated."),
+        typer.Option(help="Also copy the existing tasks of this tenant, if the cluster does not list it. Can be repeated."),
     ] = None,
     standard_tables: Annotated[
         bool,

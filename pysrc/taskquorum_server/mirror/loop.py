@@ -27,6 +27,8 @@ from taskquorum_server.mirror.writer import Place, Writer
 LOG = logging.getLogger("taskquorum.mirror")
 
 NODES_INTERVAL_S: Final = 2.0
+VIEW_S: Final = 10.0
+"""If no server has sent its view after this long, the status of the nodes becomes `unknown`."""
 RETRY_S: Final = 1.0
 """Delay before reconnecting to the database."""
 BATCH_INTERVAL_S: Final = 0.1
@@ -90,7 +92,7 @@ async def keep_current(
 
 async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None:
     """Runs the four writers until one of them fails, and raises its exception."""
-    cluster_id = await _cluster_id(source)
+    cluster_id = await _cluster_id(writer, source)
     await writer.resume(cluster_id)
     LOG.info(
         "mirroring cluster %s, starting from log index %d and revision %d",
@@ -109,10 +111,22 @@ async def _write(writer: Writer, source: Source, tenants: Sequence[str]) -> None
         raise failed.exceptions[0] from failed
 
 
-async def _cluster_id(source: Source) -> str:
-    while (cluster_id := (await source.view()).cluster_id) is None:
+async def _cluster_id(writer: Writer, source: Source) -> str:
+    while (cluster_id := (await _view(writer, source)).cluster_id) is None:
         await asyncio.sleep(NODES_INTERVAL_S)
     return cluster_id
+
+
+async def _view(writer: Writer, source: Source) -> ClusterView:
+    """Waits for a server's view of the cluster. Marks the nodes as `unknown` if the view is late or not current."""
+    viewing = asyncio.ensure_future(source.view())
+    try:
+        await asyncio.wait({viewing}, timeout=VIEW_S)
+        if not (viewing.done() and viewing.result().is_current):
+            await writer.doubt_nodes()
+        return await viewing
+    finally:
+        viewing.cancel()
 
 
 async def _write_log(writer: Writer, source: Source) -> None:
@@ -130,7 +144,7 @@ async def _write_log(writer: Writer, source: Source) -> None:
 async def _write_tasks(writer: Writer, source: Source, tenants: Sequence[str]) -> None:
     if writer.place.revision is None:
         await _restart_listing(writer, source, tenants)
-    await writer.add_tenants(tenants)
+    await writer.add_tenants([*tenants, *await source.tenants()])
     while True:
         try:
             await _follow_tasks(writer, source)
@@ -139,8 +153,9 @@ async def _write_tasks(writer: Writer, source: Source, tenants: Sequence[str]) -
 
 
 async def _restart_listing(writer: Writer, source: Source, tenants: Sequence[str]) -> None:
-    known = [DEFAULT_TENANT, *tenants, *await source.tenants()]
+    # Read the revision first, so that a tenant that is too new for the list appears in the stream of changes.
     newest = (await source.page(DEFAULT_TENANT, None)).revision
+    known = [DEFAULT_TENANT, *tenants, *await source.tenants()]
     await writer.restart_listing(known, newest)
 
 
@@ -205,13 +220,13 @@ async def _write_nodes(writer: Writer, source: Source, cluster_id: str) -> None:
     """Repeatedly mirrors the nodes, and records the newest moment up to which the tasks and the log are complete."""
     unreached: deque[ClusterView] = deque()
     while True:
-        view = await source.view()
+        view = await _view(writer, source)
         if view.cluster_id not in (None, cluster_id):
             raise MirrorError(
                 f"the servers now belong to cluster {view.cluster_id}, but the database mirrors cluster {cluster_id}. "
                 "Check the server addresses, or give the new cluster its own database or schema."
             )
-        if view.nodes:
+        if view.is_current and view.nodes:
             await writer.put_nodes(view.nodes)
         if view.is_current and len(unreached) < UNREACHED_MAX:
             unreached.append(view)

@@ -200,7 +200,12 @@ CREATE OR REPLACE VIEW mirror_status AS
 UPDATE mirror_tenant SET listed = false, next_page = NULL;
 """
 
-MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS, _TENANTS_AND_BUDGETS, _CHECKED_AT)
+_SKIPPED_ROWS: Final = """
+-- Earlier releases skipped rejected rows. List all tasks again if that may have happened.
+UPDATE mirror_tenant SET listed = false, next_page = NULL WHERE EXISTS (SELECT FROM mirror_gap WHERE table_name <> 'raft_log');
+"""
+
+MIGRATIONS: Final = (_TABLES, _VIEWS, _STEPS, _JOURNAL, _SESSIONS, _TENANTS_AND_BUDGETS, _CHECKED_AT, _SKIPPED_ROWS)
 """All migrations in order. The schema version is the number of migrations applied."""
 
 _OWN_PLACE: Final = "Give the mirror its own database, or its own schema with ?search_path=NAME in the DSN."

@@ -7,6 +7,7 @@ import logging
 import socket
 from collections.abc import AsyncIterator
 from typing import Any, Final, Self
+from urllib.parse import parse_qs
 
 import asyncpg
 
@@ -32,6 +33,13 @@ SET tcp_keepalives_idle = {_IDLE_S}; SET tcp_keepalives_interval = {_INTERVAL_S}
 # restarted every 10 seconds.
 _WAIT: Final = "SET lock_timeout = '10s'"
 _LOCK: Final = "hashtextextended('taskquorum mirror ' || current_schema(), 0)"
+_UNUSABLE_OPTIONS: Final = frozenset({
+    "channel_binding", "connect_timeout", "fallback_application_name", "gssdelegation", "gssencmode", "hostaddr", "keepalives",
+    "keepalives_count", "keepalives_idle", "keepalives_interval", "load_balance_hosts", "max_protocol_version",
+    "min_protocol_version", "oauth_client_id", "oauth_client_secret", "oauth_issuer", "oauth_scope", "require_auth",
+    "requirepeer", "requiressl", "sslcertmode", "sslcompression", "sslcrldir", "sslkeylogfile", "sslsni",
+})  # fmt: skip
+"""The options of libpq that asyncpg lacks. It would send them to the server as settings, and the server would refuse them."""
 POOLER_ADVICE: Final = "Connect the mirror to PostgreSQL directly, or through a pool in session mode"
 
 
@@ -84,6 +92,11 @@ class Session:
         return int(await self.connection.fetchval("SELECT pg_backend_pid()"))
 
     async def _check(self) -> None:
+        if (encoding := await self.connection.fetchval("SHOW server_encoding")) != "UTF8":
+            raise MirrorError(
+                f"the database has the encoding {encoding}, but the mirror needs UTF8 to store the data of every task. "
+                "Create a database with: createdb --encoding UTF8 --template template0 NAME"
+            )
         schema, path = await self.connection.fetchrow("SELECT current_schema(), current_setting('search_path')")
         if schema is None:
             raise MirrorError(
@@ -132,6 +145,11 @@ async def transaction(connection: Any) -> AsyncIterator[None]:
 
 
 async def _connect(dsn: str) -> Any:
+    if unusable := _UNUSABLE_OPTIONS.intersection(parse_qs(dsn.partition("?")[2])):
+        raise MirrorError(
+            f"the DSN has options that the mirror cannot use: {', '.join(sorted(unusable))}. Remove them. The mirror sets its "
+            "own timeouts and keepalives, and docs/operations/mirror.md lists the options that work"
+        )
     try:
         return await asyncpg.connect(
             dsn,

@@ -146,12 +146,12 @@ class Source:
             return None
 
     async def tenants(self) -> list[str]:
-        """Returns the tenants that have a tenant document."""
+        """Returns the tenants that have tasks."""
         found: list[str] = []
         cursor: dict[str, str] = {}
         while True:
-            answer = msgspec.json.decode(await self._get("/tenants", {"limit": "1000", **cursor}))
-            found += [str(item["id"]) for item in answer["items"]]
+            answer = msgspec.json.decode(await self._get("/tasks/tenants", cursor))
+            found += answer["items"]
             if answer["next_cursor"] is None:
                 return found
             cursor = {"cursor": answer["next_cursor"]}

@@ -1,8 +1,8 @@
-"""Commits the mirror's statements so that a single bad row cannot stop or stall the mirror.
+"""Commits the mirror's statements so that a tenant's data cannot stop the mirror, and no row is ever skipped.
 
 A transaction is first sent unchanged. If PostgreSQL rejects a value, the transaction is retried with all strings sanitised. A row
-that is still rejected is found by bisection and written without its JSON columns or, failing that, skipped. Both cases are logged
-and recorded in `mirror_gap`.
+that is still rejected is found by bisection and written without its JSON columns, which is logged and recorded in `mirror_gap`.
+If that fails too, or if the row violates a user's constraint, the mirror stops. Skipping the row would keep its old values.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import asyncpg
 from msgspec import Raw
 
-from taskquorum_server.mirror.session import Session
+from taskquorum_server.mirror.session import MirrorError, Session
 from taskquorum_server.mirror.storable import storable_json, storable_text
 
 LOG = logging.getLogger("taskquorum.mirror")
@@ -55,7 +55,8 @@ def document(value: Raw) -> str | None:
 async def commit(session: Session, statements: Sequence[Statement], revision: int) -> None:
     """Executes the statements in one transaction.
 
-    If PostgreSQL rejects a row, the loss is recorded in `mirror_gap` at `revision`, or at the row's log index for `raft_log`.
+    The loss of a row's JSON is recorded in `mirror_gap` at `revision`, or at the row's log index for `raft_log`. Raises
+    MirrorError if a row cannot be written.
     """
     execute = session.connection.execute
     try:
@@ -80,13 +81,19 @@ async def _put_storable(session: Session, rows: Rows, revision: int) -> None:
             await _put_storable(session, rows._replace(columns=columns), revision)
         return
     bare = rows._replace(columns=[[None] if isinstance(column, Documents) else column for column in rows.columns])
-    outcome = "was skipped" if await _refusal(session, bare) else "was written with NULL in its JSON columns"
     key = rows.columns[0][0]
+    if isinstance(refusal, asyncpg.IntegrityConstraintViolationError) or await _refusal(session, bare):
+        # The error's first line names the constraint. The other lines quote the row, which holds a tenant's data.
+        reason = str(refusal).partition("\n")[0]
+        raise MirrorError(
+            f"PostgreSQL rejected row {key!s:.100} of table {rows.table}: {reason:.300}. Change or drop the constraint, index or "
+            "column type that rejects it, and restart the mirror, which resumes where it stopped."
+        )
     LOG.warning(
-        "row %.100s of table %s %s, because PostgreSQL rejected it: %.300s. The gap is recorded in mirror_gap.",
+        "row %.100s of table %s was written with NULL in its JSON columns, because PostgreSQL rejected it: %.300s. The gap is "
+        "recorded in mirror_gap.",
         key,
         rows.table,
-        outcome,
         refusal,
     )
     position = key if rows.table == "raft_log" else revision

@@ -76,6 +76,7 @@ INSERT INTO cluster_state (node_id, node_role, last_heartbeat, status, load_fact
 ON CONFLICT (node_id) DO UPDATE SET node_role = excluded.node_role, last_heartbeat = excluded.last_heartbeat,
     status = excluded.status, load_factor = excluded.load_factor, capabilities = excluded.capabilities"""
 _DROP_NODES: Final = "DELETE FROM cluster_state WHERE node_id <> ALL ($1::text[])"
+_DOUBT_NODES: Final = "UPDATE cluster_state SET status = 'unknown' WHERE status IS DISTINCT FROM 'unknown'"
 
 _ADD_TENANTS: Final = "INSERT INTO mirror_tenant (tenant) SELECT unnest($1::text[]) ON CONFLICT DO NOTHING"
 _SET_REVISION: Final = "UPDATE mirror_cursor SET revision = $1"
@@ -249,6 +250,10 @@ class Writer:
         """Writes the nodes, and deletes those that have left the cluster."""
         rows = Rows("cluster_state", _PUT_NODES, [Documents(msgspec.json.encode(node).decode() for node in nodes)])
         await self._commit(rows, (_DROP_NODES, [msgspec.json.decode(node.node_id) for node in nodes]))
+
+    async def doubt_nodes(self) -> None:
+        """Sets the status of every node to `unknown`."""
+        await self._commit((_DOUBT_NODES,))
 
     async def put_checked_at(self, at: datetime) -> None:
         """Records that the database has all changes that the cluster made before `at`."""

@@ -16,6 +16,7 @@ from taskquorum_server.features.tasks import (
     handlers,
     schema,
     search,
+    tenants,
     wait,
     wait_any,
 )
@@ -62,6 +63,10 @@ ROUTES: Final = (
             query.CONSISTENCY,
         ),
         headers=RESUMES, permission=all_tenants("read"),
+    ),
+    route(
+        "list_task_tenants", "GET", "/tasks/tenants", tenants.tenants, "List the tenants that have tasks", "tasks",
+        {200: tenants.TaskTenants}, query=queries(query.CURSOR), permission=all_tenants("read"),
     ),
     route(
         "reschedule_task", "POST", "/tasks/{id}/reschedule", handlers.reschedule, "Put an unfinished task back into the queue",
