@@ -34,6 +34,7 @@ from taskquorum_server.features.dashboard.feed import DashboardFeed
 from taskquorum_server.features.demand.meter import DemandMeter
 from taskquorum_server.features.demand.pool_reports import PoolReports
 from taskquorum_server.features.human_input.operations import QuestionOperations
+from taskquorum_server.features.mcp.keyless_calls import KeylessCalls
 from taskquorum_server.features.output.service import OutputService
 from taskquorum_server.features.schedules.runner import ScheduleRunner
 from taskquorum_server.features.sign_in.expiry import EXPIRY_CHECK_S, SignInExpiry
@@ -118,7 +119,7 @@ class Assembly:
             TaskOperations(planning, room, tracing, policy, pool_reports), QuestionOperations(), BlobOperations(blobs),
             estimates, planning, quota_waits, demand, pool_reports, RegistrationRate(loop.time), heartbeats, polls, agent_streams,
             EventTail(node), output, blobs, status, alerts, dashboard, metrics, access, access.browsers, disk,
-            tracing, policy, router, SignInGate(access.sign_in), room, FirstReadiness(loop.time),
+            tracing, policy, router, SignInGate(access.sign_in), room, FirstReadiness(loop.time), KeylessCalls(),
         )  # fmt: skip
         host = Host(node, Tenancy(state), lifetime, peers)
         self.app = App(router, host, CallHooks(planning.currency, metrics.record_response), access, components)

@@ -102,6 +102,17 @@ def test_calls_overlap_and_a_cancelled_call_leaves_its_task(node: Node) -> None:
         assert bridge.request("ping")["result"] == {}
 
 
+def test_a_repeated_call_joins_the_task_of_a_cancelled_call(node: Node) -> None:
+    mcp = HttpClient(node, query="?tenant=retrying")
+    with StdioClient(node.url, "--tenant", "retrying", token=ADMIN) as bridge:
+        call = {"name": "run_task", "arguments": {"task_type": "hold"}}
+        waiting = bridge.start("tools/call", **call)
+        (task,) = until(lambda: mcp.use("list_tasks")["tasks"], "the task exists", TIMEOUT_S)
+        bridge.write({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": waiting}})
+        node.call("POST", f"/tasks/{task['id']}/signals/go", 1)
+        assert bridge.request("tools/call", **call)["result"]["structuredContent"]["id"] == task["id"]
+
+
 def test_a_missing_token_is_explained(node: Node) -> None:
     with StdioClient(node.url) as bridge:
         assert "TASKQUORUM_TOKEN" in bridge.initialize({})["error"]["message"]

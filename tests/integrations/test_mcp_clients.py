@@ -150,3 +150,17 @@ def test_the_bridge_survives_the_death_of_the_node_on_which_a_call_waits(nodes: 
     assert HttpClient(survivor).finished(task["id"])["result"] == 1
     assert len(until(started, "the tasks are listed", TIMEOUT_S)) == 1
     nodes.restart(leader)
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize("transport", ["http", "stdio"])
+async def test_a_call_that_timed_out_is_joined_by_its_retry(nodes: Cluster, transport: str, mode: str) -> None:
+    from mcp import MCPError
+
+    task_type = f"nobody-{transport}-{mode}"
+    async with connect(nodes, transport, mode=mode) as client:
+        with pytest.raises(MCPError):
+            await client.call_tool("run_task", {"task_type": task_type}, read_timeout_seconds=1)
+        result = await client.call_tool("run_task", {"task_type": task_type})
+    tasks = HttpClient(nodes.leader()).use("list_tasks", task_type=task_type)["tasks"]
+    assert [task["id"] for task in tasks] == [result.structured_content["id"]]

@@ -1,7 +1,7 @@
 """Passes MCP messages between standard input and output and the cluster's `/mcp` endpoint, and fails over between servers.
 
 Each request gets a random `Idempotency-Key`, which its retries repeat. The node uses it for a tool call that has no `key`, so a
-retry never starts a second task.
+retry never starts a second task. If a tool call is cancelled or fails, the client's next identical call gets the same key.
 
 Nodes keep no sessions, so they cannot send a form to a client of a legacy version. The bridge does that for them: it makes such a
 client's tool calls in the current version, and turns the forms in the responses into `elicitation/create` requests.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import json
 import os
 import threading
@@ -25,6 +26,7 @@ from taskquorum.client.transport import Link
 from taskquorum.common import mcp_wire as wire
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.protocol import BODY_BYTES_MAX
+from taskquorum.common.undelivered_keys import UndeliveredKeys
 from taskquorum.errors import ProblemError, TaskquorumError
 
 LINE_BYTES_MAX: Final = 16 * BODY_BYTES_MAX
@@ -40,6 +42,7 @@ CLOSING_S: Final = 5.0
 ROUNDS_MAX: Final = 100
 """Maximum number of times that one tool call sends forms."""
 _TOO_LARGE: Final = f"a message must have at most {BODY_BYTES_MAX} bytes. Pass a path or a URL instead of the data itself"
+_ONLY_CLIENT: Final = ""
 
 Message = dict[str, Any]
 
@@ -70,6 +73,7 @@ class Bridge:
         self._asking: dict[str, asyncio.Task[Message]] = {}
         """The questions that are being asked or answered, by key, so that a question is shown only once at a time."""
         self._is_input_closed = False
+        self._undelivered = UndeliveredKeys()
 
     async def run(self, lines: Iterator[bytes]) -> None:
         """Serves the messages in `lines`, which may block."""
@@ -133,20 +137,32 @@ class Bridge:
 
     async def _respond(self, request: Message, line: bytes) -> None:
         method = request.get("method")
-        if method == "tools/call" and self._is_legacy_with_forms and _version_of(request) is None:
-            response = await self._call_with_forms(request)
-        else:
-            response = await self._post(request, self._wait_s if method == "tools/call" else 0, line)
+        response = await (self._call_tool(request, line) if method == "tools/call" else self._post(request, 0, line))
         if method == "initialize" and "result" in response:
             self._legacy_version = response["result"].get("protocolVersion", self._legacy_version)
         self._send(response)
 
-    async def _post(self, request: Message, wait_s: float, body: bytes | None = None) -> Message:
+    async def _call_tool(self, request: Message, line: bytes) -> Message:
+        called = [_params(request).get(name) for name in ("name", "arguments", "requestState")]
+        digest = hashlib.sha256(json.dumps(called, sort_keys=True).encode()).hexdigest()
+        key = self._undelivered.take(_ONLY_CLIENT, digest) or _new_key()
+        response: Message = {}
+        try:
+            if self._is_legacy_with_forms and _version_of(request) is None:
+                response = await self._call_with_forms(request, key)
+            else:
+                response = await self._post(request, self._wait_s, line, key)
+        finally:
+            if "result" not in response:
+                self._undelivered.keep(_ONLY_CLIENT, digest, key)
+        return response
+
+    async def _post(self, request: Message, wait_s: float, body: bytes | None = None, key: str = "") -> Message:
         """Sends a request, retrying it on other servers. Returns the JSON-RPC response, which is an error if none succeeded."""
         method = str(request.get("method"))
         wait_ms = max(0, int(wait_s * 1000))
         headers = {
-            "Idempotency-Key": f"mcp-{uuid.uuid4()}",
+            "Idempotency-Key": key or _new_key(),
             "MCP-Protocol-Version": wire.to_header(_version_of(request) or self._legacy_version),
             "Mcp-Method": wire.to_header(method),
         }
@@ -170,13 +186,13 @@ class Bridge:
 
     # ---- forms for a legacy client ----
 
-    async def _call_with_forms(self, request: Message) -> Message:
+    async def _call_with_forms(self, request: Message, idempotency_key: str) -> Message:
         """Makes a tool call, and shows its task's questions to the person for as long as the call may wait.
 
         If the person takes longer, the call returns the task's id. The form stays open, and its answer is delivered later.
         """
         deadline = time.monotonic() + self._wait_s
-        response = await self._post(_upgraded(request), self._wait_s)
+        response = await self._post(_upgraded(request), self._wait_s, key=idempotency_key)
         for rounds_left in reversed(range(ROUNDS_MAX)):
             result = response.get("result", {})
             if result.get("resultType") != "input_required":
@@ -298,3 +314,7 @@ async def _in_daemon_thread(read: Callable[[], bytes | None]) -> bytes | None:
 
     threading.Thread(target=run, daemon=True).start()
     return await done.get()
+
+
+def _new_key() -> str:
+    return f"mcp-{uuid.uuid4()}"

@@ -17,6 +17,7 @@ from taskquorum_server.auth.browsers import Browsers
 from taskquorum_server.features.blobs.operations import BlobOperations
 from taskquorum_server.features.human_input.operations import QuestionOperations
 from taskquorum_server.features.mcp import messages, task_handles
+from taskquorum_server.features.mcp.keyless_calls import KeylessCalls
 from taskquorum_server.features.mcp.messages import Request, RpcError
 from taskquorum_server.features.mcp.reports import Reporter
 from taskquorum_server.features.mcp.tools import Tools
@@ -37,7 +38,12 @@ _SERVER: Final = {"name": "taskquorum", "version": release()}
 
 
 async def mcp(
-    call: Call, browsers: Browsers, tasks: TaskOperations, questions: QuestionOperations, blobs: BlobOperations
+    call: Call,
+    browsers: Browsers,
+    tasks: TaskOperations,
+    questions: QuestionOperations,
+    blobs: BlobOperations,
+    keyless_calls: KeylessCalls,
 ) -> None:
     """Serves one MCP message."""
     headers = call.request.headers
@@ -50,10 +56,15 @@ async def mcp(
         request_id = None if envelope.id is UNSET else envelope.id
         request = messages.read_request(envelope, headers)
         if request_id is None:
-            call.answer(202, b"", b"text/plain")  # No notification needs any work, because nodes keep no sessions.
+            if request.method == "notifications/cancelled" and isinstance(request.params.request_id, int | str):
+                keyless_calls.cancel(call, request.params.request_id)
+            call.answer(202, b"", b"text/plain")
             return
         is_understood = True
-        result = await _serve(call, request, tasks, Watcher(call, tasks, questions), Reporter(call, blobs))
+        watcher = Watcher(call, tasks, questions)
+        reporter = Reporter(call, blobs)
+        tools = Tools(call, request, request_id, tasks, watcher, reporter, keyless_calls)
+        result = await _serve(call, request, tools, tasks, watcher, reporter)
     except RpcError as error:
         # A legacy client expects a method's errors with status 200, and takes a 404 to mean that its session has ended.
         status = 200 if is_understood and not is_current else 404 if error.code == wire.METHOD_NOT_FOUND else 400
@@ -66,7 +77,9 @@ async def mcp(
         call.object({"jsonrpc": "2.0", "id": request_id, "result": result})
 
 
-async def _serve(call: Call, request: Request, tasks: TaskOperations, watcher: Watcher, reporter: Reporter) -> dict[str, Any]:
+async def _serve(
+    call: Call, request: Request, tools: Tools, tasks: TaskOperations, watcher: Watcher, reporter: Reporter
+) -> dict[str, Any]:
     params = request.params
     if params.meta is not None and isinstance(params.meta.traceparent, str):
         call.request.headers.setdefault("traceparent", params.meta.traceparent)
@@ -90,10 +103,10 @@ async def _serve(call: Call, request: Request, tasks: TaskOperations, watcher: W
                 "cacheScope": "public",
             }
         case "tools/list":
-            listed = await Tools(call, request, tasks, watcher, reporter).listing()
+            listed = await tools.listing()
             return listed if request.is_legacy else listed | {"ttlMs": TOOLS_FRESH_MS, "cacheScope": "private"}
         case "tools/call":
-            return await Tools(call, request, tasks, watcher, reporter).call()
+            return await tools.call()
         case method if method in task_handles.METHODS and not request.is_legacy:
             return await task_handles.serve(call, request, tasks, watcher, reporter)
         case method:

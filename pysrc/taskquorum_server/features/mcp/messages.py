@@ -68,6 +68,7 @@ class Params(Struct, rename="camel"):
     task_id: str | None = None
     cursor: str | None = None
     protocol_version: str | None = None
+    request_id: Any = None
 
 
 class Request(NamedTuple):

@@ -18,12 +18,13 @@ from msgspec import UNSET, UnsetType
 from taskquorum.common import mcp_wire as wire
 from taskquorum.common.ids import is_uuid
 from taskquorum.common.protocol import DEFAULT_TENANT, END_STATUSES
-from taskquorum.errors import InvalidError, ProblemError
+from taskquorum.errors import ConflictError, InvalidError, ProblemError
 from taskquorum_server._native import StateReader
 from taskquorum_server.auth.access import Permission
 from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS
 from taskquorum_server.features.mcp import arguments as given
 from taskquorum_server.features.mcp import forms, published, reports
+from taskquorum_server.features.mcp.keyless_calls import KeylessCall, KeylessCalls
 from taskquorum_server.features.mcp.messages import Request, RpcError
 from taskquorum_server.features.mcp.reports import Reporter, tool_result
 from taskquorum_server.features.mcp.task_handles import handle
@@ -35,6 +36,7 @@ from taskquorum_server.features.tasks.operations import CANCELS, TaskOperations
 from taskquorum_server.http import reads
 from taskquorum_server.http.bodies import check_text, decode
 from taskquorum_server.http.call import Call
+from taskquorum_server.http.large_requests import is_large
 
 TASK_AFTER_S: Final = 2.0
 """A client that supports MCP tasks gets one if the result has not arrived after this long."""
@@ -51,7 +53,19 @@ Result = dict[str, Any]
 class Tools:
     """Serves `tools/list` and `tools/call` for one request."""
 
-    def __init__(self, call: Call, request: Request, tasks: TaskOperations, watcher: Watcher, reporter: Reporter) -> None:
+    def __init__(
+        self,
+        call: Call,
+        request: Request,
+        request_id: int | str,
+        tasks: TaskOperations,
+        watcher: Watcher,
+        reporter: Reporter,
+        keyless_calls: KeylessCalls,
+    ) -> None:
+        self._request_id = request_id
+        self._keyless_calls = keyless_calls
+        self._keyless: KeylessCall | None = None
         self._call = call
         self._request = request
         self._tasks = tasks
@@ -82,18 +96,32 @@ class Tools:
         if not arguments.startswith(b"{"):
             raise RpcError(wire.INVALID_PARAMS, "the parameter 'arguments' must be a JSON object")
         try:
-            check_text(arguments)
-            if params.request_state is not None and self._request.shows_forms and params.name != "get_task":
-                # The call is repeated with a person's answers. Its task exists already.
-                return await self._finish(await self._watcher.look(params.request_state), self._wait_s)
-            if (tool := _BUILT_IN.get(params.name)) is not None:
-                self._call.require(tool.permission)
-                return await tool.run(self, decode(_decoder(tool.arguments), arguments))
-            return await self._run_published(params.name, arguments)
+            result = await self._call_tool(params.name, arguments)
+            if self._keyless is not None and not self._keyless_calls.deliver(self._keyless):
+                raise ConflictError("the call was cancelled, but its task continues. Repeat the call to get that task")
         except ProblemError as problem:
             if problem.status in (401, 429) or problem.status >= 500:
                 raise
             return reports.refusal(problem)
+        finally:
+            self._abandon()
+        return result
+
+    async def _call_tool(self, name: str, arguments: bytes) -> Result:
+        check_text(arguments)
+        request_state = self._request.params.request_state
+        if request_state is not None and self._request.shows_forms and name != "get_task":
+            # The call is repeated with a person's answers. Its task exists already.
+            return await self._finish(await self._watcher.look(request_state), self._wait_s)
+        if (tool := _BUILT_IN.get(name)) is not None:
+            self._call.require(tool.permission)
+            return await tool.run(self, decode(_decoder(tool.arguments), arguments))
+        return await self._run_published(name, arguments)
+
+    def _abandon(self) -> None:
+        """Leaves this call's task to a retry, unless its id has been delivered."""
+        if self._keyless is not None:
+            self._keyless_calls.abandon(self._keyless)
 
     def _may(self, permission: Permission) -> bool:
         return any(map(self._call.principal.holds, permission.scopes))
@@ -131,12 +159,25 @@ class Tools:
         return await self.submit_task(arguments)
 
     async def _submit(self, arguments: given.TaskArguments | given.GraphArguments) -> dict[str, Any]:
-        """Submits under the call's `key`, or else under the header `Idempotency-Key`, with which the bridge protects retries."""
-        key = idempotency_key(self._call) if arguments.key is UNSET else arguments.key
-        mark = {"repeated": "This key was used before, so this is the earlier task. To run it again, choose a new key."}
-        return await self._tasks.submit(
-            self._call, self._body(arguments), key=key, if_repeated=None if arguments.key is UNSET else mark
-        )
+        """Submits under the call's `key`, or else under the header `Idempotency-Key`, or else under a generated key."""
+        body = self._body(arguments)
+        if arguments.key is not UNSET:
+            mark = {"repeated": "This key was used before, so this is the earlier task. To run it again, choose a new key."}
+            return await self._tasks.submit(self._call, body, key=arguments.key, if_repeated=mark)
+        if key := idempotency_key(self._call):
+            return await self._tasks.submit(self._call, body, key=key)
+        self._keyless = self._keyless_calls.begin(self._call, self._request_id, body)
+        mark = {"repeated": "An identical call got no result, so this is the task that it started."}
+        # A later wait notices only a disconnect that happens during that wait. A large body must keep its reservation of memory,
+        # which a request with `on_gone` gives up.
+        if not is_large(self._call.request.body):
+            self._call.on_gone = self._abandon
+        try:
+            return await self._tasks.submit(self._call, body, key=self._keyless.key, if_repeated=mark)
+        finally:
+            self._call.on_gone = None
+            if not self._call.request.body:  # An empty body means that the client has disconnected.
+                self._abandon()
 
     def _body(self, arguments: given.Arguments) -> bytes:
         # The token's own tenant is left out, so that the body is the same as that of an equal submit over HTTP.
