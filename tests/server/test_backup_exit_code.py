@@ -10,9 +10,9 @@ LOST = [{"sha256": "0" * 64, "tenant": "default", "bytes": 1}]
 
 
 @pytest.mark.parametrize(
-    ("lost", "flags", "code"), [(LOST, [], 0), (LOST, ["--require-complete"], 1), ([], ["--require-complete"], 0)]
+    ("lost", "flags", "code"), [(LOST, [], 1), (LOST, ["--require-complete"], 1), (LOST, ["--allow-incomplete"], 0), ([], [], 0)]
 )
-def test_only_the_flag_makes_it_a_failure(monkeypatch, lost, flags, code):
+def test_a_lost_blob_is_a_failure_unless_it_is_allowed(monkeypatch, lost, flags, code):
     async def save(servers, path, *, rescue):
         return {"lost_blobs": lost}
 

@@ -26,7 +26,12 @@ def backup(
     file: FileArgument,
     server: ServerOption = SERVER,
     json: JsonOption = False,
-    complete: Annotated[bool, typer.Option("--require-complete", help="Exit with 1 if the backup lacks a lost blob.")] = False,
+    complete: Annotated[
+        bool,
+        typer.Option(
+            "--require-complete/--allow-incomplete", help="Exit with 1 if the backup lacks a lost blob. The file is kept."
+        ),
+    ] = True,
     rescue: Annotated[
         bool, typer.Option("--rescue", help="Back up a node even if it has no leader. The newest writes may be missing.")
     ] = False,
@@ -48,6 +53,7 @@ def backup(
     if rescue and manifest.get("lost_blobs"):
         say("warning: another node may have the lost blobs. An observer stores none, so rescue a voter if one is running.")
     if complete and manifest.get("lost_blobs"):
+        say(f"error: {file} was saved, but it is incomplete. To accept a backup without its lost blobs, pass --allow-incomplete.")
         raise typer.Exit(1)
 
 

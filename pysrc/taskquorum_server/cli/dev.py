@@ -49,7 +49,10 @@ def demo(
     files: Annotated[
         int | None, typer.Option(min=8, max=4_000, help="Maximum number of files to process. Default: 24, or 600 with a FOLDER.")
     ] = None,
-    report: Annotated[Path, typer.Option(help="The path of the HTML report.")] = Path("report.html"),
+    report: Annotated[
+        Path | None,
+        typer.Option(help="The path of the HTML report. Default: report.html, or a numbered name if that is taken."),
+    ] = None,
     data_dir: Annotated[Path | None, typer.Option(help="The directory for the nodes' data and logs. Implies --keep.")] = None,
     keep: Annotated[bool, typer.Option(help="Keep the data and logs when the demo exits.")] = False,
     faults: Annotated[bool, typer.Option(help="Kill the leader and an agent while the job is running.")] = True,

@@ -175,6 +175,27 @@ def test_damaged_files_are_never_served_and_are_replaced(cluster: Cluster) -> No
     assert {path.name for path in (small.parent / "damaged").iterdir()} == {small.name, big.name, unread.name}
 
 
+def test_verify_fails_while_a_blob_is_damaged_or_lost(cluster: Cluster) -> None:
+    ((blob, content),) = stored(cluster, 100).items()
+    wait_copied(cluster, blob)
+    follower = cluster.follower()
+    with Client(cluster.leader().url) as client:
+        assert client.verify()["agrees"]
+        flip(files(cluster, follower)[blob.sha256])
+        result = client.verify()
+        assert not result["agrees"] and not result["complete"]
+        assert [node["node_id"] for node in result["nodes"] if "damaged" in (node["error"] or "")] == [follower.name]
+        until(lambda: has_sound_files(cluster, follower, {blob: content}), "the node has fetched the blob again")
+        assert client.verify()["agrees"]
+
+        wait_copied(cluster, blob)
+        delete_all_copies(cluster, blob)
+        assert not client.verify()["agrees"]
+        until(lambda: listed(cluster.leader())[blob.sha256]["status"] == "lost", "the blob is lost")
+        result = client.verify()
+        assert not result["agrees"] and any("blobs are lost" in (node["error"] or "") for node in result["nodes"])
+
+
 @pytest.mark.slow
 def test_a_verification_that_is_requested_during_another_checks_every_file(cluster: Cluster) -> None:
     blobs = stored(cluster, 100, 100)
@@ -187,11 +208,11 @@ def test_a_verification_that_is_requested_during_another_checks_every_file(clust
     os.mkfifo(pipe := cluster.directory / "pipe")
     pipe.replace(last)
     flip(first)
-    assert node.call("POST", "/cluster/verify", timeout_s=30).status == 200
+    assert not node.call("POST", "/cluster/verify", {"timeout_ms": 3_000}, timeout_s=30).body["complete"]
     until(lambda: has_sound_files(cluster, node, only_first), "the first file is repaired")
     wait_copied(cluster, *blobs)
     flip(first)
-    assert node.call("POST", "/cluster/verify", timeout_s=30).status == 200
+    assert not node.call("POST", "/cluster/verify", {"timeout_ms": 3_000}, timeout_s=30).body["complete"]
     with last.open("wb"):
         until(lambda: has_sound_files(cluster, node, only_first), "the first file is repaired again")
 

@@ -1,6 +1,8 @@
 """Tests a blob bucket that loses objects, rejects requests, deletes slowly or is configured incorrectly."""
 
 import asyncio
+import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 from taskquorum import Blob, Client, GoneError, ServerUnreachableError
 from taskquorum.errors import ConfigError
 from taskquorum_server.features.blobs.bucket import check_settings
+from taskquorum_server.features.blobs.bucket_deletions import MOVE_CHECK_S
 from taskquorum_server.tools import backup
 from tests.support.blobs import listed
 from tests.support.cluster import Cluster, Node
@@ -62,7 +65,7 @@ def test_a_removed_object_makes_its_blob_lost_until_it_is_uploaded_again(setup: 
         with pytest.raises(GoneError, match="blob_lost"):
             client.read_blob(blob)
     elif noticed_by == "verify":
-        client.verify()
+        assert not client.verify()["agrees"]
     if noticed_by != "upload":
         wait_for_status(node, blob, "lost")
         until(lambda: b"\ntaskquorum_blobs_missing 1" in node.call("GET", "/metrics").raw, "the metric counts the missing blob")
@@ -115,3 +118,29 @@ def test_uploads_do_not_wait_for_deletions(setup: Setup, has_batches: bool) -> N
     bucket.may_delete.set()
     until(lambda: keys.isdisjoint(list(bucket.objects)), "the objects are deleted")
     assert (bucket.calls.count("DeleteObject") < 6) == has_batches
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.slow)])
+def test_a_copied_directory_deletes_nothing_until_it_is_confirmed(size: int) -> None:
+    pytest.importorskip("boto3")
+    bucket, cluster = MockBucket(), Cluster(size)
+    with bucket.serving() as environment:
+        for node in cluster.nodes.values():
+            node.environment = environment | {"TASKQUORUM_SMALL": "1"}
+        with cluster, Client(cluster.servers) as client:
+            blob = client.upload_blob(b"the signed contract")
+            cluster.kill_all()
+            for name, directory in cluster.data.items():
+                shutil.copytree(directory.rename(cluster.directory / f"original-{name}"), directory)
+            cluster.start()
+            client.delete_blob(blob)
+            assert "has been copied or moved" in cluster.leader().log_tail(1_000)
+            time.sleep(2 * MOVE_CHECK_S)  # No event shows that a deletion did not happen.
+            assert len(bucket.objects) == 1
+
+            confirmed = cluster.leader().call("POST", "/cluster/confirm-directories", {}).body
+            assert (sorted(confirmed["moved"]), confirmed["unreached"]) == (sorted(cluster.nodes), [])
+            until(lambda: not bucket.objects, "the object is deleted")
+            cluster.kill_all()
+            cluster.start()
+            assert cluster.leader().call("POST", "/cluster/confirm-directories", {}).body["moved"] == []

@@ -61,7 +61,7 @@ def test_a_survivor_is_rescued_without_the_blobs_that_it_lacks(tmp_path: Path, i
         assert of_any_node.returncode != 0 and "--server" in of_any_node.stderr
         rescued = run("backup", file, "--rescue", "--json", "--server", survivor.url)
 
-    assert rescued.returncode == 0, rescued.stderr
+    assert rescued.returncode == 1 and "--allow-incomplete" in rescued.stderr, rescued.stderr
     manifest = json.loads(rescued.stdout)
     assert f"revision {manifest['revision']}" in rescued.stderr and "may be missing" in " ".join(rescued.stderr.split())
     assert {blob["sha256"] for blob in manifest["lost_blobs"]} == {blobs["missing"].sha256, blobs["damaged"].sha256}

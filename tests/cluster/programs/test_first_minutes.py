@@ -61,7 +61,7 @@ async def test_the_demo_notices_a_wrong_result_and_a_call_that_is_paid_twice(
     course = Course(DemoOptions(files=2, report=tmp_path / "report.html"), Fleet(tmp_path / "fleet", nodes=3))
     assert await asyncio.wait_for(course.run(), 120) == 1
     assert course.findings.spared_by_steps() >= 3
-    for shown in (capsys.readouterr().out, course.options.report.read_text()):
+    for shown in (capsys.readouterr().out, (tmp_path / "report.html").read_text()):
         assert re.search(r"did NOT pass: wrong results for idf; \d+ calls? paid twice; \d+ charges for 10 calls", shown)
     assert not any(child.running for child in (course.fleet.agents | course.fleet.nodes).values())
 

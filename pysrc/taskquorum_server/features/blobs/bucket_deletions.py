@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from taskquorum_server.features.blobs.bucket import DELETIONS_MAX, Bucket
+from taskquorum_server.features.blobs.home import Home
 from taskquorum_server.features.blobs.store import THREADS, BlobStore
 
 MOVE_CHECK_S: Final = 1.0
@@ -19,10 +20,12 @@ class BucketDeletions:
     """A queue of objects to delete from the bucket. Use it only from the event loop.
 
     Names are dropped after an error, and the next scan of the bucket finds them again. The same holds while the cluster runs at
-    unconfirmed addresses, where it may be a copy whose original still needs the objects (invariants.md: copy-never-disturbs).
+    unconfirmed addresses or from a moved directory, because it may then be a copy whose original still needs the objects
+    (invariants.md: copy-never-disturbs).
     """
 
-    def __init__(self, store: BlobStore, bucket: Bucket, scan: Callable[[], None]) -> None:
+    def __init__(self, store: BlobStore, bucket: Bucket, home: Home, scan: Callable[[], None]) -> None:
+        self._home = home
         self._scan = scan
         self._store = store
         self._bucket = bucket
@@ -49,7 +52,7 @@ class BucketDeletions:
 
     async def _has_moved(self) -> bool:
         status = msgspec.json.decode(await asyncio.to_thread(self._store.node.native.status))
-        return any(node.get("new_address") for node in status["nodes"])
+        return self._home.has_moved or any(node.get("new_address") for node in status["nodes"])
 
     async def _scan_when_confirmed(self) -> None:
         while await self._has_moved():

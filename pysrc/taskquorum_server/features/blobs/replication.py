@@ -26,7 +26,8 @@ from taskquorum_server._native import PAGE_ITEMS_MAX, NativeError
 from taskquorum_server.features.blobs.bucket import Bucket
 from taskquorum_server.features.blobs.bucket_deletions import BucketDeletions
 from taskquorum_server.features.blobs.files import DamagedFileError, IncomingFile, create_revision
-from taskquorum_server.features.blobs.schema import BlobShown, file_name
+from taskquorum_server.features.blobs.home import Home
+from taskquorum_server.features.blobs.schema import BlobShown, BlobVerification, file_name
 from taskquorum_server.features.blobs.store import BlobStore
 
 LOG = logging.getLogger("taskquorum.blobs")
@@ -59,11 +60,12 @@ class _Lane:
 class Replicator:
     """Replicates blob files to this node. Use it only from the event loop."""
 
-    def __init__(self, store: BlobStore) -> None:
+    def __init__(self, store: BlobStore, home: Home) -> None:
         self.missing: set[Key] = set()
         """Stored blobs whose files this node lacks."""
+        self.verification = BlobVerification()
         self._store = store
-        self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket, self.scan)
+        self._deletions = None if store.bucket is None else BucketDeletions(store, store.bucket, home, self.scan)
         self._uploads = _Lane(UPLOADS_AT_ONCE)
         self._backlog = _Lane(BACKLOG_AT_ONCE)
         self._active: dict[Key, bool] = {}
@@ -105,6 +107,7 @@ class Replicator:
             self._spawn(self._scan())
         if verify and not self._verify_waits:
             self._verify_waits = True
+            self.verification = BlobVerification(running=True)
             self._spawn(self._verify_all())
 
     def watch_bucket(self) -> None:
@@ -364,9 +367,36 @@ class Replicator:
     async def _verify_all(self) -> None:
         async with self._verifying:
             self._verify_waits = False
+            found = BlobVerification()
             try:
-                async for blob in self._blobs():
-                    if self._store.is_holder(blob) and not await self._verify(blob):
-                        self._enqueue(blob)
+                await self._verify_into(found)
             except _FAILURES as error:
+                found.error = str(error)
                 LOG.error("verification of the blob files stopped early. Fix the cause and run it again: %s", error)
+            if not self._verify_waits:
+                self.verification = found
+
+    async def _verify_into(self, found: BlobVerification) -> None:
+        store = self._store
+        listed: set[str] | None = None
+        async for blob in self._blobs():
+            if store.is_holder(blob):
+                if not await self._verify(blob):
+                    self._enqueue(blob)
+                    found.damaged += self._still_exists(blob)
+            elif blob.in_bucket or blob.status == "lost":
+                if store.bucket is not None and listed is None:
+                    listed = await store.in_background(store.bucket.names)
+                if not await self._is_in_bucket(blob, blob.file_name in (listed or ())):
+                    found.lost += self._still_exists(blob)
+
+    async def _is_in_bucket(self, blob: BlobShown, is_listed: bool) -> bool:
+        """Reads the object only if the listing and the state do not both have it, because a bucket charges for reads."""
+        if blob.in_bucket and is_listed:
+            return True
+        bucket = self._store.bucket
+        return bucket is not None and await self._store.in_background(bucket.has, blob.file_name, blob.bytes, blob.sha256)
+
+    def _still_exists(self, blob: BlobShown) -> bool:
+        current = self._store.find(blob.tenant, blob.sha256)
+        return current is not None and current.create_revision == blob.create_revision

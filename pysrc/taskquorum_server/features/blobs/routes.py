@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum.common.protocol import BLOB_PART_BYTES_MAX
-from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SHARES
-from taskquorum_server.features.blobs import handlers, schema
+from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SHARES, all_tenants
+from taskquorum_server.features.blobs import confirmation, handlers, schema, verification
 from taskquorum_server.http import lists, query
+from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import OF_TENANT, PAGE, queries, route
 
 _BYTES: Final = "application/octet-stream"
@@ -39,5 +40,15 @@ ROUTES: Final = (
     route(
         "list_blobs", "GET", "/blobs", handlers.listing, "List blobs, ordered by SHA-256", "blobs",
         {200: lists.list_type(schema.BlobShown)}, query=queries(query.TENANT, *PAGE), permission=READS,
+    ),
+    route(
+        "get_blob_verification", "GET", "/cluster/blob-verification", verification.latest,
+        "Get this node's latest verification of the blobs", "cluster", {200: schema.BlobVerification},
+        permission=all_tenants("operate"),
+    ),
+    route(
+        "confirm_directories", "POST", "/cluster/confirm-directories", confirmation.confirm_directories,
+        "Confirm that moved data directories are not copies (docs/operations/blob-storage.md)", "cluster",
+        {200: schema.DirectoriesConfirmed}, body=EmptyBody, permission=all_tenants("admin"),
     ),
 )  # fmt: skip

@@ -62,6 +62,25 @@ class BlobTotals(Struct):
     """Number of stored blobs whose files are missing on this node."""
 
 
+class BlobVerification(Struct):
+    """The result of a node's latest verification of the blobs."""
+
+    running: bool = False
+    damaged: int = 0
+    """Number of blobs whose files on this node were damaged or missing."""
+    lost: int = 0
+    """Number of blobs that neither a node nor the bucket has."""
+    error: str | None = None
+    """The reason why the verification stopped early."""
+
+
+class DirectoriesConfirmed(Struct):
+    moved: list[str]
+    """The nodes whose data directories had moved."""
+    unreached: list[str]
+    """The nodes that did not respond, and whose data directories are therefore not confirmed."""
+
+
 def file_name(sha256: str, create_revision: int) -> str:
     """Returns a blob's file name. Must match `codec::command::BlobId::file_name`."""
     return f"{sha256}-{create_revision}"

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from taskquorum.errors import UnavailableError
 from taskquorum_server._native import Blobs
+from taskquorum_server.features.blobs.home import Home
 from taskquorum_server.features.blobs.replication import Replicator
 from taskquorum_server.features.blobs.schema import BlobTotals
 from taskquorum_server.features.blobs.store import BlobStore
@@ -20,7 +21,10 @@ class BlobService:
     def __init__(self, node: Node, native: Blobs, data_dir: Path, bucket_url: str) -> None:
         self.store = BlobStore(node, native, data_dir, bucket_url)
         self.uploads = Uploads(self.store)
-        self.replicator = Replicator(self.store)
+        self.home = Home(data_dir)
+        if bucket_url and not self.store.is_observer:
+            self.home.check()
+        self.replicator = Replicator(self.store, self.home)
         self.downloads: Counter[str] = Counter()
         """Number of running downloads per tenant."""
         if not self.store.is_observer:

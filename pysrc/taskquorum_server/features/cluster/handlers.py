@@ -13,12 +13,15 @@ import msgspec
 from taskquorum.errors import ConflictError, GoneError, InvalidError, NotFoundError, UnavailableError
 from taskquorum_server.alerts.monitor import AlertMonitor
 from taskquorum_server.alerts.rules import WITHOUT_NAMES
+from taskquorum_server.features.blobs.service import NodeBlobs
+from taskquorum_server.features.blobs.verification import add_findings
 from taskquorum_server.features.cluster.leadership import transfer_leadership
 from taskquorum_server.features.cluster.schema import DrainBody, TransferBody, VerifyBody
 from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.features.state.watch import last_event
 from taskquorum_server.http import reads
 from taskquorum_server.http.call import SSE, Call
+from taskquorum_server.http.caller import until
 from taskquorum_server.http.current_streams import Needs
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.leader_proxy import cluster_status, forward_to_leader
@@ -181,22 +184,21 @@ def snapshot(call: Call) -> None:
     call.node.snapshot(on_done, call.fail)
 
 
-def verify(call: Call) -> None:
-    """Makes every voter and learner recompute its state hash from all rows at the same applied index, and compares the hashes."""
+async def verify(call: Call, blobs: NodeBlobs) -> None:
+    """Makes every voter and learner recompute its state hash at the same applied index and check its blobs."""
     body = call.decode(_verify)
     if cluster_status(call.node).get("node_role") == "observer":
         forward_to_leader(call)
         return
-
-    def on_done(ok: bool, detail: str) -> None:
-        view = cluster_status(call.node).get("verification")
-        if not ok or view is None:
-            raise UnavailableError(
-                detail or "no node finished verifying its state. Retry with a higher timeout_ms", code="no_verification"
-            )
-        call.object(view)
-
-    call.node.verify(body.timeout_ms, on_done, call.fail)
+    deadline_s = call.loop.time() + body.timeout_ms / 1000
+    ok, detail = await until(lambda then: call.node.verify(body.timeout_ms, lambda *outcome: then(outcome), call.fail))
+    view = cluster_status(call.node).get("verification")
+    if not ok or view is None:
+        raise UnavailableError(
+            detail or "no node finished verifying its state. Retry with a higher timeout_ms", code="no_verification"
+        )
+    await call.in_task(add_findings(call, blobs, view, deadline_s))
+    call.object(view)
 
 
 # ---- the Raft log --------------------------------------------------------------------------------

@@ -28,7 +28,7 @@ from taskquorum_server.tools.demo.options import DemoOptions
 from taskquorum_server.tools.demo.plan import Plan, canonical
 from taskquorum_server.tools.demo.probe import Probe
 from taskquorum_server.tools.demo.provider import Hold, Provider
-from taskquorum_server.tools.demo.report import write_report
+from taskquorum_server.tools.demo.report import render, write_report
 from taskquorum_server.tools.demo.screen import Screen
 from taskquorum_server.tools.dev_cluster import AgentSpec, Fleet
 from taskquorum_server.tools.plural import counted
@@ -338,11 +338,11 @@ class Course:
 
     def _finish(self) -> int:
         findings = self.findings
-        write_report(self.options.report, findings)
+        report = write_report(self.options.report, render(findings))
         if self.options.json:
-            print_json({**findings.summary(), "report": str(self.options.report)})
+            print_json({**findings.summary(), "report": str(report)})
         else:
             self.screen.write(*findings.lines())
             self.screen.write(f"{findings.verdict()}.", style="bold green" if findings.passed() else "bold red")
-            self.screen.write(f"report: {self.options.report.resolve()}")
+            self.screen.write(f"report: {report.resolve()}")
         return 0 if findings.passed() else 1

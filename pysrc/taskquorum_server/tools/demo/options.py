@@ -11,7 +11,8 @@ class DemoOptions:
     folder: Path | None = None
     """The folder of input files. None selects Python's standard library."""
     files: int = 24
-    report: Path = Path("report.html")
+    report: Path | None = None
+    """The file to create or replace. None selects a free name in the current directory."""
     data_dir: Path | None = None
     keep: bool = False
     json: bool = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from html import escape
 from pathlib import Path
 from string import Template
@@ -19,6 +20,7 @@ POINTS_MAX = 600
 """Maximum number of points in the chart's line. Longer histories are sampled."""
 LABEL_STEP = 14
 PAIRS_SHOWN = 25
+REPORTS_MAX = 10_000
 
 _PAGE = Template("""<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
@@ -54,9 +56,17 @@ svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:var(--so
 """)
 
 
-def write_report(path: Path, findings: Findings) -> None:
-    """Writes the report. Raises OSError if the path is not writable."""
-    path.write_text(render(findings), encoding="utf-8")
+def write_report(path: Path | None, page: str) -> Path:
+    """Writes the page to `path`, or else to a new file in the current directory, and returns its path. Raises OSError."""
+    if path is not None:
+        path.write_text(page, encoding="utf-8")
+        return path
+    for number in range(1, REPORTS_MAX + 1):
+        path = Path("report.html" if number == 1 else f"report-{number}.html")
+        with suppress(FileExistsError), path.open("x", encoding="utf-8") as file:
+            file.write(page)
+            return path
+    raise FileExistsError(f"the names from report.html to {path} are all taken. Choose a path with --report")
 
 
 def render(findings: Findings) -> str:
