@@ -156,7 +156,7 @@ async def test_revoking_a_token_ends_its_long_polls_and_streams(api: Api, method
     api.guard()
     api.native.put_task(ID, 5)
     api.native.agent_epochs["a"] = 3
-    api.token = api.make_token("read", "work")
+    api.token = api.make_token("read", "log", "work")
     gate = api.component(AccessControl).authenticator
     assert gate is not None
     reader, writer = await api.open(method, path, body)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -12,6 +11,7 @@ import typer
 
 from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_line, print_rows
 from taskquorum.client.sync_client import Client
+from taskquorum.common.private_files import open_private
 from taskquorum.common.protocol import DEFAULT_TENANT
 
 tokens = typer.Typer(help="Create, list and revoke API tokens.", no_args_is_help=True)
@@ -95,8 +95,8 @@ def recover(
     node with `--admin-token-file FILE`.
     """
     token = secrets.token_hex(32)
-    with open(file, "w", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
-        opened.write(f"{token}\n")
+    with open_private(file) as opened:
+        opened.write(f"{token}\n".encode())
     if json:
         print_json({"token": token})
     else:

@@ -57,6 +57,8 @@ def warnings(config: Config, environ: Mapping[str, str], certificates: Ends) -> 
         )
     if config.tls_ca is not None and (problem := node_ids.tls_problem(config.node_id)):
         texts.append(f"no other node will be able to join: {problem}")
+    if config.access == "tokens" and len(config.cluster) > 1 and config.tls_ca is None and not config.peer_secret:
+        texts.append("a new cluster with access control will not form without --peer-secret-file or --tls-ca")
     certificate, expires = certificates.first()
     days = (expires - time.time()) / 86_400
     if certificate and days < config.alerts.certificate_days:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import aiohttp
+import msgspec
 import orjson
 
 from taskquorum.client.transport import (
@@ -28,6 +29,7 @@ from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumEr
 from taskquorum_server import _native
 from taskquorum_server.process.fsync import fsync_path
 from taskquorum_server.process.private_data import creating_privately, tighten
+from taskquorum_server.settings import cluster_demands
 
 PIECE_BYTES: Final = 1 << 20
 SILENCE_S: Final = 600.0
@@ -192,6 +194,8 @@ def restore_backup(path: Path, data_dir: Path, node_id: str, cluster: Sequence[s
             text = _native.restore_backup(str(path), str(data_dir), node_id, list(cluster))
     except _native.NativeError as error:
         raise BackupFailedError(str(error)) from error
-    tighten(data_dir)
     manifest: Mapping[str, Any] = orjson.loads(text)
+    if "access" in manifest:
+        cluster_demands.remember(data_dir, msgspec.convert(manifest["access"], cluster_demands.Demands))
+    tighten(data_dir)
     return manifest

@@ -48,6 +48,8 @@ pub struct AccessReport {
     /// The secrets to which `shared_secrets` refers, as their number of changes since the start.
     pub generation: u64,
     pub peers: Vec<PeerStanding>,
+    /// The position of the last secret without which some connection, even one of an observer, would have no proof.
+    pub last_needed_secret: usize,
 }
 
 pub(crate) struct Gate {
@@ -105,8 +107,9 @@ impl Gate {
         }
     }
 
-    /// Returns whether the peer demands access control, which this node lacks.
+    /// Returns whether the peer demands access control, which this node lacks. A node that knows the cluster's decision ignores
+    /// that, because the peer may have missed it.
     pub(crate) fn is_shut_out_by(&self, theirs: &Hello) -> bool {
-        theirs.demands_access_control && !self.has_access_control
+        theirs.demands_access_control && !self.has_access_control && self.decided.is_none()
     }
 }

@@ -135,14 +135,22 @@ def test_replacing_the_secret_on_one_node_at_a_time_splits_nothing(tmp_path):
         node.command += ["--peer-secret-file", str(tmp_path / node.name)]
     with cluster:
         all_demand(cluster, "access_control", "proof")
-        for node in cluster.nodes.values():
+        last = observer_node(cluster, "observer-0")
+        (tmp_path / last.name).write_text(PEER_SECRET)
+        last.command += ["--peer-secret-file", str(tmp_path / last.name)]
+        last.environment, last.token = dict(TOKEN), ADMIN
+        voters = list(cluster.nodes.values())
+        cluster.nodes[last.name] = last
+        cluster.restart(last)
+        for node in (*voters, last):
             (tmp_path / node.name).write_text("\ufeffthe-new-secret-" + "1" * 32 + "\r\n")
             node.process.send_signal(signal.SIGHUP)
             until(lambda node=node: "reloaded" in node.log.read_text(), "the node has reloaded the file")
-            assert [one.call("PUT", "/state/key", {"value": 1}).status < 300 for one in cluster.nodes.values()] == [True] * 3
+            assert [one.call("PUT", "/state/key", {"value": 1}).status < 300 for one in cluster.nodes.values()] == [True] * 4
         for node in cluster.nodes.values():
-            until(lambda node=node: "no longer accepted" in node.log.read_text(), "the node has dropped the old secret")
+            until(lambda node=node: "no longer accepted" in node.log.read_text(), f"{node.name} has dropped the old secret")
             assert "cannot prove" not in node.log.read_text()
+        cluster.nodes.pop(last.name).kill()
         observer = observer_node(cluster, "observer-1")
         (tmp_path / "old").write_text(PEER_SECRET)
         observer.command += ["--peer-secret-file", str(tmp_path / "old")]
@@ -163,3 +171,14 @@ def test_access_is_recovered_after_every_token_was_lost(tmp_path):
         restart(cluster, node, {"TASKQUORUM_ADMIN_TOKEN_FILE": str(tmp_path / "token")})
         assert node.call("GET", "/state/key").body["value"] == 1
         assert (tmp_path / "token").stat().st_mode & 0o077 == 0
+
+
+def test_access_control_stays_on_while_a_member_would_miss_the_change():
+    with cluster_with(TOKEN) as cluster:
+        all_demand(cluster, "access_control", "proof")
+        absent = cluster.follower()
+        absent.kill()
+        until(lambda: b'"status":"down"' in cluster.leader().call("GET", "/cluster/status").raw, "the node counts as down")
+        refusal = cluster.leader().call("POST", "/cluster/access-control", {"required": False}).body
+        assert (refusal["code"], absent.name in refusal["detail"]) == ("members_absent", True)
+        assert cluster.leader().call("POST", "/tokens", {"scopes": ["metrics"]}).body["field"] == "/tenant"

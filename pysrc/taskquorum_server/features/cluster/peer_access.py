@@ -36,6 +36,7 @@ class _Report(msgspec.Struct):
     demands: Demands
     generation: int
     peers: list[_Peer]
+    last_needed_secret: int
 
 
 class _Membership(msgspec.Struct):
@@ -60,7 +61,7 @@ class PeerAccess:
         self._has_access_control = config.access == "tokens"
         self._secrets = config.peer_secret.splitlines()
         self._retired: list[str] = []
-        """Secrets that have left the file, but without which a member would lose its connection."""
+        """Secrets that have left the file, but without which a node would lose its connection."""
         self._generation = 0
         self._is_proposing = False
 
@@ -103,11 +104,13 @@ class PeerAccess:
     def _check_members(self, demands: Demands) -> None:
         report = msgspec.json.decode(self._node.native.peer_access(), type=_Report)
         membership = msgspec.json.decode(self._node.native.status(), type=_Status).membership
-        if report.generation != self._generation or not membership.voters:
+        if report.generation != self._generation:
+            return
+        self._drop_retired(report)
+        if not membership.voters:
             return
         others = {*membership.voters, *membership.learners} - {self._node.node_id}
         peers = [peer for peer in report.peers if peer.node_id in others]
-        self._drop_retired(peers)
         if not self._has_access_control or demands.proof:
             self.gap = ""
         elif demands.is_turned_off:
@@ -115,10 +118,9 @@ class PeerAccess:
         else:
             self._raise_demands(demands, report.demands, others, peers)
 
-    def _drop_retired(self, peers: Sequence[_Peer]) -> None:
-        needs_retired = any(min(peer.shared_secrets, default=0) >= len(self._secrets) for peer in peers)
-        if self._retired and not needs_retired:
-            LOG.info("no member needs the earlier peer secret any more, so it is no longer accepted")
+    def _drop_retired(self, report: _Report) -> None:
+        if self._retired and report.last_needed_secret < len(self._secrets):
+            LOG.info("no connected node needs the earlier peer secret any more, so it is no longer accepted")
             self._retired = []
             self._update_native()
 

@@ -33,6 +33,9 @@ def create(call: Call) -> None:
     if task_types and ("work" not in scopes or "admin" in scopes):
         detail = f"a token with task_types must have the scope work and must not have admin, got {', '.join(scopes)}"
         raise InvalidError(detail, field="/task_types")
+    if body.tenant != access.ALL_TENANTS and not {"metrics", "log"}.isdisjoint(scopes):
+        detail = "the scopes metrics and log cover all tenants. Set the tenant to *, or pass --all-tenants"
+        raise InvalidError(detail, field="/tenant")
     name, token = access.new_token()
     stored: dict[str, Any] = msgspec.structs.asdict(body) | {"created_by": call.principal.id, "created_at": now}
     stored |= {"task_types": task_types, "fleet": body.fleet or name}

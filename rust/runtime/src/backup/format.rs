@@ -91,6 +91,9 @@ pub struct Manifest {
     /// Stored values refer to these blobs, but no copy of them could be read, so the backup lacks them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_blobs: Vec<BlobFile>,
+    /// The cluster's demands on its nodes' security settings, which a restored node must know before it serves anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<serde_json::Value>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +128,7 @@ impl Reading {
     pub(super) fn open(path: &Path) -> Result<Self, BackupError> {
         let file = File::open(path).map_err(BackupError::io("cannot open the backup file"))?;
         let empty = Manifest {
+            access: None,
             cluster_id: String::new(),
             node_id: String::new(),
             release: String::new(),

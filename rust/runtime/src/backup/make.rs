@@ -212,6 +212,8 @@ fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manife
     }
     let blobs = crate::query::referenced_blobs(rows).map_err(|e| refused(e.to_string()))?;
     let lost_blobs = lost_blobs(rows, &blobs).map_err(refused)?;
+    let access = crate::query::document(rows, "access", "", "").map_err(|e| refused(e.to_string()))?;
+    let access = access.map(|found| serde_json::from_slice(&found.json)).transpose().map_err(|e| refused(e.to_string()))?;
     drop(state);
     let mut files = Vec::new();
     let mut bucket = TokenBucket::new(HASH_BYTES_PER_S, Instant::now());
@@ -250,6 +252,7 @@ fn manifest(path: &Path, options: &RocksOptions, node_id: &str) -> Result<Manife
         files,
         blobs,
         lost_blobs,
+        access,
     })
 }
 

@@ -98,6 +98,9 @@ impl Net {
             })
         };
         let peers = self.conns.values().filter(is_control).filter_map(standing_of).collect();
-        *self.shared.access.lock() = AccessReport { demands: self.gate.demands(), generation: self.gate.generation, peers };
+        let needed = self.conns.values().filter_map(|conn| conn.exchange.shared(&self.gate.keys).into_iter().min());
+        let last_needed_secret = needed.max().unwrap_or(0);
+        *self.shared.access.lock() =
+            AccessReport { demands: self.gate.demands(), generation: self.gate.generation, peers, last_needed_secret };
     }
 }

@@ -273,6 +273,7 @@ impl Net {
 
     pub(crate) fn close(&mut self, token: usize, now: Instant, reason: String) {
         let Some(mut conn) = self.conns.remove(&token) else { return };
+        self.is_report_outdated = true;
         self.again.remove(&token);
         // Errors can be ignored, because closing the descriptor also removes it from the poll.
         let _ = self.poll.registry().deregister(conn.stream.tcp_mut());
