@@ -417,6 +417,36 @@ tests:
               runbook: docs/operations/alerts.md#reload_failing
       - {eval_time: 2m, alertname: reload_failing}
 
+  - name: restore_unconfirmed fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="restore_unconfirmed"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: restore_unconfirmed}
+      - eval_time: 40s
+        alertname: restore_unconfirmed
+        exp_alerts:
+          - exp_labels: {job: t, severity: critical}
+            exp_annotations:
+              summary: "the restored cluster is on hold until `taskquorum cluster confirm-restore`"
+              runbook: docs/operations/alerts.md#restore_unconfirmed
+      - {eval_time: 2m, alertname: restore_unconfirmed}
+
+  - name: retention_too_large fires and clears
+    interval: 5s
+    input_series:
+      - {series: 'taskquorum_alert{job="t",instance="a",name="retention_too_large"}', values: "0x5 1x5 0x15"}
+    alert_rule_test:
+      - {eval_time: 20s, alertname: retention_too_large}
+      - eval_time: 40s
+        alertname: retention_too_large
+        exp_alerts:
+          - exp_labels: {job: t, severity: warning}
+            exp_annotations:
+              summary: "retention allows more finished tasks than fit on a disk"
+              runbook: docs/operations/alerts.md#retention_too_large
+      - {eval_time: 2m, alertname: retention_too_large}
+
   - name: cluster_open fires and clears
     interval: 5s
     input_series:

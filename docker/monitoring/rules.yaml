@@ -14,11 +14,16 @@ groups:
           or up{job="taskquorum"} * 0 + 1
 
       - record: taskquorum:serving
-        # 1 while some node responds and has a leader. If all nodes are down, `up` supplies the 0. The series begins with
-        # the cluster's first commit, so that the time before its installation is not an outage.
+        # 1 while some node responds and has a leader. It stays at 0 if all nodes are down, even after their targets have
+        # vanished. The series begins with the cluster's first commit, so that the time before its installation is not an outage.
         expr: >-
           max by (job) (taskquorum_has_leader{job="taskquorum"} or up{job="taskquorum"})
           and on (job) (taskquorum_applied_index > 0 or last_over_time(taskquorum:serving[1h]))
+          or last_over_time(taskquorum:serving[1h]) * 0
+
+      - record: taskquorum:last_served_seconds
+        # The Unix time at which the cluster last had a leader. The rule repeats its own value, so it outlasts any outage.
+        expr: timestamp(taskquorum:serving == 1) or last_over_time(taskquorum:last_served_seconds[1h])
 
       - alert: no_majority
         # The second half of the expression fires when Prometheus scrapes no node at all.
@@ -325,6 +330,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reload a token, key or certificate file"
           runbook: docs/operations/alerts.md#reload_failing
+
+      - alert: restore_unconfirmed
+        expr: max by (job) (taskquorum_alert{name="restore_unconfirmed"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "the restored cluster is on hold until `taskquorum cluster confirm-restore`"
+          runbook: docs/operations/alerts.md#restore_unconfirmed
+
+      - alert: retention_too_large
+        expr: max by (job) (taskquorum_alert{name="retention_too_large"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "retention allows more finished tasks than fit on a disk"
+          runbook: docs/operations/alerts.md#retention_too_large
 
       - alert: cluster_open
         expr: max by (job) (taskquorum_alert{name="cluster_open"}) > 0

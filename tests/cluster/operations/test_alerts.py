@@ -271,3 +271,23 @@ def test_promtool_accepts_the_rules_and_dashboard_expressions(tmp_path: Path) ->
         assert done.returncode == 0, done.stdout + done.stderr
     named = set(re.findall(r"- alert: (\w+)", (MONITORING / "rules.yaml").read_text()))
     assert named == {*NAMES, *NATIVE_NAMES, "no_majority"}
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is missing (Debian's package prometheus)")
+@pytest.mark.parametrize("up", ["1x120 stale", "1x120 0x1000"], ids=["targets vanish", "targets are down"])
+def test_the_panels_show_a_total_outage_for_as_long_as_it_lasts(tmp_path: Path, up: str) -> None:
+    (outage,) = [text for text in expressions() if "last_served_seconds" in text]
+    series = {"up": up, "taskquorum_has_leader": "1x120 stale", "taskquorum_applied_index": "50x120 stale"}
+    expected = [(outage, "5m", []), (outage, "15m", [300]), (outage, "90m", [4800]), ("max(taskquorum:serving)", "90m", [0])]
+    test = {
+        "interval": "5s",
+        "input_series": [{"series": f'{name}{{job="taskquorum"}}', "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": text, "eval_time": at, "exp_samples": [{"labels": "{}", "value": value} for value in values]}
+            for text, at, values in expected
+        ],
+    }
+    path = tmp_path / "test.yaml"
+    path.write_text(json.dumps({"rule_files": [str(MONITORING / "rules.yaml")], "evaluation_interval": "15s", "tests": [test]}))
+    done = subprocess.run(["promtool", "test", "rules", str(path)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
